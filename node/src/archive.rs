@@ -4,7 +4,8 @@
 //! goes out in pieces; what another one has archived already is only stored twice.
 
 use crate::backups::{Backups, Failure};
-use crate::shared::{NodeShared, ShardHandle};
+use crate::messages::ShardHandle;
+use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, entries};
 use holdfast_backup::{KeyRing, Store, transfer};

@@ -6,9 +6,9 @@
 
 use crate::archive;
 use crate::checkpoint_files::{self, CheckedReader};
-use crate::executor;
-use crate::host::HostEvent;
-use crate::shared::{NodeShared, ShardHandle, lock};
+use crate::lock::lock;
+use crate::messages::{HostEvent, ShardHandle, ToExecutor};
+use crate::shared::NodeShared;
 use anyhow::{Context, bail, ensure};
 use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::retention::{self, Keep};
@@ -290,7 +290,7 @@ impl Job {
         if let Err(BackupError::Source(error)) = &stored
             && error.kind() == std::io::ErrorKind::InvalidData
         {
-            self.handle.executor.send(executor::Input::CheckpointDamaged(file.index));
+            self.handle.executor.send(ToExecutor::CheckpointDamaged(file.index));
         }
         let stored = stored?;
         Ok(v1::BackupPart {
@@ -320,7 +320,7 @@ impl Job {
         // The first answer may be about a checkpoint that was under way already.
         for _ in 0..2 {
             let (answer, taken) = oneshot::channel();
-            self.handle.executor.send(executor::Input::Checkpoint(Some(answer)));
+            self.handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
             let taken = tokio::time::timeout(CHECKPOINT_TIMEOUT, taken).await;
             let index =
                 taken.context("no checkpoint in time")?.context("the replica was closed")?;

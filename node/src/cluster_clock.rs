@@ -3,7 +3,7 @@
 //! The sentinels tell with each heartbeat. Between them, and if none comes any more, time goes on with the
 //! monotonic clock. Until the first one the machine's clock is all there is.
 
-use crate::shared::lock;
+use crate::lock::lock;
 use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
 use std::sync::Mutex;

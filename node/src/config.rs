@@ -3,7 +3,9 @@
 //! An unknown key or a wrong value is refused with the file, the line and the key before anything is opened or bound.
 
 use holdfast_backup::StoreConfig;
+use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
+use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -89,6 +91,16 @@ impl ConfigFile for Config {
             }
         }
         Ok(())
+    }
+}
+
+/// When the log is synced in a persistence mode.
+pub(crate) fn sync_policy(mode: v1::PersistenceMode) -> SyncPolicy {
+    use v1::PersistenceMode as Mode;
+    match mode {
+        Mode::None | Mode::Rdb => SyncPolicy::Os,
+        Mode::AofAlways => SyncPolicy::Always,
+        Mode::AofEverysec | Mode::Unspecified => SyncPolicy::EverySecond,
     }
 }
 

@@ -3,10 +3,8 @@
 use crate::archive;
 use crate::backups::{self, Backups};
 use crate::checkpoint_files::{self, CheckpointFile};
-use crate::consensus_loop::Input;
-use crate::executor;
-use crate::host::HostEvent;
 use crate::identity::DataDir;
+use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shared::NodeShared;
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_proto::ids::{LogIndex, ShardId};
@@ -62,7 +60,7 @@ impl NodeControl for Control {
         let order = request.order.ok_or_else(|| Status::unimplemented("an unknown order"))?;
         let (asker, answer) = oneshot::channel();
         let shard = ShardId(request.shard);
-        self.node.consensus.send(Input::Order { shard, order, asker });
+        self.node.consensus.send(ToConsensus::Order { shard, order, asker });
         match tokio::time::timeout(ORDER_TIMEOUT, answer).await {
             Ok(Ok(Some(reply))) => Ok(Response::new(reply)),
             Ok(Ok(None)) => Err(Status::not_found("no such replica here")),
@@ -97,7 +95,7 @@ impl NodeControl for Control {
         let handle = self.node.shards.get(ShardId(request.shard));
         let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
         let (answer, taken) = oneshot::channel();
-        handle.executor.send(executor::Input::Checkpoint(Some(answer)));
+        handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
         match tokio::time::timeout(CHECKPOINT_TIMEOUT, taken).await {
             Ok(Ok(index)) => Ok(Response::new(v1::CheckpointReply { index: index.0 })),
             Ok(Err(_)) => Err(Status::unavailable("given up: see the log of the node")),
@@ -191,7 +189,7 @@ impl CheckpointSource for Control {
             if send_chunks(file, meta, &sender).is_err()
                 && let Some(executor) = executor
             {
-                executor.send(executor::Input::CheckpointDamaged(index));
+                executor.send(ToExecutor::CheckpointDamaged(index));
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))

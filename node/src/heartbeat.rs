@@ -4,7 +4,7 @@
 //! Messages are `len: u32` (little endian) and a protobuf message. The first request of a
 //! connection carries the cluster's secret.
 
-use crate::node::sync_policy;
+use crate::config::sync_policy;
 use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::BytesMut;

@@ -1,18 +1,18 @@
 //! Carries out what [`Hosting`] decides about the replicas on this node, each with a thread of its
 //! own, and does what takes them time: fetching checkpoints, telling the sentinels.
 
-use crate::consensus_loop::{Input, InternalRecord};
-use crate::core::hosting::{self, Effect, Hosting, Opening};
-use crate::executor::{self, Executor};
+use crate::config::sync_policy;
+use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
+use crate::executor::{EXECUTOR_STACK_BYTES, Executor};
 use crate::identity::DataDir;
-use crate::mark::{self, Place};
-use crate::node::sync_policy;
-use crate::open::{self, OpenError, Opened, ReplicaDisk};
+use crate::mark::{self};
+use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
+use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
+use crate::records::InternalRecord;
 use crate::shared::NodeShared;
 use crate::topology_cache;
 use anyhow::Context;
-use bytes::Bytes;
 use holdfast_engine::EncodingLimits;
 use holdfast_platform::{clock, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
@@ -26,34 +26,10 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 
 /// A hand-over takes one round trip when the target is up to date, and is aborted after 500 ms.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
-
-/// Executors run scripts, whose values nest deeper than the default of 2 MiB is meant for.
-pub(crate) const EXECUTOR_STACK_BYTES: usize = 8 * 1024 * 1024;
-
-/// What other threads want from the host.
-pub(crate) enum HostEvent {
-    /// About whether a replica runs.
-    Replica(hosting::Input),
-    /// Close and open a replica again.
-    Restart { shard: ShardId, done: RestartAsker },
-    /// A replica was loaded, or could not be.
-    Loaded { shard: ShardId, result: Result<Box<Opened>, OpenError> },
-    /// A replica serves as primary.
-    Serving { shard: ShardId, term: Term },
-    /// A replica is behind its leader's log and needs the checkpoint.
-    Install { shard: ShardId, leader: NodeId, index: LogIndex, term: Term },
-    /// The log records this checkpoint: older files may go.
-    CheckpointRecorded { shard: ShardId, index: LogIndex },
-    /// A record was answered with an error instead of being executed.
-    SetAside { shard: ShardId, place: Place, text: String, record: Bytes },
-    /// For the cluster's event history.
-    Report { shard: ShardId, kind: &'static str, text: String },
-}
-
-type RestartAsker = oneshot::Sender<Result<(), String>>;
 
 pub(crate) struct Host {
     pub(crate) node: Arc<NodeShared>,
@@ -66,6 +42,8 @@ pub(crate) struct Host {
     /// To itself, for what takes time.
     pub(crate) events: mpsc::UnboundedSender<HostEvent>,
     pub(crate) executors: BTreeMap<ShardId, JoinHandle<()>>,
+    /// Replicas that are being read from the disk.
+    pub(crate) loading: JoinSet<(ShardId, Result<Opened, OpenError>)>,
     pub(crate) restarts: Vec<(ShardId, RestartAsker)>,
     /// Version of the topology on disk.
     pub(crate) kept_version: u64,
@@ -90,6 +68,7 @@ impl Host {
                     Ok(()) => self.follow_topology().await,
                     Err(_) => followed = false,
                 },
+                Some(Ok((shard, result))) = self.loading.join_next() => self.loaded(shard, result),
                 event = events.recv() => if let Some(event) = event { self.handle(event) },
                 () = tokio::time::sleep(wake.unwrap_or_default()), if wake.is_some() => {
                     self.step(hosting::Input::Wake);
@@ -129,7 +108,7 @@ impl Host {
         }
         for handle in self.node.shards.all() {
             let records = vec![InternalRecord::set_limits(&limits)];
-            self.node.consensus.send(Input::Internal { shard: handle.shared.shard, records });
+            self.node.consensus.send(ToConsensus::Internal { shard: handle.shared.shard, records });
         }
     }
 
@@ -160,13 +139,6 @@ impl Host {
             HostEvent::Restart { shard, done } => {
                 self.restarts.push((shard, done));
                 self.step(hosting::Input::Restart { shard });
-            }
-            HostEvent::Loaded { shard, result } => {
-                let result = result.and_then(|opened| Ok(self.run_replica(*opened)?));
-                if let Err(error) = &result {
-                    tracing::error!(%shard, %error, "replica does not open");
-                }
-                self.step(hosting::Input::Opened { shard, result });
             }
             HostEvent::Serving { shard, term } => self.report_primary(shard, term),
             HostEvent::SetAside { shard, place, text, record } => {
@@ -216,19 +188,24 @@ impl Host {
         }
     }
 
-    fn load(&self, what: Opening) {
+    fn load(&mut self, what: Opening) {
         let shard = what.shard();
         let (node, disk) = (Arc::clone(&self.node), Arc::clone(&self.disk));
         let loading = tokio::task::spawn_blocking(move || {
-            open::open(&node, &*disk, &what, random::number(), |_| {}).map(Box::new)
+            open::open(&node, &*disk, &what, random::number(), |_| {})
         });
-        let events = self.events.clone();
-        tokio::spawn(async move {
+        self.loading.spawn(async move {
             let result = loading.await.context("load a replica");
-            let result = result.unwrap_or_else(|error| Err(error.into()));
-            // Without a host the node is gone.
-            let _ = events.send(HostEvent::Loaded { shard, result });
+            (shard, result.unwrap_or_else(|error| Err(error.into())))
         });
+    }
+
+    fn loaded(&mut self, shard: ShardId, result: Result<Opened, OpenError>) {
+        let result = result.and_then(|opened| Ok(self.run_replica(opened)?));
+        if let Err(error) = &result {
+            tracing::error!(%shard, %error, "replica does not open");
+        }
+        self.step(hosting::Input::Opened { shard, result });
     }
 
     /// Gives a replica its thread and makes it known.
@@ -243,7 +220,7 @@ impl Host {
             tracing::info!(%shard, %raft_id, "replica opened");
         }
         self.node.shards.insert(handle);
-        self.node.consensus.send(Input::Open(Box::new(parts)));
+        self.node.consensus.send(ToConsensus::Open(Box::new(parts)));
         // It was loaded with what was known when that began.
         let topology = self.topology.borrow().clone();
         spread(&self.node, &topology);
@@ -257,13 +234,13 @@ impl Host {
             if hand_over {
                 let (asker, answer) = oneshot::channel();
                 let order = Order::TransferLeader(v1::TransferLeader::default());
-                node.consensus.send(Input::Order { shard, order, asker });
+                node.consensus.send(ToConsensus::Order { shard, order, asker });
                 // Whatever comes of it, the replica stops.
                 let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, answer).await;
             }
             node.shards.remove(shard);
             let (done, closed) = oneshot::channel();
-            node.consensus.send(Input::Close { shard, done });
+            node.consensus.send(ToConsensus::Close { shard, done });
             // The consensus thread may have stopped already.
             let _ = closed.await;
             let joined = tokio::task::spawn_blocking(move || executor.join()).await;
@@ -331,11 +308,11 @@ impl Host {
                 pull::pull(&source, &node.secret, shard.0, &folder, index, term).await
             };
             let input = match fetched.await {
-                Ok(()) => Input::Fetched { shard, index },
+                Ok(()) => ToConsensus::Fetched { shard, index },
                 Err(error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(%shard, %index, error, "fetching a checkpoint failed");
-                    Input::FetchFailed { shard, index }
+                    ToConsensus::FetchFailed { shard, index }
                 }
             };
             node.consensus.send(input);
@@ -347,9 +324,9 @@ impl Host {
 pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
     let spec = Arc::new(topology.spec.clone().unwrap_or_default());
     for handle in node.shards.all() {
-        handle.executor.send(executor::Input::Settings(Arc::clone(&spec)));
+        handle.executor.send(ToExecutor::Settings(Arc::clone(&spec)));
     }
-    node.consensus.send(Input::Topology(Arc::clone(topology)));
+    node.consensus.send(ToConsensus::Topology(Arc::clone(topology)));
     // Clients that change settings wait for this.
     node.links.follow(topology.version);
 }

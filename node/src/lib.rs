@@ -23,7 +23,7 @@
 //! `mark`, `page` and `watchdog` (what a process was doing when it ended);
 //! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups` and `archive`; `heartbeat`, `control`,
 //! `metrics`; `node`
-//! puts it together. `shared` and `mailbox` are what the threads have in common.
+//! puts it together. `messages`, `records`, `mailbox`, `shared` and `shard_shared` are what the threads have in common.
 //!
 //! Beside the data commands a node answers `INFO`, `SLOWLOG GET|LEN|RESET` and `MEMORY STATS`, sent
 //! as reads, about one replica; see `executor/info.rs`.
@@ -33,6 +33,7 @@
 
 mod archive;
 mod backups;
+mod checkpoint_disk;
 mod checkpoint_files;
 mod cluster_clock;
 pub mod config;
@@ -46,15 +47,19 @@ mod identity;
 mod link_server;
 mod links;
 mod loads;
+mod lock;
 mod machine_memory;
 mod mailbox;
 mod mark;
+mod messages;
 mod metrics;
 mod node;
 mod open;
 mod page;
 mod pull;
+mod records;
 mod script_kill;
+mod shard_shared;
 mod shared;
 #[cfg(feature = "simulation")]
 pub mod sim;

@@ -6,11 +6,11 @@
 //! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
 //! allocated per request.
 
-use crate::consensus_loop::{Input, WriteChunk};
-use crate::executor::{self, ReadBatch, ReadItem};
 use crate::links::{Link, Replies};
+use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
+use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, refused};
 use crate::script_kill;
-use crate::shared::{NodeShared, ShardHandle, ShardShared};
+use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::may_run_script;
@@ -21,7 +21,7 @@ use holdfast_platform::tcp::{make_room, write_all};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, FrameError, LINK_VERSION, OUT_OF_ROOM, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
-    RecordHeader, RecordOp, RequestRef, Response, flags, whole_frames_len,
+    RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use std::sync::Arc;
@@ -38,10 +38,6 @@ const READ_BYTES: usize = 256 * 1024;
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAUSE: Duration = Duration::from_millis(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// A chunk is closed when it has this much: the bound of a log entry (which a single larger
-/// record may exceed).
-pub(crate) const CHUNK_BYTES_MAX: usize = 1024 * 1024;
-pub(crate) const CHUNK_RECORDS_MAX: u32 = 8192;
 
 /// Serves links until the process stops.
 pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
@@ -271,7 +267,7 @@ impl<'a> Reader<'a> {
         }
         if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0) {
             let record = Bytes::copy_from_slice(record);
-            stage.handle.executor.send(executor::Input::LongScript(record));
+            stage.handle.executor.send(ToExecutor::LongScript(record));
             return Ok(());
         }
         if bugs::active(Bug::RefusedWithoutPlace)
@@ -283,7 +279,7 @@ impl<'a> Reader<'a> {
         }
         let full = stage.writes.len() + record.len() > CHUNK_BYTES_MAX;
         if stage.write_count > 0 && (full || stage.write_count == CHUNK_RECORDS_MAX) {
-            consensus.send(Input::Writes(stage.take_writes()));
+            consensus.send(ToConsensus::Writes(stage.take_writes()));
         }
         if stage.write_count == 0 {
             stage.writes = WriteChunk::begin(record.len());
@@ -297,7 +293,7 @@ impl<'a> Reader<'a> {
         let mut writes = false;
         for stage in &mut self.stages {
             if stage.write_count > 0 {
-                self.node.consensus.send_quietly(Input::Writes(stage.take_writes()));
+                self.node.consensus.send_quietly(ToConsensus::Writes(stage.take_writes()));
                 writes = true;
             }
             if !stage.reads.is_empty() {
@@ -306,7 +302,7 @@ impl<'a> Reader<'a> {
                     frames: frames.clone(),
                     items: std::mem::take(&mut stage.reads),
                 };
-                stage.handle.executor.send(executor::Input::Reads(batch));
+                stage.handle.executor.send(ToExecutor::Reads(batch));
             }
         }
         self.refusals.flush();
@@ -350,52 +346,6 @@ impl Stage {
     }
 }
 
-/// Adds a record to a chunk, as the shard can take it now.
-pub(crate) fn add_record(
-    shared: &ShardShared,
-    record: &[u8],
-    writes: &mut BytesMut,
-) -> Result<(), FrameError> {
-    let flags_at = writes.len() + RECORD_FLAGS_AT;
-    match refused(shared, record)? {
-        Some(refused) => refused.encode(writes),
-        None => writes.extend_from_slice(record),
-    }
-    if shared.is_out_of_memory() {
-        writes[flags_at] |= flags::OUT_OF_MEMORY;
-    }
-    if shared.lacks_replicas() {
-        writes[flags_at] |= flags::NO_REPLICAS;
-    }
-    Ok(())
-}
-
-/// What stands for a record that the disks have no room for. It has its place in its lane already, so it must
-/// be in the log.
-fn refused(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHeader>, FrameError> {
-    if !shared.is_out_of_room() {
-        return Ok(None);
-    }
-    let header = RecordHeader::decode(record)?;
-    let is_command = matches!(header.op, RecordOp::Command | RecordOp::Exec);
-    let flags = header.flags | flags::REFUSED;
-    Ok(is_command.then_some(RecordHeader { flags, body_len: 0, ..header }))
-}
-
 fn stage_of(stages: &mut [Stage], shard: ShardId) -> Option<&mut Stage> {
     stages.iter_mut().find(|stage| stage.handle.shared.shard == shard)
-}
-
-/// Answers every record of a chunk alike; used where a chunk cannot be proposed.
-pub(crate) fn answer_chunk(
-    replies: &mut Replies,
-    mut records: &[u8],
-    status: AnswerStatus,
-    payload: &[u8],
-) {
-    while let Ok(header) = RecordHeader::decode(records) {
-        let len = holdfast_proto::frame::RECORD_HEADER_LEN + header.body_len as usize;
-        replies.answer(header.worker, header.tag, status, payload);
-        records = &records[len.min(records.len())..];
-    }
 }

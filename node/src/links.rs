@@ -4,7 +4,7 @@
 //! writes to the connection itself if nothing else waits there: that is cheaper than to wake the link's
 //! writer. What the connection does not take at once gathers for the writer.
 
-use crate::shared::lock;
+use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, Response};

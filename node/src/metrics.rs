@@ -1,6 +1,7 @@
 //! `/metrics` for Prometheus. Names are those of redis_exporter where it has one.
 
-use crate::shared::{NodeShared, ShardShared};
+use crate::shard_shared::ShardShared;
+use crate::shared::NodeShared;
 use holdfast_platform::metrics::Page;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -2,25 +2,24 @@
 
 use crate::backups::Backups;
 use crate::cluster_clock::ClusterClock;
-use crate::config::Config;
-use crate::consensus_loop::{ConsensusLoop, FromPeers, Input, Shell};
+use crate::config::{Config, sync_policy};
+use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
 use crate::control::{Control, Services};
 use crate::core::hosting::Hosting;
 use crate::host::Host;
 use crate::identity::{DataDir, Identity};
 use crate::links::{LinkTable, Replies};
 use crate::mailbox::Mailbox;
+use crate::messages::{ToConsensus, ToExecutor};
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::turns::Turns;
-use crate::{
-    executor, heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog,
-};
+use crate::{heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog};
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
-use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig, SyncPolicy};
+use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::door::{Crowd, INTERNAL_STRANGERS_MAX};
@@ -176,7 +175,7 @@ impl Node {
             links: LinkTable::default(),
             shards: Registry::default(),
             log: log.handle(),
-            checkpoints: Box::new(executor::checkpoint::Files),
+            checkpoints: Box::new(crate::checkpoint_disk::Files),
             trial: Mutex::default(),
             persistence: AtomicI32::new(mode.into()),
             room,
@@ -196,7 +195,7 @@ impl Node {
     pub fn digest(&self, shard: ShardId) -> Option<(Vec<u8>, LogIndex)> {
         let handle = self.shared.shards.get(shard)?;
         let (answer, digest) = tokio::sync::oneshot::channel();
-        handle.executor.send(executor::Input::Digest(answer));
+        handle.executor.send(ToExecutor::Digest(answer));
         self.control.block_on(digest).ok()
     }
 
@@ -240,7 +239,7 @@ impl Node {
             // Without it the sentinels take the node for lost some minutes earlier.
             let _ = control.block_on(farewell);
         }
-        shared.consensus.send(Input::Stop);
+        shared.consensus.send(ToConsensus::Stop);
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("a thread ended by a panic");
@@ -431,6 +430,7 @@ impl Starter {
             sentinels: cluster.sentinels,
             events: events.clone(),
             executors: BTreeMap::new(),
+            loading: tokio::task::JoinSet::new(),
             restarts: Vec::new(),
             kept_version: 0,
             settings: ClusterSettings::default(),
@@ -555,16 +555,6 @@ fn wait_for_mode(
     Ok(topology.spec.as_ref().map_or(v1::PersistenceMode::Unspecified, |spec| spec.persistence()))
 }
 
-/// When the log is synced in a persistence mode.
-pub(crate) fn sync_policy(mode: v1::PersistenceMode) -> SyncPolicy {
-    use v1::PersistenceMode as Mode;
-    match mode {
-        Mode::None | Mode::Rdb => SyncPolicy::Os,
-        Mode::AofAlways => SyncPolicy::Always,
-        Mode::AofEverysec | Mode::Unspecified => SyncPolicy::EverySecond,
-    }
-}
-
 /// Opens the log and starts its writer; also says whose logs are there.
 ///
 /// In the mode `none` the log is in files too, never synced: a killed process finds it in the page
@@ -572,7 +562,7 @@ pub(crate) fn sync_policy(mode: v1::PersistenceMode) -> SyncPolicy {
 fn open_log(
     data: &DataDir,
     mode: v1::PersistenceMode,
-    consensus: &Mailbox<Input>,
+    consensus: &Mailbox<ToConsensus>,
     room: &Room,
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
     let policy = sync_policy(mode);
@@ -584,8 +574,10 @@ fn open_log(
     let stored = stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
-        let mut inputs =
-            written.iter().map(|&(shard, number)| Input::Persisted { shard, number }).collect();
+        let mut inputs = written
+            .iter()
+            .map(|&(shard, number)| ToConsensus::Persisted { shard, number })
+            .collect();
         consensus.send_all(&mut inputs);
     };
     let config = LogWriterConfig::new(policy);

@@ -1,14 +1,17 @@
 //! Opening a replica from what is on disk: the checkpoint that the log records, and the log.
 
-use crate::checkpoint_files::{self, CheckedReader, CheckpointFile};
-use crate::consensus_loop::{GroupParts, TICK, recovery_of};
-use crate::core::hosting::Opening;
+use crate::checkpoint_disk::load_checkpoint;
+use crate::checkpoint_files::{self};
+use crate::consensus_loop::{TICK, recovery_of};
+use crate::core::hosting::{OpenError, Opening};
 use crate::executor::{self, Executor};
 use crate::identity::DataDir;
 use crate::loads::{Advice, Loads};
 use crate::mailbox::Mailbox;
 use crate::mark::Life;
-use crate::shared::{NodeShared, ShardHandle, ShardShared};
+use crate::messages::{GroupParts, ShardHandle};
+use crate::shard_shared::ShardShared;
+use crate::shared::NodeShared;
 use anyhow::Context;
 use holdfast_consensus::log::newest_data;
 use holdfast_consensus::log::side_record::Decision;
@@ -19,7 +22,7 @@ use holdfast_platform::clock;
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -137,19 +140,6 @@ struct Found {
     last_entry_ms: u64,
     /// The machine lost power during this recovery, and perhaps the end of the log.
     cut_in: Option<u64>,
-}
-
-/// Why a replica does not run.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenError {
-    /// It may have lost acknowledged entries; the sentinels replace it.
-    #[error("{0}")]
-    Amnesia(String),
-    /// Only a newer build understands it.
-    #[error("{0}")]
-    Newer(String),
-    #[error("{0:#}")]
-    Other(#[from] anyhow::Error),
 }
 
 /// A checkpoint is not loaded now.
@@ -293,38 +283,6 @@ fn last_entry_ms(reader: &dyn LogReader, shard: ShardId, stored: Option<&StoredS
     let newest = stored.and_then(|stored| newest_data(reader, shard, stored));
     let header = newest.and_then(|data| BatchHeader::decode(&data).ok());
     header.map_or(0, |header| header.time_ms)
-}
-
-/// Loads the checkpoint at `index`, every byte checked.
-pub(crate) fn load_checkpoint(
-    folder: &Path,
-    shard: ShardId,
-    index: LogIndex,
-    config: EngineConfig,
-) -> anyhow::Result<Engine> {
-    let begun = Instant::now();
-    let files = checkpoint_files::list(folder)?;
-    let file = files.into_iter().find(|file| file.index == index);
-    let file = file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"))?;
-    let load = || load_file(folder, &file, config);
-    let engine = match Life::of_this_process().and_then(|life| Loads::of(folder, life)) {
-        Ok(loads) => loads.watch(load),
-        Err(error) => {
-            tracing::warn!(%shard, %error, "if the checkpoint ends this process, the next one will not know");
-            load()
-        }
-    };
-    let engine = engine.with_context(|| format!("{shard}: load the checkpoint at {index}"))?;
-    let ms = begun.elapsed().as_millis() as u64;
-    tracing::info!(%shard, %index, bytes = file.len_bytes, ms, "checkpoint loaded");
-    Ok(engine)
-}
-
-fn load_file(folder: &Path, file: &CheckpointFile, config: EngineConfig) -> anyhow::Result<Engine> {
-    let mut reader = CheckedReader::open(folder, file)?;
-    let engine = Engine::load(config, &mut reader)?;
-    reader.verify()?;
-    Ok(engine)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! SCRIPT KILL and FUNCTION KILL: answered beside the executor, which is busy with the script.
 
-use crate::shared::ShardShared;
+use crate::shard_shared::ShardShared;
 use holdfast_engine::Kill;
 use holdfast_proto::frame::{AnswerStatus, ReadOp};
 use holdfast_proto::resp::parse_array;

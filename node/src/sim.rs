@@ -4,21 +4,24 @@
 //! Each part that has a thread of its own in the product takes turns when the simulation says so
 //! ([`SimNode::turn`]); what it wants from the world is gathered and taken by the simulation.
 
+use crate::checkpoint_disk::{CheckpointDisk, Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::cluster_clock::ClusterClock;
-use crate::consensus_loop::{ConsensusLoop, Input, Peers, Shell};
+use crate::consensus_loop::{ConsensusLoop, Peers, Shell};
 use crate::core::hosting::{self, Effect, Hosting, Opening};
-use crate::executor::checkpoint::{CheckpointDisk, Slice, Target};
 use crate::executor::{self, Executor};
 use crate::heartbeat;
-use crate::host::{HAND_OVER_TIMEOUT, HostEvent, spread};
+use crate::host::{HAND_OVER_TIMEOUT, spread};
 use crate::link_server::{Reader, take_hello, welcome};
 use crate::links::{Link, LinkTable, Replies};
+use crate::lock::lock;
 use crate::mailbox::Mailbox;
 use crate::mark::{self, Life, Mark};
+use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
-use crate::shared::{NodeShared, Registry, ShardShared, Stop, StopReason, lock};
+use crate::shard_shared::ShardShared;
+use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::turns::{Turn as _, Turns};
 use anyhow::Context;
 use bytes::BytesMut;
@@ -68,7 +71,7 @@ struct SimFile {
 struct Job {
     shard: ShardId,
     slices: Receiver<Slice>,
-    inbox: Mailbox<executor::Input>,
+    inbox: Mailbox<ToExecutor>,
     bytes: Vec<u8>,
 }
 
@@ -136,7 +139,7 @@ impl SimCheckpoints {
                     Ok(Slice::Bytes(bytes)) if room.left_for_checkpoints() < bytes.len() as u64 => {
                         room.note_left(room.left() + job.bytes.len() as u64);
                         let failed = Err("no space left on device".to_owned());
-                        job.inbox.send(executor::Input::CheckpointEnded(failed));
+                        job.inbox.send(ToExecutor::CheckpointEnded(failed));
                         return false;
                     }
                     Ok(Slice::Bytes(bytes)) => {
@@ -148,7 +151,7 @@ impl SimCheckpoints {
                         let (len_bytes, crc32) = (bytes.len() as u64, crc32fast::hash(&bytes));
                         lock(&self.files).insert((job.shard, index), SimFile { bytes, crc32 });
                         let file = CheckpointFile { index, len_bytes, crc32 };
-                        job.inbox.send(executor::Input::CheckpointEnded(Ok(file)));
+                        job.inbox.send(ToExecutor::CheckpointEnded(Ok(file)));
                         return false;
                     }
                     Err(crossbeam_channel::TryRecvError::Empty) => return true,
@@ -165,7 +168,7 @@ impl CheckpointDisk for SimCheckpoints {
         &self,
         target: Target,
         slices: Receiver<Slice>,
-        inbox: Mailbox<executor::Input>,
+        inbox: Mailbox<ToExecutor>,
     ) -> std::io::Result<()> {
         lock(&self.jobs).push(Job { shard: target.shard, slices, inbox, bytes: Vec::new() });
         Ok(())
@@ -357,13 +360,13 @@ struct Hosted {
     raft_id: RaftId,
     executor: Executor,
     shared: Arc<ShardShared>,
-    inbox: Mailbox<executor::Input>,
+    inbox: Mailbox<ToExecutor>,
     next_duty: Instant,
 }
 
 impl Hosted {
     /// One of the executor. A record that is to be deadly ends the process; any other panic is the simulation's.
-    fn turn(&mut self, inputs: &mut Vec<executor::Input>, stop: &Stop, blame: bool) {
+    fn turn(&mut self, inputs: &mut Vec<ToExecutor>, stop: &Stop, blame: bool) {
         let Self { executor, next_duty, .. } = self;
         if executor.is_stopped() {
             return;
@@ -509,7 +512,7 @@ impl SimNode {
         let next_duty = clock::instant() + executor::DUTY_PERIOD;
         self.hosted.insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty });
         self.shared.shards.insert(handle);
-        self.shared.consensus.send(Input::Open(Box::new(parts)));
+        self.shared.consensus.send(ToConsensus::Open(Box::new(parts)));
         spread(&self.shared, &self.topology);
     }
 
@@ -550,7 +553,7 @@ impl SimNode {
     fn leave(&self, shard: ShardId) -> Closing {
         self.shared.shards.remove(shard);
         let (done, closed) = oneshot::channel();
-        self.shared.consensus.send(Input::Close { shard, done });
+        self.shared.consensus.send(ToConsensus::Close { shard, done });
         Closing::Leaves(closed)
     }
 
@@ -642,14 +645,14 @@ impl SimNode {
                 hosted.inbox.take(&mut inputs);
                 for input in &inputs {
                     match input {
-                        executor::Input::Committed(entries) => {
+                        ToExecutor::Committed(entries) => {
                             let raft_id = hosted.raft_id;
                             self.history.extend(entries.iter().map(|entry| {
                                 let entry = entry.clone();
                                 History::Applied { shard, raft_id, entry }
                             }));
                         }
-                        executor::Input::Restore(index) => {
+                        ToExecutor::Restore(index) => {
                             let (raft_id, index) = (hosted.raft_id, *index);
                             self.history.push(History::Loaded { shard, raft_id, index });
                         }
@@ -678,7 +681,7 @@ impl SimNode {
                 // The history is the sentinels'.
                 HostEvent::Report { .. } | HostEvent::SetAside { .. } => {}
                 // Nobody asks here.
-                HostEvent::Restart { .. } | HostEvent::Loaded { .. } => {}
+                HostEvent::Restart { .. } => {}
             }
         }
     }
@@ -706,24 +709,24 @@ impl SimNode {
     /// The log writer has done all writes of a shard up to this one.
     pub fn persisted(&mut self, shard: ShardId, number: u64, took: Duration) {
         self.log.note_write(took);
-        self.shared.consensus.send(Input::Persisted { shard, number });
+        self.shared.consensus.send(ToConsensus::Persisted { shard, number });
     }
 
     /// A message of another node.
     pub fn deliver(&mut self, shard: ShardId, message: v1::RaftMessage) {
-        self.shared.consensus.send(Input::Peer(vec![(shard, message)]));
+        self.shared.consensus.send(ToConsensus::Peer(vec![(shard, message)]));
     }
 
     /// The connection to a node broke, or dropped messages.
     pub fn unreachable(&mut self, node: u64) {
-        self.shared.consensus.send(Input::Unreachable(NodeId(node)));
+        self.shared.consensus.send(ToConsensus::Unreachable(NodeId(node)));
     }
 
     /// The checkpoint of [`Event::Install`] is durable here, or could not be had.
     pub fn fetched(&mut self, shard: ShardId, index: LogIndex, ok: bool) {
         self.shared.consensus.send(match ok {
-            true => Input::Fetched { shard, index },
-            false => Input::FetchFailed { shard, index },
+            true => ToConsensus::Fetched { shard, index },
+            false => ToConsensus::FetchFailed { shard, index },
         });
     }
 
@@ -734,7 +737,7 @@ impl SimNode {
             return Some(file.bytes);
         }
         if let Some(hosted) = self.hosted.get(&shard) {
-            hosted.inbox.send(executor::Input::CheckpointDamaged(index));
+            hosted.inbox.send(ToExecutor::CheckpointDamaged(index));
         }
         None
     }
@@ -742,14 +745,14 @@ impl SimNode {
     /// An operator wants a checkpoint.
     pub fn want_checkpoint(&mut self, shard: ShardId) {
         if let Some(hosted) = self.hosted.get(&shard) {
-            hosted.inbox.send(executor::Input::Checkpoint(None));
+            hosted.inbox.send(ToExecutor::Checkpoint(None));
         }
     }
 
     /// An order of a sentinel.
     pub fn order(&mut self, shard: ShardId, order: Order) -> PendingOrder {
         let (asker, answer) = oneshot::channel();
-        self.shared.consensus.send(Input::Order { shard, order, asker });
+        self.shared.consensus.send(ToConsensus::Order { shard, order, asker });
         PendingOrder(answer)
     }
 

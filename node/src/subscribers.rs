@@ -2,7 +2,7 @@
 //! with the link. Nothing of this is replicated; every node knows every worker's subscriptions,
 //! so that a new primary delivers from its first moment on.
 
-use crate::shared::lock;
+use crate::lock::lock;
 use holdfast_proto::frame::FrameError;
 use holdfast_proto::frame::push::{Registration, Topic};
 use holdfast_proto::glob;

@@ -23,28 +23,29 @@ pub(crate) trait Turn: Send {
     fn deadline(&self) -> Instant;
 }
 
-pub(crate) struct Turns<L: Turn> {
-    inbox: Mailbox<L::Input>,
+pub(crate) struct Turns<I: Send> {
+    inbox: Mailbox<I>,
     /// Empty before the loop begins, and when it is over.
-    seat: Mutex<Option<Seat<L>>>,
+    seat: Mutex<Option<Seat<I>>>,
 }
 
-struct Seat<L: Turn> {
-    worker: L,
+struct Seat<I: Send> {
+    worker: Box<dyn Turn<Input = I>>,
     /// Empty between turns; kept for its memory.
-    inputs: Vec<L::Input>,
+    inputs: Vec<I>,
     /// Its own thread looks up by itself then.
     thread_sleeps_until: Instant,
 }
 
-impl<L: Turn> Turns<L> {
+impl<I: Send> Turns<I> {
     /// Of a loop that is told things through `inbox`.
-    pub(crate) fn new(inbox: Mailbox<L::Input>) -> Self {
+    pub(crate) fn new(inbox: Mailbox<I>) -> Self {
         Self { inbox, seat: Mutex::new(None) }
     }
 
     /// Runs the loop until its last turn. The calling thread is its own.
-    pub(crate) fn run(&self, worker: L) {
+    pub(crate) fn run(&self, worker: impl Turn<Input = I> + 'static) {
+        let worker = Box::new(worker);
         let thread_sleeps_until = worker.deadline();
         *self.seat() = Some(Seat { worker, inputs: Vec::new(), thread_sleeps_until });
         loop {
@@ -85,13 +86,13 @@ impl<L: Turn> Turns<L> {
         self.inbox.call();
     }
 
-    fn seat(&self) -> MutexGuard<'_, Option<Seat<L>>> {
+    fn seat(&self) -> MutexGuard<'_, Option<Seat<I>>> {
         self.seat.lock().expect("no turn has panicked")
     }
 }
 
-impl<L: Turn> Seat<L> {
-    fn turn(&mut self, inbox: &Mailbox<L::Input>) -> bool {
+impl<I: Send> Seat<I> {
+    fn turn(&mut self, inbox: &Mailbox<I>) -> bool {
         inbox.take(&mut self.inputs);
         let idle = self.inputs.is_empty() && clock::instant() < self.worker.deadline();
         !idle && self.worker.turn(&mut self.inputs)
@@ -142,7 +143,7 @@ mod tests {
     }
 
     type Told = (u32, ThreadId);
-    type Running = (Mailbox<u32>, Arc<Turns<Teller>>, Receiver<Told>, thread::JoinHandle<()>);
+    type Running = (Mailbox<u32>, Arc<Turns<u32>>, Receiver<Told>, thread::JoinHandle<()>);
 
     fn start() -> Running {
         let (told, heard) = channel();

@@ -3,7 +3,8 @@
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
 
-use crate::shared::{NodeShared, ShardShared};
+use crate::shard_shared::ShardShared;
+use crate::shared::NodeShared;
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,22 +1,22 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
+mod orders;
+
+use super::Shell;
 use super::impasse::{Heard, Impasse, WayOut};
 use super::proposal::Pending;
 use super::room::Disks;
 use super::shard_clock::ShardClock;
-use super::{InternalRecord, Shell, WriteChunk};
 use crate::core::hosting;
-use crate::executor;
-use crate::host::HostEvent;
-use crate::link_server::answer_chunk;
 use crate::links::{Replies, not_primary_payload};
 use crate::mark::Place;
-use crate::shared::{Follower, ShardHandle};
+use crate::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
+use crate::records::{InternalRecord, WriteChunk, answer_chunk};
+use crate::shard_shared::Follower;
 use bytes::Bytes;
 use holdfast_consensus::deputy;
 use holdfast_consensus::{
-    CampaignError, Committed, EntryKind, ForgetError, MembershipChange, Outputs, PeerProgress,
-    ProposeError, Recovery, Replica, Role, RoleChange, StepError,
+    Committed, Outputs, ProposeError, Recovery, Replica, Role, RoleChange, StepError,
 };
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
@@ -26,11 +26,10 @@ use holdfast_proto::frame::{AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Respons
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
-use holdfast_proto::v1::order_request::Order;
+use orders::Awaited;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Entries proposed and not yet committed; beyond that writes gather into larger entries. One
 /// entry on its way and one being written keep log, network and executor busy; more only make
@@ -68,17 +67,6 @@ const HEARTBEAT_RESPONSE: u32 = 9;
 
 /// A record that is not applied by then was lost with a leadership.
 const CLOCK_RETRY: Duration = Duration::from_secs(1);
-
-/// What the host opened, for this thread to run.
-pub(crate) struct GroupParts {
-    pub(crate) replica: Replica,
-    pub(crate) handle: ShardHandle,
-    pub(crate) seed: u64,
-    pub(crate) persistence: v1::PersistenceMode,
-}
-
-/// Where the outcome of an order goes; the asker may have given up. `None`: no such replica here.
-pub(crate) type OrderAsker = oneshot::Sender<Option<v1::OrderReply>>;
 
 /// Workers whose lanes the shards drop.
 pub(crate) fn retired(topology: &v1::Topology) -> Ranges {
@@ -131,21 +119,6 @@ pub(crate) struct Group {
     absent: Vec<RaftId>,
     answers: Vec<v1::RaftMessage>,
 }
-
-/// Done, or why not and after which time it may be asked for again.
-type OrderResult = Result<(), (String, Duration)>;
-
-/// What ends an order.
-enum Awaited {
-    /// The entry of a membership change is committed, and the joint state that it may lead through
-    /// is left: before that the old majority is still needed.
-    Change { term: Term, index: LogIndex, committed: bool },
-    /// Another replica leads. `asked_in`: the term of the hand-over.
-    Transfer { to: RaftId, asked_in: Term, ticks_left: u32 },
-}
-
-/// A hand-over that has not happened after this many ticks (1 s) was aborted by the replica.
-const TRANSFER_TICKS: u32 = 20;
 
 /// Seeds of batches: splitmix64 over a random start; any sequence would do.
 struct Seeds(u64);
@@ -427,7 +400,7 @@ impl Group {
         // Those who take the places of replicas that cannot apply the log get a state from after that.
         let needed = self.impasse.applied_everywhere().filter(|_| self.serves);
         if needed.is_some_and(|applied| self.replica.status().checkpoint_index <= applied.0) {
-            self.handle.executor.send(executor::Input::Checkpoint(None));
+            self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
     }
 
@@ -586,7 +559,7 @@ impl Group {
         shell.send(shard, &mut out.messages);
         shell.writes.append(&mut out.writes);
         if let Some(meta) = out.restored.take() {
-            self.handle.executor.send(executor::Input::Restore(meta.index));
+            self.handle.executor.send(ToExecutor::Restore(meta.index));
         }
         if !out.committed.is_empty() {
             self.hand_over_committed(std::mem::take(&mut out.committed));
@@ -595,11 +568,11 @@ impl Group {
             self.take_serving(shell, serving);
         }
         for (token, index) in out.reads.drain(..) {
-            self.handle.executor.send(executor::Input::ReadPoint { token, index });
+            self.handle.executor.send(ToExecutor::ReadPoint { token, index });
         }
         if !out.reads_failed.is_empty() {
             let failed = std::mem::take(&mut out.reads_failed);
-            self.handle.executor.send(executor::Input::ReadsFailed(failed));
+            self.handle.executor.send(ToExecutor::ReadsFailed(failed));
         }
         if let Some(install) = out.install.take() {
             let leader = shell.node_of(shard, install.from);
@@ -607,7 +580,7 @@ impl Group {
             shell.event(HostEvent::Install { shard, leader, index, term });
         }
         if std::mem::take(&mut out.checkpoint_wanted) {
-            self.handle.executor.send(executor::Input::Checkpoint(None));
+            self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
         if let Some(index) = out.checkpoint_recorded.take() {
             shell.event(HostEvent::CheckpointRecorded { shard, index });
@@ -629,7 +602,7 @@ impl Group {
         faults::reach(Point::AfterCommit);
         self.unapplied.0 += committed.len();
         self.unapplied.1 += committed.iter().map(|entry| entry.data.len()).sum::<usize>();
-        self.handle.executor.send_quietly(executor::Input::Committed(committed));
+        self.handle.executor.send_quietly(ToExecutor::Committed(committed));
         let (entries, bytes) = self.unapplied;
         let many = entries >= UNAPPLIED_MAX || bytes >= UNAPPLIED_BYTES_MAX;
         if self.leads || many || self.replica.is_replaying() {
@@ -675,7 +648,7 @@ impl Group {
                 _ => None,
             });
         }
-        self.handle.executor.send(executor::Input::RoleChanged);
+        self.handle.executor.send(ToExecutor::RoleChanged);
     }
 
     fn take_serving(&mut self, shell: &mut Shell, serving: bool) {
@@ -694,7 +667,7 @@ impl Group {
         self.handle.shared.publish_lease(self.replica.lease_until());
         self.handle.shared.publish_serving(serving);
         self.publish_status();
-        self.handle.executor.send(executor::Input::RoleChanged);
+        self.handle.executor.send(ToExecutor::RoleChanged);
         if serving {
             // For links that were opened in between.
             shell.node.links.broadcast(&announcement);
@@ -728,8 +701,8 @@ impl Group {
     pub(crate) fn close(&mut self, shell: &mut Shell) {
         self.lose_leadership(shell);
         self.handle.shared.publish_role(false, self.term, NodeId(0));
-        self.handle.executor.send(executor::Input::RoleChanged);
-        self.handle.executor.send(executor::Input::Stop);
+        self.handle.executor.send(ToExecutor::RoleChanged);
+        self.handle.executor.send(ToExecutor::Stop);
     }
 
     pub(crate) fn checkpoint_taken(&mut self, now: Duration, index: LogIndex, room: &Room) {
@@ -746,158 +719,6 @@ impl Group {
         if let Err(error) = self.replica.install_snapshot(now, index) {
             tracing::info!(shard = %self.shard(), %index, %error, "checkpoint not installed");
         }
-    }
-
-    /// The members that are left are to go on without these.
-    fn vote_for(&mut self, now: Duration, shell: &Shell, lost: Vec<u64>) -> OrderResult {
-        let shard = self.shard();
-        let lost: Vec<RaftId> = lost.into_iter().map(RaftId).collect();
-        // Only who has seen the decision may act on it.
-        if let Some(listed) = lost.iter().find(|id| shell.node_of(shard, **id) != NodeId(0)) {
-            return Err((format!("replica {listed} is in the topology"), Duration::ZERO));
-        }
-        if self.absent != lost {
-            tracing::warn!(%shard, ?lost, "going on without the other copy");
-            self.absent = lost;
-        }
-        if self.leads { Ok(()) } else { self.campaign(now) }
-    }
-
-    fn campaign(&mut self, now: Duration) -> OrderResult {
-        self.replica.campaign(now).map_err(|error| match error {
-            CampaignError::Veto { retry_after } => (error.to_string(), retry_after),
-            _ => (error.to_string(), Duration::ZERO),
-        })
-    }
-
-    pub(crate) fn order(&mut self, now: Duration, shell: &Shell, order: Order, asker: OrderAsker) {
-        let refused = |reason: String| Err((reason, Duration::ZERO));
-        let result = match order {
-            Order::ForgetLeader(order) => {
-                let leader = RaftId(order.leader_raft_id);
-                let done = self.replica.forget_leader(now, Term(order.term), leader);
-                done.map_err(|error| match error {
-                    ForgetError::Veto { retry_after } => (error.to_string(), retry_after),
-                    _ => (error.to_string(), Duration::ZERO),
-                })
-            }
-            Order::Campaign(order) if self.replica.status().term == order.term => {
-                self.campaign(now)
-            }
-            Order::VoteFor(order) => self.vote_for(now, shell, order.lost),
-            Order::Campaign(_) => refused("at another term".to_owned()),
-            Order::TransferLeader(order) => {
-                let to = Some(RaftId(order.to_raft_id)).filter(|to| *to != RaftId(0));
-                match to.or_else(|| self.best_successor()) {
-                    None => Ok(()),
-                    Some(to) => match self.replica.transfer_leader(now, to) {
-                        Ok(()) => return self.await_transfer(to, asker),
-                        Err(error) => refused(error.to_string()),
-                    },
-                }
-            }
-            Order::SetAside(order) => {
-                let standstill = self.handle.shared.standstill().filter(|_| self.leads);
-                match self.impasse.order(LogIndex(order.index), standstill) {
-                    true => Ok(()),
-                    false => refused("it does not stand still there".to_owned()),
-                }
-            }
-            Order::ChangeMembership(order) => {
-                let ids = |ids: Vec<u64>| ids.into_iter().map(RaftId).collect();
-                let change = MembershipChange {
-                    add_voters: ids(order.add_voters),
-                    add_learners: ids(order.add_learners),
-                    remove: ids(order.remove),
-                };
-                match self.replica.change_membership(now, &change) {
-                    Ok((term, index)) => return self.await_change(term, index, asker),
-                    Err(error) => refused(error.to_string()),
-                }
-            }
-        };
-        self.answer(asker, result);
-    }
-
-    fn answer(&self, asker: OrderAsker, result: Result<(), (String, Duration)>) {
-        let done = result.is_ok();
-        let (reason, retry_after) = result.err().unwrap_or_default();
-        let retry_after_us = retry_after.as_micros() as u64;
-        let status = Some(self.status());
-        // The asker may have given up.
-        let _ = asker.send(Some(v1::OrderReply { done, reason, retry_after_us, status }));
-    }
-
-    /// The live voter that has most of the log; `None` unless this replica leads others.
-    fn best_successor(&self) -> Option<RaftId> {
-        let own = self.handle.shared.raft_id;
-        let peers = self.replica.progress();
-        let fit = |peer: &&PeerProgress| {
-            peer.raft_id != own && peer.voter && peer.active && !peer.snapshot
-        };
-        peers.iter().filter(fit).max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)
-    }
-
-    fn await_transfer(&mut self, to: RaftId, asker: OrderAsker) {
-        tracing::info!(shard = %self.shard(), %to, "handing leadership over");
-        let awaited = Awaited::Transfer { to, asked_in: self.term, ticks_left: TRANSFER_TICKS };
-        self.awaited.push((awaited, asker));
-    }
-
-    fn await_change(&mut self, term: Term, index: LogIndex, asker: OrderAsker) {
-        self.awaited.push((Awaited::Change { term, index, committed: false }, asker));
-    }
-
-    /// Ends the orders for which `verdict` has one: done, or why not.
-    fn end_awaited(&mut self, mut verdict: impl FnMut(&mut Awaited) -> Option<Result<(), String>>) {
-        let mut at = 0;
-        while at < self.awaited.len() {
-            let Some(result) = verdict(&mut self.awaited[at].0) else {
-                at += 1;
-                continue;
-            };
-            let (_, asker) = self.awaited.swap_remove(at);
-            self.answer(asker, result.map_err(|reason| (reason, Duration::ZERO)));
-        }
-    }
-
-    fn tick_awaited(&mut self) {
-        self.end_awaited(|awaited| match awaited {
-            Awaited::Transfer { ticks_left: 0, .. } => {
-                Some(Err("the target did not take over in time".to_owned()))
-            }
-            Awaited::Transfer { ticks_left, .. } => {
-                *ticks_left -= 1;
-                None
-            }
-            Awaited::Change { .. } => None,
-        });
-    }
-
-    fn note_committed(&mut self, entry: &Committed) {
-        self.end_awaited(|awaited| match awaited {
-            Awaited::Change { term, index, committed } if *index == entry.index => {
-                *committed = *term == entry.term && entry.kind == EntryKind::Membership;
-                let lost = || Err("another primary came in between".to_owned());
-                (!*committed).then(lost)
-            }
-            _ => None,
-        });
-    }
-
-    fn end_changes(&mut self) {
-        let joint = !self.replica.membership().voters_outgoing.is_empty();
-        let leads = self.leads;
-        self.end_awaited(|awaited| match awaited {
-            Awaited::Change { committed: true, .. } if !joint => Some(Ok(())),
-            Awaited::Change { .. } if !leads => Some(Err("leadership was lost".to_owned())),
-            _ => None,
-        });
-    }
-
-    fn status(&self) -> v1::ReplicaStatus {
-        self.publish_status();
-        self.handle.shared.status()
     }
 
     fn publish_status(&self) {

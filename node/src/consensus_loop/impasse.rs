@@ -11,7 +11,7 @@
 //! Where another replica has applied it, the record is harmless there: then that one is to lead.
 
 use crate::mark::Place;
-use crate::shared::{ShardShared, Standstill};
+use crate::shard_shared::{ShardShared, Standstill};
 use holdfast_consensus::PeerProgress;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;

@@ -12,11 +12,10 @@ mod proposal;
 mod room;
 mod shard_clock;
 
-pub(crate) use group::{Group, GroupParts, OrderAsker, recovery_of};
-pub(crate) use proposal::{InternalRecord, WriteChunk};
+pub(crate) use group::{Group, recovery_of};
 
-use crate::host::HostEvent;
 use crate::links::Replies;
+use crate::messages::{HostEvent, ToConsensus};
 use crate::shared::NodeShared;
 use crate::turns::Turn;
 use holdfast_consensus::log::writer::LogWriterHandle;
@@ -24,10 +23,9 @@ use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::bugs;
-use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
-use holdfast_proto::v1::order_request::Order;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,63 +37,6 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// A turn that takes this long delays heartbeats noticeably; it takes well under a millisecond.
 const LONG_TURN: Duration = Duration::from_millis(100);
-
-/// What the consensus thread is told.
-pub(crate) enum Input {
-    Writes(WriteChunk),
-    /// Records that the primary's executor wants in the log.
-    Internal {
-        shard: ShardId,
-        records: Vec<InternalRecord>,
-    },
-    /// A read point is wanted ([`crate::executor::Input::ReadPoint`] brings it).
-    ReadIndex {
-        shard: ShardId,
-        token: u64,
-    },
-    Applied {
-        shard: ShardId,
-        index: LogIndex,
-    },
-    /// An executor has something for the host.
-    Tell(HostEvent),
-    /// Messages of other replicas.
-    Peer(Vec<(ShardId, v1::RaftMessage)>),
-    /// Nothing can be sent to a node at present.
-    Unreachable(NodeId),
-    /// A write of the log writer is done.
-    Persisted {
-        shard: ShardId,
-        number: u64,
-    },
-    /// Appended to the mailbox by the host.
-    Open(Box<GroupParts>),
-    /// The replica is not to run here any more; answered when it is gone.
-    Close {
-        shard: ShardId,
-        done: tokio::sync::oneshot::Sender<()>,
-    },
-    Topology(Arc<v1::Topology>),
-    CheckpointTaken {
-        shard: ShardId,
-        index: LogIndex,
-    },
-    /// A checkpoint was pulled from the leader and is durable.
-    Fetched {
-        shard: ShardId,
-        index: LogIndex,
-    },
-    FetchFailed {
-        shard: ShardId,
-        index: LogIndex,
-    },
-    Order {
-        shard: ShardId,
-        order: Order,
-        asker: OrderAsker,
-    },
-    Stop,
-}
 
 /// The way to the other nodes.
 pub(crate) trait Peers: Send {
@@ -209,7 +150,7 @@ impl ConsensusLoop {
 }
 
 impl Turn for ConsensusLoop {
-    type Input = Input;
+    type Input = ToConsensus;
 
     fn deadline(&self) -> Instant {
         let Some(wake) = self.groups.values().filter_map(Group::wake_at).min() else {
@@ -220,13 +161,13 @@ impl Turn for ConsensusLoop {
     }
 
     /// Handles what came, ticks if it is time, carries out what the replicas want.
-    fn turn(&mut self, inputs: &mut Vec<Input>) -> bool {
+    fn turn(&mut self, inputs: &mut Vec<ToConsensus>) -> bool {
         let begun = clock::instant();
         let now = clock::monotonic();
         self.shell.replies.refresh(&self.shell.node.links);
         let count = inputs.len();
         for input in inputs.drain(..) {
-            if matches!(input, Input::Stop) {
+            if matches!(input, ToConsensus::Stop) {
                 return true;
             }
             self.handle(now, input);
@@ -276,66 +217,66 @@ impl ConsensusLoop {
         }
     }
 
-    fn handle(&mut self, now: Duration, input: Input) {
+    fn handle(&mut self, now: Duration, input: ToConsensus) {
         match input {
-            Input::Writes(chunk) => match self.groups.get_mut(&chunk.shard) {
+            ToConsensus::Writes(chunk) => match self.groups.get_mut(&chunk.shard) {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
                 None => group::refuse_chunk(&mut self.shell.replies, &chunk),
             },
-            Input::Internal { shard, records } => {
+            ToConsensus::Internal { shard, records } => {
                 self.with(shard, |group, _| group.take_internal(&records));
             }
-            Input::ReadIndex { shard, token } => {
+            ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));
             }
-            Input::Tell(event) => self.shell.event(event),
-            Input::Applied { shard, index } => {
+            ToConsensus::Tell(event) => self.shell.event(event),
+            ToConsensus::Applied { shard, index } => {
                 self.with(shard, |group, _| group.replica.applied(now, index));
             }
-            Input::Persisted { shard, number } => {
+            ToConsensus::Persisted { shard, number } => {
                 self.with(shard, |group, _| group.replica.persisted(now, number));
             }
-            Input::Peer(messages) => {
+            ToConsensus::Peer(messages) => {
                 for (shard, message) in messages {
                     self.with(shard, |group, shell| group.step(now, shell, message));
                 }
             }
-            Input::Unreachable(node) => {
+            ToConsensus::Unreachable(node) => {
                 let places = std::mem::take(&mut self.shell.places);
                 for ((shard, replica), _) in places.iter().filter(|(_, place)| **place == node) {
                     self.with(*shard, |group, _| group.replica.report_unreachable(*replica));
                 }
                 self.shell.places = places;
             }
-            Input::Open(parts) => {
+            ToConsensus::Open(parts) => {
                 let group = Group::new(*parts);
                 self.groups.insert(group.shard(), group);
             }
-            Input::Close { shard, done } => {
+            ToConsensus::Close { shard, done } => {
                 if let Some(mut group) = self.groups.remove(&shard) {
                     group.close(&mut self.shell);
                 }
                 // The host may be gone.
                 let _ = done.send(());
             }
-            Input::Topology(topology) => self.take_topology(now, &topology),
-            Input::CheckpointTaken { shard, index } => {
+            ToConsensus::Topology(topology) => self.take_topology(now, &topology),
+            ToConsensus::CheckpointTaken { shard, index } => {
                 self.with(shard, |group, shell| {
                     group.checkpoint_taken(now, index, &shell.node.room);
                 });
             }
-            Input::Fetched { shard, index } => {
+            ToConsensus::Fetched { shard, index } => {
                 self.with(shard, |group, _| group.fetched(now, index));
             }
-            Input::FetchFailed { shard, index } => {
+            ToConsensus::FetchFailed { shard, index } => {
                 self.with(shard, |group, _| group.replica.install_failed(now, index));
             }
-            Input::Order { shard, order, asker } => match self.groups.get_mut(&shard) {
+            ToConsensus::Order { shard, order, asker } => match self.groups.get_mut(&shard) {
                 Some(group) => group.order(now, &self.shell, order, asker),
                 // The asker may have given up.
                 None => drop(asker.send(None)),
             },
-            Input::Stop => {}
+            ToConsensus::Stop => {}
         }
     }
 
@@ -383,12 +324,12 @@ pub(crate) struct FromPeers(pub(crate) Arc<NodeShared>);
 
 impl TransportEvents for FromPeers {
     fn received(&self, _from_node: u64, messages: Vec<(ShardId, v1::RaftMessage)>) {
-        self.0.consensus.send_quietly(Input::Peer(messages));
+        self.0.consensus.send_quietly(ToConsensus::Peer(messages));
         self.0.turns.help();
     }
 
     /// Also told in the middle of a turn.
     fn unreachable(&self, node: u64) {
-        self.0.consensus.send(Input::Unreachable(NodeId(node)));
+        self.0.consensus.send(ToConsensus::Unreachable(NodeId(node)));
     }
 }

@@ -1,135 +1,10 @@
 //! What becomes a log entry.
 
-use crate::link_server::CHUNK_BYTES_MAX;
-use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits};
-use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, UnblockReason,
-};
-use holdfast_proto::ids::{ShardId, WorkerId};
-use holdfast_proto::resp::encode;
-use holdfast_proto::slot::Slot;
+use crate::records::{CHUNK_BYTES_MAX, InternalRecord, WriteChunk};
+use bytes::Bytes;
+use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader};
+use holdfast_proto::ids::ShardId;
 use std::collections::VecDeque;
-
-/// Writes for one shard as a link handed them over: room for a batch header, then whole records.
-pub(crate) struct WriteChunk {
-    pub(crate) shard: ShardId,
-    pub(crate) data: BytesMut,
-    pub(crate) count: u32,
-}
-
-impl WriteChunk {
-    /// Room for the header and for a first record. No more: entries are kept for a while, and most have one
-    /// small record.
-    pub(crate) fn begin(record_len: usize) -> BytesMut {
-        let mut data = BytesMut::with_capacity(BATCH_HEADER_LEN + record_len);
-        data.put_bytes(0, BATCH_HEADER_LEN);
-        data
-    }
-
-    pub(crate) fn records(&self) -> &[u8] {
-        &self.data[BATCH_HEADER_LEN..]
-    }
-}
-
-/// A record of [`WorkerId::SHARD`].
-pub(crate) struct InternalRecord(Vec<u8>);
-
-impl InternalRecord {
-    pub(crate) fn tick() -> Self {
-        Self::new(RecordOp::Tick, 0, Slot::default(), 0, &[])
-    }
-
-    /// The clock is this far ahead of the shard's time from now on.
-    pub(crate) fn set_clock(ahead_ms: i64) -> Self {
-        Self::new(RecordOp::SetClock, 0, Slot::default(), 0, &ahead_ms.to_le_bytes())
-    }
-
-    /// Encodings have these limits from now on.
-    pub(crate) fn set_limits(limits: &EncodingLimits) -> Self {
-        Self::new(RecordOp::SetLimits, 0, Slot::default(), 0, &limits.to_bytes())
-    }
-
-    /// A digest of about so many elements, from there on.
-    pub(crate) fn audit(from: AuditPosition, elements: u32) -> Self {
-        let mut body = from.to_bytes().to_vec();
-        body.extend_from_slice(&elements.to_le_bytes());
-        Self::new(RecordOp::Audit, 0, Slot::default(), 0, &body)
-    }
-
-    /// Ends the wait of (`worker`, `slot`, `seq`), whose time is over.
-    pub(crate) fn unblock(worker: WorkerId, slot: Slot, seq: u64) -> Self {
-        let mut body = [0; 9];
-        body[..8].copy_from_slice(&seq.to_le_bytes());
-        body[8] = UnblockReason::Timeout as u8;
-        Self::new(RecordOp::Unblock, 0, slot, worker.0, &body)
-    }
-
-    pub(crate) fn expire<'a>(
-        db: u16,
-        slot: Slot,
-        keys: impl ExactSizeIterator<Item = &'a [u8]>,
-    ) -> Self {
-        let mut body = Vec::new();
-        encode::command(&mut body, keys);
-        Self::new(RecordOp::Expire, db, slot, 0, &body)
-    }
-
-    /// Deletes fields of a hash.
-    pub(crate) fn expire_fields(due: &DueFields) -> Self {
-        let mut body = Vec::new();
-        let names = std::iter::once(&due.key[..]).chain(due.fields.iter().map(Vec::as_slice));
-        encode::command(&mut body, names.collect::<Vec<_>>().into_iter());
-        Self::new(RecordOp::ExpireFields, due.db, due.slot, 0, &body)
-    }
-
-    /// Gives up keys of one slot.
-    pub(crate) fn evict<'a>(
-        db: u16,
-        slot: Slot,
-        keys: impl ExactSizeIterator<Item = &'a [u8]>,
-    ) -> Self {
-        let mut body = Vec::new();
-        encode::command(&mut body, keys);
-        Self::new(RecordOp::Evict, db, slot, 0, &body)
-    }
-
-    /// Ends a recovery; see [`RecordOp::Recover`].
-    pub(crate) fn recover() -> Self {
-        Self::new(RecordOp::Recover, 0, Slot::default(), 0, &[])
-    }
-
-    /// Deletes all data.
-    pub(crate) fn flush() -> Self {
-        let mut body = Vec::new();
-        encode::command(&mut body, [&b"FLUSHALL"[..]].into_iter());
-        Self::new(RecordOp::Command, 0, Slot::default(), 0, &body)
-    }
-
-    pub(crate) fn retire(first: u64, last: u64) -> Self {
-        let body = [first.to_le_bytes(), last.to_le_bytes()].concat();
-        Self::new(RecordOp::RetireWorker, 0, Slot::default(), 0, &body)
-    }
-
-    fn new(op: RecordOp, db: u16, slot: Slot, tag: u64, body: &[u8]) -> Self {
-        let header = RecordHeader {
-            op,
-            flags: 0,
-            db,
-            slot,
-            worker: WorkerId::SHARD,
-            seq: 0,
-            first_unacked: 0,
-            after: None,
-            tag,
-            body_len: body.len() as u32,
-        };
-        let mut record = Vec::with_capacity(RECORD_HEADER_LEN + body.len());
-        header.encode(&mut record);
-        record.extend_from_slice(body);
-        Self(record)
-    }
-}
 
 /// What waits to be proposed for one shard, in order of arrival.
 #[derive(Default)]
@@ -205,8 +80,9 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Buf;
-    use holdfast_proto::frame::split_record;
+    use bytes::{Buf, BufMut};
+    use holdfast_proto::frame::{RecordOp, split_record};
+    use holdfast_proto::slot::Slot;
 
     #[test]
     fn what_waits_becomes_one_entry_in_order() {

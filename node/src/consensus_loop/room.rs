@@ -1,7 +1,7 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time.
 
 use super::{Group, Shell};
-use crate::host::HostEvent;
+use crate::messages::HostEvent;
 use holdfast_consensus::PeerProgress;
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::RaftId;

@@ -3,7 +3,6 @@
 //! The topology says what should be here, [`Input`] what came of it, [`Effect`] what is to be done
 //! next. Opening and closing take their time; meanwhile the topology may have changed again.
 
-use crate::open::OpenError;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +82,19 @@ pub(crate) enum Effect {
         shard: ShardId,
         result: Result<(), String>,
     },
+}
+
+/// Why a replica does not run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    /// It may have lost acknowledged entries; the sentinels replace it.
+    #[error("{0}")]
+    Amnesia(String),
+    /// Only a newer build understands it.
+    #[error("{0}")]
+    Newer(String),
+    #[error("{0:#}")]
+    Other(#[from] anyhow::Error),
 }
 
 /// A replica that is to run here.

@@ -3,11 +3,11 @@
 //! comes, until the group decides (`consensus_loop/impasse.rs`).
 
 use super::Executor;
-use crate::consensus_loop;
 use crate::core::hosting;
-use crate::host::HostEvent;
+use crate::lock::lock;
 use crate::mark::{Mark, Note, Place};
-use crate::shared::{Standstill, lock};
+use crate::messages::{HostEvent, ToConsensus};
+use crate::shard_shared::Standstill;
 use bytes::Bytes;
 use holdfast_consensus::Committed;
 use holdfast_proto::acl;
@@ -282,7 +282,7 @@ impl Executor {
         }
         self.stopped = true;
         let told = hosting::Input::BeginAgain { shard, raft_id };
-        self.node.consensus.send(consensus_loop::Input::Tell(HostEvent::Replica(told)));
+        self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
     }
 
     pub(super) fn refuse(
@@ -302,7 +302,7 @@ impl Executor {
                 text: describe(header, body),
                 record: Bytes::copy_from_slice(body),
             };
-            self.node.consensus.send(consensus_loop::Input::Tell(event));
+            self.node.consensus.send(ToConsensus::Tell(event));
         }
     }
 }

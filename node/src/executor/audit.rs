@@ -4,7 +4,8 @@
 
 use super::Executor;
 use super::duties::may_propose;
-use crate::consensus_loop::{Input as ToConsensus, InternalRecord};
+use crate::messages::ToConsensus;
+use crate::records::InternalRecord;
 use holdfast_engine::AuditPosition;
 use holdfast_platform::clock;
 use holdfast_proto::ids::LogIndex;

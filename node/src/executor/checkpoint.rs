@@ -1,17 +1,15 @@
 //! Taking checkpoints: the executor serialises a slice between two turns, a short-lived thread
 //! writes it. The engine keeps the state of the moment at which the checkpoint began.
 
-use super::{Executor, Input};
-use crate::checkpoint_files::{self, CheckpointFile, Writer};
-use crate::consensus_loop;
-use crate::mailbox::Mailbox;
-use crate::mark::{Life, Mark};
-use crate::open;
-use crossbeam_channel::{Receiver, Sender, bounded};
-use holdfast_engine::{CheckpointStep, Engine, EngineConfig};
+use super::Executor;
+use crate::checkpoint_disk::{Slice, Target};
+use crate::checkpoint_files::CheckpointFile;
+use crate::messages::ToConsensus;
+use crossbeam_channel::{Sender, bounded};
+use holdfast_engine::{CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::Room;
-use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -36,80 +34,6 @@ const RETRY_AFTER_DEATH: Duration = Duration::from_secs(60);
 const SAVE_POINTS: [(u64, u64); 3] = [(900, 1), (300, 10), (60, 10_000)];
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
-
-/// Where a checkpoint goes.
-pub(crate) struct Target {
-    pub(crate) folder: PathBuf,
-    pub(crate) shard: ShardId,
-    /// The last one that the log records: what is older may go if room is needed.
-    pub(crate) recorded: LogIndex,
-}
-
-/// A part of a checkpoint on its way to the disk.
-pub(crate) enum Slice {
-    Bytes(Vec<u8>),
-    /// The last one: what the checkpoint is a state of.
-    End(LogIndex),
-}
-
-/// Where checkpoints are written to and loaded from, and what an executor is doing is marked.
-pub(crate) trait CheckpointDisk: Send + Sync {
-    /// Writes the slices to come; `inbox` is told how it ended, unless they end without
-    /// [`Slice::End`].
-    fn write(
-        &self,
-        target: Target,
-        slices: Receiver<Slice>,
-        inbox: Mailbox<Input>,
-    ) -> std::io::Result<()>;
-
-    /// Loads the checkpoint at `index`, every byte checked.
-    fn load(
-        &self,
-        folder: &Path,
-        shard: ShardId,
-        index: LogIndex,
-        config: EngineConfig,
-    ) -> anyhow::Result<Engine>;
-
-    /// The mark of a replica that goes on after `applied`.
-    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark;
-}
-
-/// The real one: files, each written by a thread of its own.
-pub(crate) struct Files;
-
-impl CheckpointDisk for Files {
-    fn write(
-        &self,
-        target: Target,
-        slices: Receiver<Slice>,
-        inbox: Mailbox<Input>,
-    ) -> std::io::Result<()> {
-        let thread = std::thread::Builder::new().name(format!("checkpoint-{}", target.shard));
-        thread.spawn(move || write_slices(&target, &slices, &inbox)).map(drop)
-    }
-
-    fn load(
-        &self,
-        folder: &Path,
-        shard: ShardId,
-        index: LogIndex,
-        config: EngineConfig,
-    ) -> anyhow::Result<Engine> {
-        open::load_checkpoint(folder, shard, index, config)
-    }
-
-    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
-        let found = Life::of_this_process().and_then(|life| Ok((Mark::of_folder(folder)?, life)));
-        let (mark, life) = found.unwrap_or_else(|error| {
-            tracing::warn!(%error, "if a record ends this process, the next one will not know which");
-            (Mark::forgetful(), Life::default())
-        });
-        mark.open(raft_id, life, applied);
-        mark
-    }
-}
 
 enum State {
     Idle,
@@ -318,7 +242,7 @@ impl Executor {
                 let shard = self.shared.shard;
                 tracing::info!(%shard, index = %file.index, bytes = file.len_bytes, "checkpoint taken");
                 let index = file.index;
-                self.node.consensus.send(consensus_loop::Input::CheckpointTaken { shard, index });
+                self.node.consensus.send(ToConsensus::CheckpointTaken { shard, index });
             }
             Err(reason) => {
                 tracing::error!(shard = %self.shared.shard, reason, "a checkpoint was given up");
@@ -329,25 +253,4 @@ impl Executor {
             }
         }
     }
-}
-
-fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<Input>) {
-    match try_write(target, slices) {
-        Ok(Some(file)) => inbox.send(Input::CheckpointEnded(Ok(file))),
-        Ok(None) => {}
-        Err(error) => inbox.send(Input::CheckpointEnded(Err(error.to_string()))),
-    }
-}
-
-/// `None`: the executor gave the checkpoint up.
-fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
-    checkpoint_files::make_room(&target.folder, target.recorded)?;
-    let mut writer = Writer::create(&target.folder, "taken")?;
-    while let Ok(slice) = slices.recv() {
-        match slice {
-            Slice::Bytes(bytes) => writer.write(&bytes)?,
-            Slice::End(index) => return writer.finish(index).map(Some),
-        }
-    }
-    Ok(None)
 }

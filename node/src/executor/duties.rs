@@ -1,8 +1,10 @@
 //! What the primary puts into the log by itself: ends of waits, expired keys, the passing of time.
 
 use super::Executor;
-use crate::consensus_loop::{Input as ToConsensus, InternalRecord};
-use crate::shared::{Follower, NodeShared, ShardShared};
+use crate::messages::ToConsensus;
+use crate::records::InternalRecord;
+use crate::shard_shared::{Follower, ShardShared};
+use crate::shared::NodeShared;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;

@@ -12,7 +12,7 @@
 
 use super::Executor;
 use crate::links::{begin_answer, finish_answer};
-use crate::shared::Follower;
+use crate::shard_shared::Follower;
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::frame::{AnswerStatus, ReadHeader};

@@ -6,7 +6,7 @@
 
 mod aside;
 mod audit;
-pub(crate) mod checkpoint;
+mod checkpoint;
 mod duties;
 mod info;
 mod memory;
@@ -16,18 +16,16 @@ mod slowlog;
 mod tracking;
 mod trials;
 
-use crate::checkpoint_files::CheckpointFile;
-use crate::consensus_loop;
 use crate::core::hosting;
-use crate::host::HostEvent;
 use crate::links::Replies;
 use crate::mailbox::Mailbox;
 use crate::mark::{Mark, Place, blame_panics_on};
-use crate::shared::{NodeShared, ShardShared};
+use crate::messages::{HostEvent, ToConsensus, ToExecutor};
+use crate::shard_shared::ShardShared;
+use crate::shared::NodeShared;
 use crate::watchdog;
 use aside::{Aside, Kept, Treatment};
 use audit::Audits;
-use bytes::Bytes;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind};
@@ -37,8 +35,7 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_proto::bugs;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, ReadHeader, RecordHeader, RecordOp,
-    sets_aside,
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, sets_aside,
 };
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::parameters::ClusterSettings;
@@ -46,7 +43,6 @@ use holdfast_proto::v1;
 use memory::MemoryLimit;
 use reads::Reads;
 use slowlog::Slowlog;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,61 +50,19 @@ use std::time::{Duration, Instant};
 use tracking::Tracked;
 use trials::Trials;
 
+/// Executors run scripts, whose values nest deeper than the default of 2 MiB is meant for.
+pub(crate) const EXECUTOR_STACK_BYTES: usize = 8 * 1024 * 1024;
+
 /// How often a primary looks for due keys and waits, and parked reads are looked through.
 pub(crate) const DUTY_PERIOD: Duration = Duration::from_millis(100);
 /// The same without anything that could fall due.
 const IDLE_DUTY_PERIOD: Duration = Duration::from_secs(1);
 
-/// What the executor is told.
-pub(crate) enum Input {
-    /// Entries to apply, following on the last ones.
-    Committed(Vec<Committed>),
-    Reads(ReadBatch),
-    /// A record with [`holdfast_proto::frame::flags::LONG`].
-    LongScript(Bytes),
-    /// Reads parked under this token may be served once `index` is applied.
-    ReadPoint {
-        token: u64,
-        index: LogIndex,
-    },
-    /// The replica became or ceased to be the primary; the shared state says which.
-    RoleChanged,
-    /// A checkpoint is wanted for log compaction, a lagging replica or an operator. The answer,
-    /// if wanted, comes when the file is durable.
-    Checkpoint(Option<tokio::sync::oneshot::Sender<LogIndex>>),
-    CheckpointEnded(Result<CheckpointFile, String>),
-    /// The file of this checkpoint is not what was written: another one must take its place.
-    CheckpointDamaged(LogIndex),
-    /// These read tokens get no point: the leadership went.
-    ReadsFailed(Vec<u64>),
-    /// A checkpoint that was pulled from the leader takes the place of the state.
-    Restore(LogIndex),
-    /// Cluster-wide settings (Redis parameter names).
-    Settings(Arc<v1::ClusterSpec>),
-    /// Digest and the index that it belongs to.
-    Digest(tokio::sync::oneshot::Sender<(Vec<u8>, LogIndex)>),
-    Stop,
-}
-
-/// Reads that came in one turn on one link.
-pub(crate) struct ReadBatch {
-    pub(crate) worker: WorkerId,
-    /// What was received; `body` ranges lie in it.
-    pub(crate) frames: Bytes,
-    pub(crate) items: Vec<ReadItem>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct ReadItem {
-    pub(crate) header: ReadHeader,
-    pub(crate) body: Range<u32>,
-}
-
 /// What an executor starts with.
 pub(crate) struct Start {
     pub(crate) node: Arc<NodeShared>,
     pub(crate) shared: Arc<ShardShared>,
-    pub(crate) inbox: Mailbox<Input>,
+    pub(crate) inbox: Mailbox<ToExecutor>,
     pub(crate) engine: Engine,
     /// The index of the state in `engine`.
     pub(crate) applied: LogIndex,
@@ -119,7 +73,7 @@ pub(crate) struct Start {
 pub(crate) struct Executor {
     node: Arc<NodeShared>,
     shared: Arc<ShardShared>,
-    inbox: Mailbox<Input>,
+    inbox: Mailbox<ToExecutor>,
     engine: Engine,
     applied: LogIndex,
     mark: Mark,
@@ -128,7 +82,7 @@ pub(crate) struct Executor {
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
     lost: bool,
-    /// Whether answers go out: the role as of the last [`Input::RoleChanged`] or batch.
+    /// Whether answers go out: the role as of the last [`ToExecutor::RoleChanged`] or batch.
     primary: bool,
     replies: Replies,
     outcomes: Outcomes,
@@ -207,13 +161,13 @@ impl Executor {
     }
 
     /// Handles what came, then does what time demands.
-    pub(crate) fn turn(&mut self, inputs: &mut Vec<Input>, next_duty: &mut Instant) {
+    pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.mark.turn();
         self.reads.long_turn = false;
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
         for input in &*inputs {
-            if let Input::Committed(entries) = input {
+            if let ToExecutor::Committed(entries) = input {
                 self.look_ahead(entries);
             }
         }
@@ -299,24 +253,24 @@ impl Executor {
         (&self.engine, self.applied)
     }
 
-    fn handle(&mut self, input: Input) {
+    fn handle(&mut self, input: ToExecutor) {
         match input {
-            Input::Committed(entries) => self.apply(entries),
-            Input::Reads(batch) => self.take_reads(batch),
-            Input::LongScript(record) => self.take_long_script(record),
-            Input::ReadPoint { token, index } => self.take_read_point(token, index),
-            Input::RoleChanged => self.take_role(),
-            Input::Checkpoint(answer) => self.checkpoint.want(answer),
-            Input::CheckpointEnded(result) => self.end_checkpoint(result),
-            Input::CheckpointDamaged(index) => self.checkpoint.damaged(index),
-            Input::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
-            Input::Restore(index) => self.restore(index),
-            Input::Settings(spec) => self.take_settings(&spec),
-            Input::Digest(answer) => {
+            ToExecutor::Committed(entries) => self.apply(entries),
+            ToExecutor::Reads(batch) => self.take_reads(batch),
+            ToExecutor::LongScript(record) => self.take_long_script(record),
+            ToExecutor::ReadPoint { token, index } => self.take_read_point(token, index),
+            ToExecutor::RoleChanged => self.take_role(),
+            ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
+            ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),
+            ToExecutor::CheckpointDamaged(index) => self.checkpoint.damaged(index),
+            ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
+            ToExecutor::Restore(index) => self.restore(index),
+            ToExecutor::Settings(spec) => self.take_settings(&spec),
+            ToExecutor::Digest(answer) => {
                 // The asker may have given up.
                 let _ = answer.send((self.engine.digest().to_vec(), self.applied));
             }
-            Input::Stop => self.stopped = true,
+            ToExecutor::Stop => self.stopped = true,
         }
     }
 
@@ -353,7 +307,7 @@ impl Executor {
         self.replies.flush();
         // The consensus thread need not know at once, except before it can serve.
         let shard = self.shared.shard;
-        let applied = consensus_loop::Input::Applied { shard, index: self.applied };
+        let applied = ToConsensus::Applied { shard, index: self.applied };
         let awaited = self.shared.wake_when_applied.swap(false, Ordering::SeqCst);
         if awaited || (self.primary && !self.shared.is_serving()) {
             self.node.consensus.send(applied);
@@ -456,7 +410,7 @@ impl Executor {
         let (shard, raft_id) = (self.shared.shard, self.shared.raft_id);
         let reason = format!("log entry {index} cannot be applied: {why}");
         let told = hosting::Input::Unreadable { shard, raft_id, reason };
-        self.node.consensus.send(consensus_loop::Input::Tell(HostEvent::Replica(told)));
+        self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
     }
 
     fn note_role(&mut self) {
@@ -513,7 +467,7 @@ impl Executor {
         self.checkpoint.restored(index);
         self.publish();
         let shard = self.shared.shard;
-        self.node.consensus.send(consensus_loop::Input::Applied { shard, index });
+        self.node.consensus.send(ToConsensus::Applied { shard, index });
     }
 
     fn take_settings(&mut self, spec: &v1::ClusterSpec) {

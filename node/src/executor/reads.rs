@@ -5,9 +5,10 @@
 //! came) may be served from any later applied state: everything acknowledged before that point is
 //! in it. So a parked read is never confirmed a second time.
 
-use super::{Executor, ReadBatch};
-use crate::consensus_loop::{Input as ToConsensus, InternalRecord};
+use super::Executor;
 use crate::links::{abandon_answer, begin_answer, finish_answer};
+use crate::messages::{ReadBatch, ReadItem, ToConsensus};
+use crate::records::InternalRecord;
 use bytes::Bytes;
 use holdfast_engine::{Coming, Engine, Lookahead, ReadOutcome, reads_by_script};
 use holdfast_platform::{clock, faults};
@@ -84,7 +85,7 @@ impl Executor {
         self.shared.reads_came.store(true, Ordering::Relaxed);
         self.shared.counters.reads.fetch_add(batch.items.len() as u64, Ordering::Relaxed);
         // A message must not overtake one that waits: whoever reads a channel sees an order.
-        let publishes = |item: &super::ReadItem| item.header.op == ReadOp::Publish;
+        let publishes = |item: &ReadItem| item.header.op == ReadOp::Publish;
         let in_order = !batch.items.iter().any(publishes) || !self.reads.holds_message();
         if !in_order || !self.shared.lease_holds(clock::monotonic()) {
             return self.park_for_round(batch);
@@ -92,9 +93,8 @@ impl Executor {
         self.watch_for_others();
         let now_ms = self.engine.time_ms().max(self.shared.now_ms());
         let mut clock = clock::instant();
-        let body_of = |item: &super::ReadItem| {
-            &batch.frames[item.body.start as usize..item.body.end as usize]
-        };
+        let body_of =
+            |item: &ReadItem| &batch.frames[item.body.start as usize..item.body.end as usize];
         let coming = batch.items.iter().map(|item| {
             let ReadHeader { op, db, slot, .. } = item.header;
             (op == ReadOp::Command).then(|| Coming { db, slot, request: body_of(item) })
@@ -126,7 +126,7 @@ impl Executor {
 
     fn park_for_round(&mut self, batch: ReadBatch) {
         let since = clock::instant();
-        let park = |item: super::ReadItem| Parked {
+        let park = |item: ReadItem| Parked {
             worker: batch.worker,
             header: item.header,
             body: batch.frames.slice(item.body.start as usize..item.body.end as usize),

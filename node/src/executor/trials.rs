@@ -4,10 +4,10 @@
 //! Whoever waits for a trial is told ten times a second that it is not over, and asks again. So nobody has to say when
 //! a client leaves or a proxy dies: a trial of which nobody asks any more ends.
 
+use super::EXECUTOR_STACK_BYTES;
 use super::Executor;
-use crate::consensus_loop::{self, WriteChunk};
-use crate::host::EXECUTOR_STACK_BYTES;
-use crate::link_server::add_record;
+use crate::messages::ToConsensus;
+use crate::records::{WriteChunk, add_record};
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::{Lender, Lent, Trial};
 use holdfast_platform::clock;
@@ -140,7 +140,7 @@ impl Executor {
         }
         self.shared.queued_bytes.fetch_add(data.len(), Ordering::Relaxed);
         let chunk = WriteChunk { shard: self.shared.shard, data, count: 1 };
-        self.node.consensus.send(consensus_loop::Input::Writes(chunk));
+        self.node.consensus.send(ToConsensus::Writes(chunk));
     }
 }
 

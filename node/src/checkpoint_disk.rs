@@ -1,0 +1,140 @@
+//! Where an executor's checkpoints go to and come from: files, or the disk of the simulation.
+
+use crate::checkpoint_files::{self, CheckedReader, CheckpointFile, Writer};
+use crate::loads::Loads;
+use crate::mailbox::Mailbox;
+use crate::mark::{Life, Mark};
+use crate::messages::ToExecutor;
+use anyhow::Context;
+use crossbeam_channel::Receiver;
+use holdfast_engine::{Engine, EngineConfig};
+use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+/// Where a checkpoint goes.
+pub(crate) struct Target {
+    pub(crate) folder: PathBuf,
+    pub(crate) shard: ShardId,
+    /// The last one that the log records: what is older may go if room is needed.
+    pub(crate) recorded: LogIndex,
+}
+
+/// A part of a checkpoint on its way to the disk.
+pub(crate) enum Slice {
+    Bytes(Vec<u8>),
+    /// The last one: what the checkpoint is a state of.
+    End(LogIndex),
+}
+
+/// Where checkpoints are written to and loaded from, and what an executor is doing is marked.
+pub(crate) trait CheckpointDisk: Send + Sync {
+    /// Writes the slices to come; `inbox` is told how it ended, unless they end without
+    /// [`Slice::End`].
+    fn write(
+        &self,
+        target: Target,
+        slices: Receiver<Slice>,
+        inbox: Mailbox<ToExecutor>,
+    ) -> std::io::Result<()>;
+
+    /// Loads the checkpoint at `index`, every byte checked.
+    fn load(
+        &self,
+        folder: &Path,
+        shard: ShardId,
+        index: LogIndex,
+        config: EngineConfig,
+    ) -> anyhow::Result<Engine>;
+
+    /// The mark of a replica that goes on after `applied`.
+    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark;
+}
+
+/// The real one: files, each written by a thread of its own.
+pub(crate) struct Files;
+
+impl CheckpointDisk for Files {
+    fn write(
+        &self,
+        target: Target,
+        slices: Receiver<Slice>,
+        inbox: Mailbox<ToExecutor>,
+    ) -> std::io::Result<()> {
+        let thread = std::thread::Builder::new().name(format!("checkpoint-{}", target.shard));
+        thread.spawn(move || write_slices(&target, &slices, &inbox)).map(drop)
+    }
+
+    fn load(
+        &self,
+        folder: &Path,
+        shard: ShardId,
+        index: LogIndex,
+        config: EngineConfig,
+    ) -> anyhow::Result<Engine> {
+        load_checkpoint(folder, shard, index, config)
+    }
+
+    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
+        let found = Life::of_this_process().and_then(|life| Ok((Mark::of_folder(folder)?, life)));
+        let (mark, life) = found.unwrap_or_else(|error| {
+            tracing::warn!(%error, "if a record ends this process, the next one will not know which");
+            (Mark::forgetful(), Life::default())
+        });
+        mark.open(raft_id, life, applied);
+        mark
+    }
+}
+
+fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<ToExecutor>) {
+    match try_write(target, slices) {
+        Ok(Some(file)) => inbox.send(ToExecutor::CheckpointEnded(Ok(file))),
+        Ok(None) => {}
+        Err(error) => inbox.send(ToExecutor::CheckpointEnded(Err(error.to_string()))),
+    }
+}
+
+/// `None`: the executor gave the checkpoint up.
+fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
+    checkpoint_files::make_room(&target.folder, target.recorded)?;
+    let mut writer = Writer::create(&target.folder, "taken")?;
+    while let Ok(slice) = slices.recv() {
+        match slice {
+            Slice::Bytes(bytes) => writer.write(&bytes)?,
+            Slice::End(index) => return writer.finish(index).map(Some),
+        }
+    }
+    Ok(None)
+}
+
+/// Loads the checkpoint at `index`, every byte checked.
+pub(crate) fn load_checkpoint(
+    folder: &Path,
+    shard: ShardId,
+    index: LogIndex,
+    config: EngineConfig,
+) -> anyhow::Result<Engine> {
+    let begun = Instant::now();
+    let files = checkpoint_files::list(folder)?;
+    let file = files.into_iter().find(|file| file.index == index);
+    let file = file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"))?;
+    let load = || load_file(folder, &file, config);
+    let engine = match Life::of_this_process().and_then(|life| Loads::of(folder, life)) {
+        Ok(loads) => loads.watch(load),
+        Err(error) => {
+            tracing::warn!(%shard, %error, "if the checkpoint ends this process, the next one will not know");
+            load()
+        }
+    };
+    let engine = engine.with_context(|| format!("{shard}: load the checkpoint at {index}"))?;
+    let ms = begun.elapsed().as_millis() as u64;
+    tracing::info!(%shard, %index, bytes = file.len_bytes, ms, "checkpoint loaded");
+    Ok(engine)
+}
+
+fn load_file(folder: &Path, file: &CheckpointFile, config: EngineConfig) -> anyhow::Result<Engine> {
+    let mut reader = CheckedReader::open(folder, file)?;
+    let engine = Engine::load(config, &mut reader)?;
+    reader.verify()?;
+    Ok(engine)
+}

@@ -1,0 +1,397 @@
+//! What the consensus loop and the executor of a replica publish for other threads.
+
+use crate::lock::lock;
+use crate::mark::{Mark, Place, UNKNOWN};
+use bytes::Bytes;
+use holdfast_engine::{BusyScript, Engine, EngineConfig};
+use holdfast_proto::bugs;
+use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
+use holdfast_proto::v1;
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering, fence,
+};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+/// Longer than sentinels need for anything: the log is not archived any more.
+const ARCHIVE_SILENCE_MAX: Duration = Duration::from_secs(3600);
+
+/// One replica as the consensus thread and the executor publish it.
+pub(crate) struct ShardShared {
+    pub(crate) shard: ShardId,
+    pub(crate) raft_id: RaftId,
+    /// By the consensus thread: this replica is the leader (serving or not yet).
+    leader: AtomicBool,
+    /// By the consensus thread: leader, and an entry of its own term is applied.
+    serving: AtomicBool,
+    term: AtomicU64,
+    /// Node of the leader that this replica knows; 0: none.
+    leader_node: AtomicU64,
+    /// The time of the last entry in the log when the replica was opened; 0: not known.
+    opened_at_ms: u64,
+    /// The lease is valid while [`holdfast_platform::clock::monotonic`] is below this; 0: no lease.
+    lease_until_us: AtomicU64,
+    /// By the executor.
+    applied_index: AtomicU64,
+    /// By the executor: the last entry that it has begun to apply, in any life of this replica.
+    reached: AtomicU64,
+    standstill: Mutex<Option<Standstill>>,
+    /// By the executor.
+    pub(crate) mark: OnceLock<Mark>,
+    /// How the kernel calls its thread.
+    pub(crate) thread: OnceLock<String>,
+    /// By the executor: it loads a checkpoint, which takes as long as it takes.
+    pub(crate) loads: AtomicBool,
+    cluster_time_ms: AtomicU64,
+    clock_ahead_ms: AtomicI64,
+    level: AtomicU16,
+    /// By the consensus thread of a primary: from [`holdfast_platform::clock::monotonic`] to the shard's time, µs.
+    time_distance_us: AtomicI64,
+    pub(crate) keys: AtomicU64,
+    pub(crate) used_memory: AtomicU64,
+    pub(crate) checkpoint_index: AtomicU64,
+    /// By the host: the last checkpoint that the log records.
+    pub(crate) checkpoint_recorded: AtomicU64,
+    /// With what its engine was made.
+    pub(crate) engine: OnceLock<EngineConfig>,
+    /// Up to where the log is archived, and when that was last heard.
+    archived: Mutex<Option<(LogIndex, Duration)>>,
+    /// By the executor, for metrics.
+    pub(crate) counters: Counters,
+    /// Bytes of writes that wait for the consensus thread: the link server stops reading above a
+    /// bound.
+    pub(crate) queued_bytes: AtomicUsize,
+    /// By the executor: reads came since the consensus thread last looked.
+    pub(crate) reads_came: AtomicBool,
+    /// By the consensus thread: it waits for the executor to catch up.
+    pub(crate) wake_when_applied: AtomicBool,
+    /// By the executor: commands that need memory are to be refused.
+    out_of_memory: AtomicBool,
+    /// By the executor: [`holdfast_proto::frame::BatchHeader::grow_to`] of what is proposed now.
+    pub(crate) grow_to: AtomicU64,
+    /// By the consensus thread of a primary: writes are to be refused, for they have no place on the disks.
+    out_of_room: AtomicBool,
+    /// The script that the executor runs, which may be ended from outside.
+    pub(crate) script: Arc<BusyScript>,
+    /// The same for the one that it tries beside its other work.
+    pub(crate) script_on_trial: Arc<BusyScript>,
+    /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
+    pub(crate) undecided: AtomicU64,
+    /// By the consensus thread: that script has run for a tick at least.
+    pub(crate) long_script: AtomicBool,
+    status: Mutex<v1::ReplicaStatus>,
+    /// The last audit.
+    audit: Mutex<(LogIndex, [u8; 16])>,
+    followers: Mutex<Vec<Follower>>,
+    /// By the executor: commands that write are to be refused.
+    lacks_replicas: AtomicBool,
+}
+
+/// An executor that does not go on before it is decided about a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Standstill {
+    pub(crate) place: Place,
+    /// The last committed entry that it has looked at: no decision is among them.
+    pub(crate) seen: LogIndex,
+    /// Its state is wrong: whatever is decided, only another replica can go on.
+    pub(crate) lost: bool,
+}
+
+/// What a primary knows of another replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Follower {
+    pub(crate) raft_id: RaftId,
+    pub(crate) node: NodeId,
+    pub(crate) online: bool,
+    /// The last entry known to be stored there.
+    pub(crate) matched: LogIndex,
+    /// For how long it has been behind without storing anything new.
+    pub(crate) lag: Duration,
+}
+
+/// Counters of one replica since the process started.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) writes: AtomicU64,
+    pub(crate) reads: AtomicU64,
+    pub(crate) batches: AtomicU64,
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+    pub(crate) expired: AtomicU64,
+    pub(crate) evicted: AtomicU64,
+    pub(crate) expires: AtomicU64,
+    pub(crate) memory_max: AtomicU64,
+    pub(crate) slow: AtomicU64,
+    pub(crate) parked: AtomicU64,
+    pub(crate) checkpoints: AtomicU64,
+    /// Of applied entries.
+    pub(crate) log_bytes: AtomicU64,
+}
+
+impl ShardShared {
+    pub(crate) fn new(shard: ShardId, raft_id: RaftId, opened_at_ms: u64) -> Self {
+        Self {
+            shard,
+            raft_id,
+            opened_at_ms,
+            leader: AtomicBool::new(false),
+            serving: AtomicBool::new(false),
+            term: AtomicU64::new(0),
+            leader_node: AtomicU64::new(0),
+            lease_until_us: AtomicU64::new(0),
+            applied_index: AtomicU64::new(0),
+            reached: AtomicU64::new(UNKNOWN),
+            standstill: Mutex::default(),
+            mark: OnceLock::new(),
+            thread: OnceLock::new(),
+            loads: AtomicBool::new(false),
+            cluster_time_ms: AtomicU64::new(0),
+            clock_ahead_ms: AtomicI64::new(0),
+            level: AtomicU16::new(0),
+            time_distance_us: AtomicI64::new(0),
+            keys: AtomicU64::new(0),
+            used_memory: AtomicU64::new(0),
+            checkpoint_index: AtomicU64::new(0),
+            checkpoint_recorded: AtomicU64::new(0),
+            engine: OnceLock::new(),
+            archived: Mutex::default(),
+            counters: Counters::default(),
+            queued_bytes: AtomicUsize::new(0),
+            reads_came: AtomicBool::new(false),
+            wake_when_applied: AtomicBool::new(false),
+            out_of_memory: AtomicBool::new(false),
+            grow_to: AtomicU64::new(0),
+            out_of_room: AtomicBool::new(false),
+            script: Arc::default(),
+            script_on_trial: Arc::default(),
+            undecided: AtomicU64::new(0),
+            long_script: AtomicBool::new(false),
+            status: Mutex::new(v1::ReplicaStatus::default()),
+            audit: Mutex::default(),
+            followers: Mutex::default(),
+            lacks_replicas: AtomicBool::new(false),
+        }
+    }
+
+    /// The executor begins with an entry. Returns the last one that it had begun before.
+    pub(crate) fn begin_entry(&self, index: LogIndex) -> LogIndex {
+        let before = self.reached.load(Ordering::Relaxed);
+        if before < index.0 {
+            self.reached.store(index.0, Ordering::Relaxed);
+        }
+        LogIndex(before)
+    }
+
+    /// Whether the answers to the entry just applied may leave. A leader that does not serve yet may still
+    /// come to an entry which says that a record is not to be executed. (Who wrote it was told by
+    /// [`ShardShared::reached`] that this replica had not begun with that record, and leads no more: of two
+    /// threads that each write and then read what the other writes, one sees it.)
+    pub(crate) fn may_answer(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.is_serving()
+    }
+
+    /// The last entry that was ever begun here.
+    pub(crate) fn reached(&self) -> LogIndex {
+        fence(Ordering::SeqCst);
+        LogIndex(self.reached.load(Ordering::Relaxed))
+    }
+
+    /// As the last process left it, or [`UNKNOWN`].
+    pub(crate) fn publish_reached(&self, reached: u64) {
+        self.reached.store(reached, Ordering::Relaxed);
+    }
+
+    /// If it is not known what the last process had begun: it can be no more than the log holds. The next process
+    /// knows that then; the log may be longer when it begins.
+    pub(crate) fn assume_reached(&self, last: LogIndex) {
+        let unknown = self.reached.load(Ordering::Relaxed) == UNKNOWN;
+        if unknown {
+            self.reached.store(last.0, Ordering::Relaxed);
+            if let Some(mark) = self.mark.get() {
+                mark.reach(last);
+            }
+        }
+    }
+
+    pub(crate) fn publish_standstill(&self, standstill: Option<Standstill>) {
+        *lock(&self.standstill) = standstill;
+    }
+
+    pub(crate) fn standstill(&self) -> Option<Standstill> {
+        *lock(&self.standstill)
+    }
+
+    pub(crate) fn set_out_of_memory(&self, out: bool) {
+        self.out_of_memory.store(out, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.out_of_memory.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_out_of_room(&self, out: bool) {
+        self.out_of_room.store(out, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_out_of_room(&self) -> bool {
+        self.out_of_room.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn publish_role(&self, leader: bool, term: Term, leader_node: NodeId) {
+        self.term.store(term.0, Ordering::Release);
+        self.leader_node.store(leader_node.0, Ordering::Release);
+        self.leader.store(leader, Ordering::Release);
+    }
+
+    pub(crate) fn publish_serving(&self, serving: bool) {
+        self.serving.store(serving, Ordering::Release);
+    }
+
+    pub(crate) fn publish_lease(&self, until: Option<Duration>) {
+        let micros = until.map_or(0, |until| until.as_micros() as u64);
+        self.lease_until_us.store(micros, Ordering::Release);
+    }
+
+    pub(crate) fn publish_applied(&self, index: LogIndex, engine: &Engine) {
+        self.cluster_time_ms.store(engine.time_ms(), Ordering::Release);
+        self.clock_ahead_ms.store(engine.clock_ahead_ms(), Ordering::Release);
+        self.level.store(engine.level(), Ordering::Release);
+        // Sequentially consistent with `wake_when_applied`.
+        self.applied_index.store(index.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn publish_time(&self, distance_us: i64) {
+        self.time_distance_us.store(distance_us, Ordering::Release);
+    }
+
+    pub(crate) fn publish_audit(&self, index: LogIndex, digest: [u8; 16]) {
+        *lock(&self.audit) = (index, digest);
+    }
+
+    pub(crate) fn publish_status(&self, status: v1::ReplicaStatus) {
+        *lock(&self.status) = status;
+    }
+
+    pub(crate) fn publish_followers(&self, followers: Vec<Follower>) {
+        *lock(&self.followers) = followers;
+    }
+
+    /// The other replicas, half a second old at most; none unless this one leads.
+    pub(crate) fn followers(&self) -> Vec<Follower> {
+        lock(&self.followers).clone()
+    }
+
+    pub(crate) fn set_lacks_replicas(&self, lacks: bool) {
+        self.lacks_replicas.store(lacks, Ordering::Relaxed);
+    }
+
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        self.lacks_replicas.load(Ordering::Relaxed)
+    }
+
+    /// The log is archived up to this entry.
+    pub(crate) fn note_archived(&self, index: LogIndex) {
+        *lock(&self.archived) = Some((index, holdfast_platform::clock::monotonic()));
+    }
+
+    /// What whoever archives the log has already; `None`: nobody does any more.
+    pub(crate) fn archived(&self, now: Duration) -> Option<LogIndex> {
+        let noted = *lock(&self.archived);
+        noted.filter(|(_, at)| now < *at + ARCHIVE_SILENCE_MAX).map(|(index, _)| index)
+    }
+
+    /// As of the last tick, with the executor's figures as of now.
+    pub(crate) fn status(&self) -> v1::ReplicaStatus {
+        let mut status = lock(&self.status).clone();
+        status.shard = self.shard.0;
+        status.raft_id = self.raft_id.0;
+        status.applied_index = self.applied_index().0;
+        status.stands_still = self.standstill().is_some();
+        status.undecided_index = self.undecided.load(Ordering::Relaxed);
+        status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
+        status.keys = self.keys.load(Ordering::Relaxed);
+        status.used_memory = self.used_memory.load(Ordering::Relaxed);
+        status.log_bytes = self.counters.log_bytes.load(Ordering::Relaxed);
+        let (index, digest) = *lock(&self.audit);
+        if index > LogIndex(0) {
+            (status.digest_index, status.digest) = (index.0, Bytes::copy_from_slice(&digest));
+        }
+        let time_ms = self.opened_at_ms.max(self.cluster_time_ms());
+        status.last_entry_ms = time_ms.saturating_add_signed(self.clock_ahead_ms());
+        status
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leader.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.serving.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn leader_node(&self) -> NodeId {
+        NodeId(self.leader_node.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn applied_index(&self) -> LogIndex {
+        LogIndex(self.applied_index.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn cluster_time_ms(&self) -> u64 {
+        self.cluster_time_ms.load(Ordering::Acquire)
+    }
+
+    /// The behaviour level of the last entry.
+    pub(crate) fn level(&self) -> u16 {
+        self.level.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn clock_ahead_ms(&self) -> i64 {
+        self.clock_ahead_ms.load(Ordering::Acquire)
+    }
+
+    /// The time that an entry would have now. For primaries; others know that of the last entry.
+    pub(crate) fn now_ms(&self) -> u64 {
+        match self.time_distance_us.load(Ordering::Acquire) {
+            0 => self.cluster_time_ms(),
+            distance_us => {
+                (holdfast_platform::clock::monotonic().as_micros() as i64 + distance_us) as u64
+                    / 1000
+            }
+        }
+    }
+
+    /// Whether a read may be served on the lease at `now`: a valid lease of a serving leader. The
+    /// state that the executor holds then contains every write acknowledged before `now`.
+    pub(crate) fn lease_holds(&self, now: Duration) -> bool {
+        let until = self.lease_until_us.load(Ordering::Acquire);
+        let forever = until > 0 && bugs::active(bugs::Bug::LeaseNotChecked);
+        self.is_serving() && ((now.as_micros() as u64) < until || forever)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mark::Life;
+
+    /// A replica that dies before it has applied anything: its log grows in its next life before it comes to that.
+    #[test]
+    fn what_a_process_had_begun_at_most_is_known_to_the_next() {
+        let folder = tempfile::tempdir().unwrap();
+        for log_end in [1, 4] {
+            let mark = Mark::of_folder(folder.path()).unwrap();
+            mark.open(RaftId(5), Life { boot: 7, build: 5 }, LogIndex(0));
+            let shared = ShardShared::new(ShardId(1), RaftId(5), 0);
+            shared.publish_reached(mark.reached());
+            shared.mark.get_or_init(|| mark);
+            shared.assume_reached(LogIndex(log_end));
+            assert_eq!(shared.reached(), LogIndex(1));
+        }
+    }
+}
