@@ -1,6 +1,7 @@
 //! The connection of a link: keeps it up, moves bytes, decides nothing.
 
 use crate::clock;
+use crate::core::index::LinkIndex;
 use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
 use std::future::poll_fn;
@@ -23,7 +24,7 @@ const RETRY_MAX: Duration = Duration::from_millis(250);
 const READS_PER_TURN: usize = 16;
 
 /// Keeps one link connected for as long as the worker lives.
-pub(crate) async fn run(shell: Rc<Shell>, link: usize) {
+pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
     let mut retry = RETRY_FIRST;
     loop {
         let addr = shell.core.borrow().link_addr(link).map(str::to_owned);
@@ -60,7 +61,7 @@ async fn connect(addr: &str) -> io::Result<TcpStream> {
 }
 
 /// Moves bytes until the connection ends; says why it did.
-async fn serve(shell: &Rc<Shell>, link: usize, mut stream: TcpStream) -> io::Error {
+async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: TcpStream) -> io::Error {
     shell.core.borrow_mut().link_up(link, clock::now());
     let mut buffer = BytesMut::new();
     let end = poll_fn(|cx| {
@@ -83,7 +84,7 @@ async fn serve(shell: &Rc<Shell>, link: usize, mut stream: TcpStream) -> io::Err
 
 fn poll_write(
     shell: &Rc<Shell>,
-    link: usize,
+    link: LinkIndex,
     stream: &mut TcpStream,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
@@ -106,7 +107,7 @@ fn poll_write(
 /// Ready only when the connection ends.
 fn poll_read(
     shell: &Rc<Shell>,
-    link: usize,
+    link: LinkIndex,
     stream: &mut TcpStream,
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,

@@ -9,6 +9,7 @@
 
 use crate::client_io::{self, Handshakes};
 use crate::clock;
+use crate::core::index::{ClientIndex, LinkIndex};
 use crate::core::{
     Action, Change, ChangeError, CoreConfig, OutageReport, Redirected, Stats, WorkerCore,
 };
@@ -123,8 +124,8 @@ pub(crate) struct Shell {
     peers: Vec<mpsc::UnboundedSender<ToWorker>>,
     board: StatsBoard,
     tick: Notify,
-    dirty_clients: RefCell<Vec<u32>>,
-    dirty_links: RefCell<Vec<usize>>,
+    dirty_clients: RefCell<Vec<ClientIndex>>,
+    dirty_links: RefCell<Vec<LinkIndex>>,
     actions: RefCell<Vec<Action>>,
     outbox: mpsc::UnboundedSender<FromWorker>,
     pub(crate) handshakes: Handshakes,
@@ -297,7 +298,7 @@ async fn ask_peers(shell: Rc<Shell>, ask: usize, request: Bytes) {
 impl Shell {
     /// Wakes whoever has something to write and carries out what the core asks for. `running` is
     /// the client whose task this is called from: it looks at its own output anyway.
-    pub(crate) fn settle(self: &Rc<Self>, running: Option<u32>) {
+    pub(crate) fn settle(self: &Rc<Self>, running: Option<ClientIndex>) {
         let mut clients = self.dirty_clients.borrow_mut();
         let mut links = self.dirty_links.borrow_mut();
         let mut actions = self.actions.borrow_mut();
@@ -309,7 +310,7 @@ impl Shell {
         let wakers = self.client_wakers.borrow();
         for index in clients.drain(..) {
             if running != Some(index)
-                && let Some(Some(waker)) = wakers.get(index as usize)
+                && let Some(Some(waker)) = wakers.get(index.index())
             {
                 waker.wake_by_ref();
             }
@@ -333,9 +334,9 @@ impl Shell {
             Action::CloseLink { link } => {
                 let mut closes = self.link_closes.borrow_mut();
                 if closes.len() <= link {
-                    closes.resize(link + 1, false);
+                    closes.resize(link.index() + 1, false);
                 }
-                closes[link] = true;
+                closes[link.index()] = true;
                 drop(closes);
                 self.wake_link(link);
             }
@@ -371,20 +372,20 @@ impl Shell {
     }
 
     /// Takes a pending order to drop a link's connection.
-    pub(crate) fn take_link_close(&self, link: usize) -> bool {
-        self.link_closes.borrow_mut().get_mut(link).is_some_and(std::mem::take)
+    pub(crate) fn take_link_close(&self, link: LinkIndex) -> bool {
+        self.link_closes.borrow_mut().get_mut(link.index()).is_some_and(std::mem::take)
     }
 
-    pub(crate) fn set_client_waker(&self, index: u32, waker: Option<&Waker>) {
-        set_waker(&self.client_wakers, index as usize, waker);
+    pub(crate) fn set_client_waker(&self, index: ClientIndex, waker: Option<&Waker>) {
+        set_waker(&self.client_wakers, index.index(), waker);
     }
 
-    pub(crate) fn set_link_waker(&self, link: usize, waker: Option<&Waker>) {
-        set_waker(&self.link_wakers, link, waker);
+    pub(crate) fn set_link_waker(&self, link: LinkIndex, waker: Option<&Waker>) {
+        set_waker(&self.link_wakers, link.index(), waker);
     }
 
-    fn wake_link(&self, link: usize) {
-        if let Some(Some(waker)) = self.link_wakers.borrow().get(link) {
+    fn wake_link(&self, link: LinkIndex) {
+        if let Some(Some(waker)) = self.link_wakers.borrow().get(link.index()) {
             waker.wake_by_ref();
         }
     }

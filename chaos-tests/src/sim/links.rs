@@ -1,5 +1,6 @@
 //! Proxy workers, their links to the nodes, and the way between clients and proxies.
 
+use holdfast_proxy::core::index::{ClientIndex, LinkIndex};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ pub(crate) struct Worker {
     core: WorkerCore,
     links: Vec<ProxyLink>,
     /// Clients by index in the core.
-    clients: BTreeMap<u32, (ClientKey, usize)>,
+    clients: BTreeMap<ClientIndex, (ClientKey, usize)>,
     /// The next tick: when, and the number of that appointment.
     tick: Option<(Duration, u64)>,
 }
@@ -79,7 +80,7 @@ pub(crate) struct ProxyLink {
 pub(crate) struct Conn {
     pub(crate) seat: Seat,
     pub(crate) proxy_inc: u64,
-    link: usize,
+    link: LinkIndex,
     pub(crate) node: usize,
     pub(crate) node_inc: u64,
     server: Option<Connection>,
@@ -267,14 +268,14 @@ impl World {
             Action::OpenLink { link } => {
                 self.with_worker(seat, |worker, _| {
                     let links = &mut worker.links;
-                    links.resize_with(links.len().max(link + 1), ProxyLink::default);
-                    links[link].retry = RETRY_FIRST;
+                    links.resize_with(links.len().max(link.index() + 1), ProxyLink::default);
+                    links[link.index()].retry = RETRY_FIRST;
                 });
                 let delay = Duration::from_micros(self.rng.below(1000));
                 self.after(delay, Event::Connect { seat, inc, link });
             }
             Action::CloseLink { link } => {
-                let conn = self.with_worker(seat, |worker, _| worker.links.get(link)?.conn);
+                let conn = self.with_worker(seat, |worker, _| worker.links.get(link.index())?.conn);
                 if let Some(Some(conn)) = conn {
                     self.break_conn(conn);
                 }
@@ -332,7 +333,7 @@ impl World {
 
     // ----- links ------------------------------------------------------------------------------
 
-    pub(crate) fn connect(&mut self, seat: Seat, link: usize) {
+    pub(crate) fn connect(&mut self, seat: Seat, link: LinkIndex) {
         let inc = self.proxies[seat.proxy].incarnation;
         let node = self.with_worker(seat, |worker, _| {
             let addr = worker.core.link_addr(link)?;
@@ -369,7 +370,7 @@ impl World {
                 writes: BTreeSet::new(),
             },
         );
-        self.with_worker(seat, |worker, _| worker.links[link].conn = Some(id));
+        self.with_worker(seat, |worker, _| worker.links[link.index()].conn = Some(id));
         self.after(round_trip, Event::Connected { conn: id });
     }
 
@@ -390,10 +391,10 @@ impl World {
         self.settle_worker(seat);
     }
 
-    pub(crate) fn link_down(&mut self, seat: Seat, link: usize) {
+    pub(crate) fn link_down(&mut self, seat: Seat, link: LinkIndex) {
         let inc = self.proxies[seat.proxy].incarnation;
         let retry = self.with_worker(seat, |worker, now| {
-            let known = &mut worker.links[link];
+            let known = &mut worker.links[link.index()];
             known.conn = None;
             let retry = known.retry;
             known.retry = (retry * 2).min(RETRY_MAX);
@@ -407,10 +408,10 @@ impl World {
     }
 
     /// What a proxy's core has for a node goes on its way.
-    fn flush_link(&mut self, seat: Seat, link: usize) {
+    fn flush_link(&mut self, seat: Seat, link: LinkIndex) {
         let arrival = self.now + self.latency() + self.plan.far;
         let Some(worker) = self.proxies[seat.proxy].workers.get_mut(seat.worker) else { return };
-        let Some(id) = worker.links.get(link).and_then(|l| l.conn) else { return };
+        let Some(id) = worker.links.get(link.index()).and_then(|l| l.conn) else { return };
         let Some(conn) = self.conns.get_mut(&id).filter(|c| c.established && !c.broken) else {
             return;
         };
@@ -491,7 +492,7 @@ impl World {
             conn.input.extend_from_slice(&bytes);
             let mut input = std::mem::take(&mut conn.input);
             let taken = self.with_worker(seat, |worker, now| {
-                worker.links[link].retry = RETRY_FIRST;
+                worker.links[link.index()].retry = RETRY_FIRST;
                 worker.core.link_data(link, &mut input, now)
             });
             if let Some(Err(error)) = taken {
@@ -537,7 +538,7 @@ impl World {
         let (seat, link, node) = (conn.seat, conn.link, conn.node);
         self.note(|| format!("{seat}: link to node {} is down", node + 1));
         self.conns.remove(&id);
-        let current = |worker: &mut Worker, _| worker.links.get(link)?.conn;
+        let current = |worker: &mut Worker, _| worker.links.get(link.index())?.conn;
         if self.with_worker(seat, current) == Some(Some(id)) {
             self.link_down(seat, link);
         }

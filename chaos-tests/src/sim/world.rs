@@ -1,5 +1,6 @@
 //! The discrete-event loop: one queue of what happens next, one thread, one seed.
 
+use holdfast_proxy::core::index::LinkIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +92,7 @@ pub(crate) enum Event {
     Connect {
         seat: Seat,
         inc: u64,
-        link: usize,
+        link: LinkIndex,
     },
     Connected {
         conn: u64,
@@ -99,7 +100,7 @@ pub(crate) enum Event {
     ConnectFailed {
         seat: Seat,
         inc: u64,
-        link: usize,
+        link: LinkIndex,
     },
     LinkData {
         conn: u64,

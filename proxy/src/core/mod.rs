@@ -13,6 +13,7 @@
 
 mod clients;
 mod commands;
+pub mod index;
 pub mod registration;
 mod respond;
 mod settings;
@@ -26,6 +27,7 @@ pub use respond::TOO_MANY_CLIENTS;
 pub use stats::{CommandStats, Stats};
 pub use upstream::Outage as OutageReport;
 
+use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
@@ -95,7 +97,7 @@ pub struct CoreConfig {
 /// Names a client to the core.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientKey {
-    pub index: u32,
+    pub index: ClientIndex,
     generation: u32,
 }
 
@@ -103,9 +105,9 @@ pub struct ClientKey {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// A new link was made known: keep it connected to its address from now on.
-    OpenLink { link: usize },
+    OpenLink { link: LinkIndex },
     /// Drop the connection of a link; connect again if it has an address.
-    CloseLink { link: usize },
+    CloseLink { link: LinkIndex },
     /// Have the other workers of the process carry out a command ([`WorkerCore::answer_peer`]) and
     /// bring back their answers ([`WorkerCore::peers_answered`]).
     AskPeers { ask: usize, request: bytes::Bytes },
@@ -317,7 +319,7 @@ impl WorkerCore {
 
     /// Processes new bytes of a client; `chunk` is cut out of a shared buffer, so what remains of
     /// it is copied.
-    fn process_input(&mut self, index: u32, mut chunk: BytesMut) {
+    fn process_input(&mut self, index: ClientIndex, mut chunk: BytesMut) {
         self.process_requests(index, &mut chunk);
         let Some(client) = self.clients.get_mut(index) else { return };
         if !chunk.is_empty() && !client.closing {
@@ -330,7 +332,7 @@ impl WorkerCore {
 
     /// Processes what a client's own buffer holds; the rest stays where it is, so that a large
     /// request that comes in many pieces is not copied with each of them.
-    fn process_kept_input(&mut self, index: u32) {
+    fn process_kept_input(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let generation = client.generation;
         let mut input = std::mem::take(&mut client.input);
@@ -344,7 +346,7 @@ impl WorkerCore {
         }
     }
 
-    fn process_requests(&mut self, index: u32, input: &mut BytesMut) {
+    fn process_requests(&mut self, index: ClientIndex, input: &mut BytesMut) {
         loop {
             match self.clients.next_request(index, input) {
                 Next::Request(request) => self.dispatch(index, request),
@@ -355,7 +357,7 @@ impl WorkerCore {
     }
 
     /// Goes on with a client whose reason to stall may be over.
-    fn resume_client(&mut self, index: u32, generation: u32) {
+    fn resume_client(&mut self, index: ClientIndex, generation: u32) {
         let Some(client) = self.clients.of_generation(index, generation) else { return };
         if client.stall != Stall::None {
             return;
@@ -426,12 +428,12 @@ impl WorkerCore {
     // ---- links -----------------------------------------------------------------------------------
 
     /// Where a link is to connect to; `None` while its node is not in the cluster.
-    pub fn link_addr(&self, link: usize) -> Option<&str> {
+    pub fn link_addr(&self, link: LinkIndex) -> Option<&str> {
         self.upstream.link_addr(link)
     }
 
     /// A link's connection stands.
-    pub fn link_up(&mut self, link: usize, now: Now) {
+    pub fn link_up(&mut self, link: LinkIndex, now: Now) {
         self.set_now(now);
         self.upstream.link_up(link);
     }
@@ -439,7 +441,7 @@ impl WorkerCore {
     /// Bytes of a node. An error: the connection is to be closed.
     pub fn link_data(
         &mut self,
-        link: usize,
+        link: LinkIndex,
         buffer: &mut BytesMut,
         now: Now,
     ) -> Result<(), FrameError> {
@@ -463,18 +465,18 @@ impl WorkerCore {
     }
 
     /// The bytes to write to a node.
-    pub fn link_output(&mut self, link: usize) -> &mut BytesMut {
+    pub fn link_output(&mut self, link: LinkIndex) -> &mut BytesMut {
         self.upstream.link_output(link)
     }
 
     /// A link's connection is gone, or could not be made.
-    pub fn link_down(&mut self, link: usize, now: Now) {
+    pub fn link_down(&mut self, link: LinkIndex, now: Now) {
         self.set_now(now);
         self.upstream.link_down(link);
         self.settle();
     }
 
-    fn take_frame(&mut self, link: usize, frame: Response) {
+    fn take_frame(&mut self, link: LinkIndex, frame: Response) {
         self.upstream.heard(link);
         match frame {
             Response::Answer { tag, status, payload } => {
@@ -494,7 +496,7 @@ impl WorkerCore {
 
     // ---- from one part to another ----------------------------------------------------------------
 
-    fn take_answer(&mut self, link: usize, answer: &AnswerRef<'_>) {
+    fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
         if answer.status == AnswerStatus::Busy
             && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
             && !self.clients.is_connected(asker)
@@ -636,8 +638,8 @@ impl WorkerCore {
     /// is used again.
     pub fn take_dirty(
         &mut self,
-        clients: &mut Vec<u32>,
-        links: &mut Vec<usize>,
+        clients: &mut Vec<ClientIndex>,
+        links: &mut Vec<LinkIndex>,
         actions: &mut Vec<Action>,
     ) {
         self.clients.take_dirty(clients);

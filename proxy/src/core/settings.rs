@@ -46,7 +46,7 @@ impl WorkerCore {
     /// Connections from where nobody may come any more.
     fn close_excluded(&mut self) {
         let excluded = self.clients.iter().filter(|(_, client)| !self.admits(client.addr.ip()));
-        let excluded: Vec<u32> = excluded.map(|(index, _)| index).collect();
+        let excluded: Vec<_> = excluded.map(|(index, _)| index).collect();
         for index in excluded {
             if let Some(client) = self.clients.get_mut(index) {
                 client.closing = true;

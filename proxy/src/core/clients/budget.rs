@@ -7,6 +7,7 @@
 
 use super::Clients;
 use super::client::{Client, Stall};
+use crate::core::index::ClientIndex;
 use std::collections::BTreeSet;
 
 /// Unread replies beyond which nothing more is processed for a client; of one that has not
@@ -55,7 +56,7 @@ pub(crate) struct Budget {
     /// that CLIENT NO-EVICT spares.
     pub(crate) evict_bytes: usize,
     /// Clients that have not authenticated, by generation: the oldest first.
-    strangers: BTreeSet<(u32, u32)>,
+    strangers: BTreeSet<(u32, ClientIndex)>,
     pub(crate) strangers_max: usize,
     /// Clients cut off because they held most.
     pub(crate) cut: u64,
@@ -88,7 +89,7 @@ impl Budget {
         }
     }
 
-    pub(super) fn forget(&mut self, index: u32, client: &Client) {
+    pub(super) fn forget(&mut self, index: ClientIndex, client: &Client) {
         self.held -= client.weight;
         self.strangers.remove(&(client.generation, index));
     }
@@ -96,8 +97,8 @@ impl Budget {
 
 impl Clients {
     /// Takes note of what a client holds now.
-    pub(crate) fn weigh(&mut self, index: u32) {
-        let Some(Some(client)) = self.entries.get_mut(index as usize) else { return };
+    pub(crate) fn weigh(&mut self, index: ClientIndex) {
+        let Some(Some(client)) = self.entries.get_mut(index) else { return };
         let weight = client.held_bytes();
         self.budget.held =
             self.budget.held + weight - std::mem::replace(&mut client.weight, weight);
@@ -119,7 +120,7 @@ impl Clients {
     }
 
     /// The client that holds most, if all together hold too much.
-    fn surplus(&self) -> Option<u32> {
+    fn surplus(&self) -> Option<ClientIndex> {
         let Budget { held, bytes_max, evict_bytes, .. } = self.budget;
         let spares_nobody = held / 2 > bytes_max;
         if !spares_nobody && held <= evict_bytes {
@@ -133,7 +134,7 @@ impl Clients {
     }
 
     /// Closes a connection at once and gives its memory back.
-    pub(super) fn cut_off(&mut self, index: u32) {
+    pub(super) fn cut_off(&mut self, index: ClientIndex) {
         if let Some(client) = self.get_mut(index) {
             client.cut = true;
             client.drop_buffers();
@@ -142,7 +143,7 @@ impl Clients {
     }
 
     /// A client is, or is not any more, known to be a user.
-    pub(crate) fn set_authenticated(&mut self, index: u32, authenticated: bool) {
+    pub(crate) fn set_authenticated(&mut self, index: ClientIndex, authenticated: bool) {
         let Some(client) = self.get_mut(index) else { return };
         client.authenticated = authenticated;
         let stranger = (client.generation, index);
@@ -167,7 +168,7 @@ impl Clients {
     }
 
     /// A client has read something: whether it goes on.
-    pub(crate) fn has_read(&mut self, index: u32) -> bool {
+    pub(crate) fn has_read(&mut self, index: ClientIndex) -> bool {
         self.weigh(index);
         let Some(client) = self.get(index) else { return false };
         let unread = client.unread();

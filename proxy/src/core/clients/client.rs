@@ -8,6 +8,7 @@ use super::budget::Window;
 use super::open_reads::OpenReads;
 use super::replies::{Item, ReplyMode};
 use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction};
+use crate::core::index::ShardIndex;
 use crate::core::upstream::Handle;
 use bytes::BytesMut;
 use holdfast_proto::command::{CommandSpec, Edition};
@@ -43,14 +44,14 @@ pub(crate) enum Stall {
 /// The client's last unanswered write to a shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastWrite {
-    pub(crate) shard: u32,
+    pub(crate) shard: ShardIndex,
     pub(crate) request: Handle,
 }
 
 /// What WATCH has recorded; valid on one shard.
 #[derive(Debug)]
 pub(crate) struct Watches {
-    pub(crate) shard: u32,
+    pub(crate) shard: ShardIndex,
     pub(crate) slot: Slot,
     pub(crate) list: Vec<Watch>,
 }
@@ -215,14 +216,14 @@ impl Client {
     }
 
     /// The last write to a shard, if it is remembered.
-    pub(crate) fn last_write(&self, shard: u32) -> Handle {
+    pub(crate) fn last_write(&self, shard: ShardIndex) -> Handle {
         self.last_writes
             .iter()
             .find(|write| write.shard == shard)
             .map_or(Handle::NOWHERE, |write| write.request)
     }
 
-    pub(crate) fn remember_write(&mut self, shard: u32, request: Handle) {
+    pub(crate) fn remember_write(&mut self, shard: ShardIndex, request: Handle) {
         match self.last_writes.iter_mut().find(|write| write.shard == shard) {
             Some(write) => write.request = request,
             None => self.last_writes.push(LastWrite { shard, request }),

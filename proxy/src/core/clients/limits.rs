@@ -2,6 +2,7 @@
 
 use super::Clients;
 use super::client::Client;
+use crate::core::index::ClientIndex;
 use holdfast_proto::parameters::{BufferLimit, BufferLimits};
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub(crate) struct OutputLimits {
     normal: OutputLimit,
     pubsub: OutputLimit,
     /// Clients that were over the soft limit when they were last looked at.
-    slow: BTreeSet<u32>,
+    slow: BTreeSet<ClientIndex>,
     /// Clients cut off.
     pub(crate) cut: u64,
 }
@@ -61,7 +62,7 @@ impl OutputLimits {
 
 impl Clients {
     /// So many bytes wait for a client to read them.
-    pub(crate) fn heed_backlog(&mut self, index: u32, backlog: usize) {
+    pub(crate) fn heed_backlog(&mut self, index: ClientIndex, backlog: usize) {
         let Some(client) = self.get(index).filter(|client| !client.cut) else { return };
         let limit = self.output_limits.of(client);
         if backlog > limit.hard_bytes {
@@ -91,7 +92,7 @@ impl Clients {
         }
     }
 
-    fn cut_slow(&mut self, index: u32, backlog: usize) {
+    fn cut_slow(&mut self, index: ClientIndex, backlog: usize) {
         if let Some(client) = self.get(index) {
             tracing::info!(client.addr = %client.addr, backlog, "reads too slowly: cut off");
         }

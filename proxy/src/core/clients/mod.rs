@@ -7,8 +7,10 @@ mod limits;
 mod open_reads;
 mod replies;
 
+use crate::core::index::ClientIndex;
 use budget::Budget;
 pub(crate) use client::{Client, Stall, Watches};
+use index_vec::IndexVec;
 use limits::OutputLimits;
 pub(crate) use replies::ReplyMode;
 
@@ -26,8 +28,8 @@ const UNAUTHENTICATED_TIMEOUT_US: u64 = 30_000_000;
 
 /// The clients of a worker.
 pub(crate) struct Clients {
-    entries: Vec<Option<Box<Client>>>,
-    free: Vec<u32>,
+    entries: IndexVec<ClientIndex, Option<Box<Client>>>,
+    free: Vec<ClientIndex>,
     generation: u32,
     len: usize,
     /// Of authenticated clients' requests.
@@ -37,9 +39,9 @@ pub(crate) struct Clients {
     /// CLIENT PAUSE until then; the flag says writes only.
     pub(crate) pause: Option<(u64, bool)>,
     /// Clients with something for the shell to look at.
-    dirty: Vec<u32>,
+    dirty: Vec<ClientIndex>,
     /// Clients whose input can be processed further.
-    resumable: Vec<(u32, u32)>,
+    resumable: Vec<(ClientIndex, u32)>,
 }
 
 /// What a client's input holds next.
@@ -54,7 +56,7 @@ pub(crate) enum Next {
 impl Clients {
     pub(crate) fn new() -> Self {
         Self {
-            entries: Vec::new(),
+            entries: IndexVec::new(),
             free: Vec::new(),
             generation: 0,
             len: 0,
@@ -72,58 +74,60 @@ impl Clients {
     }
 
     /// Adds a client that `make` builds from its generation.
-    pub(crate) fn insert(&mut self, make: impl FnOnce(u32) -> Client) -> u32 {
+    pub(crate) fn insert(&mut self, make: impl FnOnce(u32) -> Client) -> ClientIndex {
         self.generation = self.generation.wrapping_add(1);
         let client = Some(Box::new(make(self.generation)));
         self.len += 1;
         if let Some(index) = self.free.pop() {
-            self.entries[index as usize] = client;
+            self.entries[index] = client;
             return index;
         }
-        self.entries.push(client);
-        (self.entries.len() - 1) as u32
+        self.entries.push(client)
     }
 
-    pub(crate) fn remove(&mut self, index: u32) -> Option<Box<Client>> {
-        let client = self.entries.get_mut(index as usize)?.take()?;
+    pub(crate) fn remove(&mut self, index: ClientIndex) -> Option<Box<Client>> {
+        let client = self.entries.get_mut(index)?.take()?;
         self.budget.forget(index, &client);
         self.free.push(index);
         self.len -= 1;
         Some(client)
     }
 
-    pub(crate) fn get(&self, index: u32) -> Option<&Client> {
-        self.entries.get(index as usize)?.as_deref()
+    pub(crate) fn get(&self, index: ClientIndex) -> Option<&Client> {
+        self.entries.get(index)?.as_deref()
     }
 
-    pub(crate) fn get_mut(&mut self, index: u32) -> Option<&mut Client> {
-        self.entries.get_mut(index as usize)?.as_deref_mut()
+    pub(crate) fn get_mut(&mut self, index: ClientIndex) -> Option<&mut Client> {
+        self.entries.get_mut(index)?.as_deref_mut()
     }
 
     /// The client, if the entry still is the same one.
-    pub(crate) fn of_generation(&mut self, index: u32, generation: u32) -> Option<&mut Client> {
+    pub(crate) fn of_generation(
+        &mut self,
+        index: ClientIndex,
+        generation: u32,
+    ) -> Option<&mut Client> {
         self.get_mut(index).filter(|client| client.generation == generation)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Client)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ClientIndex, &Client)> {
         self.entries
-            .iter()
-            .enumerate()
-            .filter_map(|(index, client)| Some((index as u32, client.as_deref()?)))
+            .iter_enumerated()
+            .filter_map(|(index, client)| Some((index, client.as_deref()?)))
     }
 
-    pub(crate) fn by_id(&self, id: u64) -> Option<u32> {
+    pub(crate) fn by_id(&self, id: u64) -> Option<ClientIndex> {
         self.iter().find(|(_, client)| client.id == id).map(|(index, _)| index)
     }
 
     // ---- input -----------------------------------------------------------------------------------
 
     /// The client's next request out of `input`, if it may run now.
-    pub(crate) fn next_request(&mut self, index: u32, input: &mut BytesMut) -> Next {
+    pub(crate) fn next_request(&mut self, index: ClientIndex, input: &mut BytesMut) -> Next {
         if input.is_empty() {
             return Next::Nothing;
         }
-        let Some(Some(client)) = self.entries.get_mut(index as usize) else { return Next::Nothing };
+        let Some(Some(client)) = self.entries.get_mut(index) else { return Next::Nothing };
         if client.quitting && client.outstanding() == 0 {
             client.closing = true;
         }
@@ -172,7 +176,7 @@ impl Clients {
     }
 
     /// Keeps a request until the client may go on.
-    pub(crate) fn park(&mut self, index: u32, request: RawRequest, stall: Stall) {
+    pub(crate) fn park(&mut self, index: ClientIndex, request: RawRequest, stall: Stall) {
         if let Some(client) = self.get_mut(index) {
             client.parked = Some(Box::new(request));
             client.stall = stall;
@@ -180,7 +184,7 @@ impl Clients {
     }
 
     /// The reason why these clients wait may be over.
-    pub(crate) fn unstall(&mut self, waiting: Vec<(u32, u32)>) {
+    pub(crate) fn unstall(&mut self, waiting: Vec<(ClientIndex, u32)>) {
         for (index, generation) in waiting {
             if let Some(client) = self.of_generation(index, generation)
                 && matches!(client.stall, Stall::Shard | Stall::Paused | Stall::Script)
@@ -192,7 +196,7 @@ impl Clients {
     }
 
     /// The next client that can go on.
-    pub(crate) fn next_resumable(&mut self) -> Option<(u32, u32)> {
+    pub(crate) fn next_resumable(&mut self) -> Option<(ClientIndex, u32)> {
         self.resumable.pop()
     }
 
@@ -215,7 +219,7 @@ impl Clients {
     }
 
     /// Puts a reply into its place and lets the client go on if it waited for it.
-    pub(crate) fn answer(&mut self, index: u32, reply: u32, payload: &[u8]) {
+    pub(crate) fn answer(&mut self, index: ClientIndex, reply: u32, payload: &[u8]) {
         let Some(client) = self.get_mut(index).filter(|client| !client.cut) else { return };
         client.answer(reply, payload);
         client.closing |= client.quitting && client.outstanding() == 0;
@@ -238,7 +242,7 @@ impl Clients {
     }
 
     /// The shell is to look at the client.
-    pub(crate) fn mark(&mut self, index: u32) {
+    pub(crate) fn mark(&mut self, index: ClientIndex) {
         self.weigh(index);
         if let Some(client) = self.get_mut(index)
             && !client.dirty
@@ -248,7 +252,7 @@ impl Clients {
         }
     }
 
-    pub(crate) fn take_dirty(&mut self, clients: &mut Vec<u32>) {
+    pub(crate) fn take_dirty(&mut self, clients: &mut Vec<ClientIndex>) {
         clients.append(&mut self.dirty);
     }
 
@@ -267,9 +271,12 @@ impl Clients {
     // ---- closing ---------------------------------------------------------------------------------
 
     /// Closes these clients once their output is written; how many there were.
-    pub(crate) fn close_where(&mut self, is_chosen: impl Fn(u32, &Client) -> bool) -> usize {
+    pub(crate) fn close_where(
+        &mut self,
+        is_chosen: impl Fn(ClientIndex, &Client) -> bool,
+    ) -> usize {
         let chosen = self.iter().filter(|(index, client)| is_chosen(*index, client));
-        let chosen: Vec<u32> = chosen.map(|(index, _)| index).collect();
+        let chosen: Vec<ClientIndex> = chosen.map(|(index, _)| index).collect();
         for &index in &chosen {
             if let Some(client) = self.get_mut(index) {
                 client.closing = true;

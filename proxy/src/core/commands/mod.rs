@@ -36,6 +36,7 @@ pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};
 
 use super::clients::{ReplyMode, Stall};
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
 use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
@@ -55,7 +56,7 @@ pub(crate) struct Resolved {
 
 impl WorkerCore {
     /// One command of a client.
-    pub(crate) fn dispatch(&mut self, index: u32, request: RawRequest) {
+    pub(crate) fn dispatch(&mut self, index: ClientIndex, request: RawRequest) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.reply_mode == ReplyMode::SkipNext {
             client.reply_mode = ReplyMode::Skip;
@@ -70,7 +71,7 @@ impl WorkerCore {
         }
     }
 
-    fn dispatch_checked(&mut self, index: u32, request: RawRequest) {
+    fn dispatch_checked(&mut self, index: ClientIndex, request: RawRequest) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let resolved = match Self::resolve(self.settings.compatibility, &request) {
             Err(_) if client.account.is_internal() => Self::resolve(Edition::Valkey, &request),
@@ -135,7 +136,7 @@ impl WorkerCore {
         }
     }
 
-    fn run(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    fn run(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         match resolved.handler {
             Handler::Data => self.route_data(index, resolved, request),
             Handler::Spread(spread) => self.route_spread(index, resolved, spread, request),
@@ -190,7 +191,7 @@ impl WorkerCore {
 
     /// Somebody makes a browser or another HTTP client talk to this port (`securityWarningCommand`
     /// in `server.c`): no answer that it could make use of.
-    fn cut_off(&mut self, index: u32) {
+    fn cut_off(&mut self, index: ClientIndex) {
         self.stats.protocol_errors += 1;
         let Some(client) = self.clients.get_mut(index) else { return };
         tracing::warn!(client.addr = %client.addr, "HTTP on a Redis port: connection closed");
@@ -200,7 +201,7 @@ impl WorkerCore {
     }
 
     /// Answers with an error made here; inside MULTI this spoils the transaction, and EXEC ends it.
-    pub(crate) fn reject(&mut self, index: u32, command: u16, text: &str) {
+    pub(crate) fn reject(&mut self, index: ClientIndex, command: u16, text: &str) {
         self.stats.commands += 1;
         self.stats.count_rejected(command, text);
         let Some(client) = self.clients.get_mut(index) else { return };
@@ -220,12 +221,12 @@ impl WorkerCore {
     }
 
     /// Answers with an error made here; a transaction goes on.
-    pub(crate) fn reply_error(&mut self, index: u32, text: &str) {
+    pub(crate) fn reply_error(&mut self, index: ClientIndex, text: &str) {
         self.stats.count_rejected(stats::NO_COMMAND, text);
         self.reply_with(index, |out| encode::error(out, text));
     }
 
-    pub(crate) fn reply_with(&mut self, index: u32, write: impl FnOnce(&mut BytesMut)) {
+    pub(crate) fn reply_with(&mut self, index: ClientIndex, write: impl FnOnce(&mut BytesMut)) {
         self.stats.commands += 1;
         if let Some(client) = self.clients.get_mut(index) {
             client.reply_now(write);
@@ -233,7 +234,7 @@ impl WorkerCore {
         }
     }
 
-    fn is_paused_for(&self, index: u32, resolved: &Resolved, request: &RawRequest) -> bool {
+    fn is_paused_for(&self, index: ClientIndex, resolved: &Resolved, request: &RawRequest) -> bool {
         let Some((until_us, writes_only)) = self.clients.pause else { return false };
         if self.now_us >= until_us || resolved.spec.name.starts_with("client") {
             return false;
@@ -247,7 +248,13 @@ impl WorkerCore {
             }
     }
 
-    fn run_local(&mut self, index: u32, command: u16, request: &RawRequest, run: LocalCommand) {
+    fn run_local(
+        &mut self,
+        index: ClientIndex,
+        command: u16,
+        request: &RawRequest,
+        run: LocalCommand,
+    ) {
         self.stats.commands += 1;
         self.stats.count_local(command);
         if self.config.worker_count > 1 && self.asked_for_target(index, request) {

@@ -1,5 +1,6 @@
 //! MONITOR: clients that are told every command, of all workers of the process.
 
+use crate::core::index::ClientIndex;
 use crate::core::{Action, WorkerCore};
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::command::{CommandSpec, flag};
@@ -11,7 +12,7 @@ use smallvec::SmallVec;
 #[derive(Default)]
 pub(crate) struct Monitors {
     /// Index and generation of clients of this worker.
-    clients: Vec<(u32, u32)>,
+    clients: Vec<(ClientIndex, u32)>,
     /// Clients of other workers watch, too.
     elsewhere: bool,
 }
@@ -24,7 +25,7 @@ impl Monitors {
 
 impl WorkerCore {
     /// MONITOR.
-    pub(crate) fn begin_monitor(&mut self, index: u32) {
+    pub(crate) fn begin_monitor(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if !std::mem::replace(&mut client.monitor, true) {
             self.monitors.clients.push((index, client.generation));
@@ -34,7 +35,7 @@ impl WorkerCore {
     }
 
     /// A client left or was reset.
-    pub(crate) fn end_monitor(&mut self, index: u32, generation: u32) {
+    pub(crate) fn end_monitor(&mut self, index: ClientIndex, generation: u32) {
         let before = self.monitors.clients.len();
         self.monitors.clients.retain(|known| *known != (index, generation));
         if before > 0 && self.monitors.clients.is_empty() {
@@ -55,7 +56,12 @@ impl WorkerCore {
     }
 
     /// Tells the watchers of a command that a client has run or is about to.
-    pub(crate) fn feed_monitors(&mut self, index: u32, spec: &CommandSpec, request: &RawRequest) {
+    pub(crate) fn feed_monitors(
+        &mut self,
+        index: ClientIndex,
+        spec: &CommandSpec,
+        request: &RawRequest,
+    ) {
         // Scripts are skipped by the table because Redis shows them by itself, ahead of what they call.
         let skipped = spec.flags.has(flag::SKIP_MONITOR) && !super::is_script(spec);
         if skipped || spec.flags.has(flag::ADMIN) {

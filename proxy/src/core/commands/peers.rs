@@ -2,6 +2,7 @@
 //! only, so the command is carried out by all of them and the answers become one.
 
 use super::local::{LocalCommand, is_word};
+use crate::core::index::ClientIndex;
 use crate::core::{Action, Now, Stats, WorkerCore};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::resp::reply::{self, Value};
@@ -9,7 +10,7 @@ use holdfast_proto::resp::{Args, RawRequest, encode};
 
 /// A command that waits for the other workers.
 pub(crate) struct PeerAsk {
-    pub(crate) client: u32,
+    pub(crate) client: ClientIndex,
     pub(crate) generation: u32,
     pub(crate) reply: u32,
     pub(crate) resp3: bool,
@@ -58,7 +59,7 @@ impl WorkerCore {
     /// Runs the command here and asks the other workers; the client waits for all.
     pub(crate) fn ask_peers(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         request: &RawRequest,
         run: LocalCommand,
         how: Merge,
@@ -85,14 +86,12 @@ impl WorkerCore {
 
     /// Another worker's client sent a command that [`Action::AskPeers`] passed on.
     pub fn answer_peer(&mut self, raw: &Bytes, now: Now) -> Bytes {
-        /// No client has this index.
-        const NOBODY: u32 = u32::MAX;
         self.set_now(now);
         let mut reply = BytesMut::new();
         if let Ok(args) = Args::parse(raw) {
             let request = RawRequest { raw: raw.clone(), args };
             if let Some(run) = super::local::run_of(request.arg(0)) {
-                run(self, NOBODY, &request, &mut reply);
+                run(self, ClientIndex::NOBODY, &request, &mut reply);
             }
         }
         self.settle();

@@ -5,6 +5,7 @@
 //! holds from then on, whoever is asked. Until then none of its later commands runs.
 
 use crate::core::clients::Stall;
+use crate::core::index::ClientIndex;
 use crate::core::{Action, Now, WorkerCore};
 use bytes::BytesMut;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -48,7 +49,7 @@ pub(crate) enum ChangePlace {
 
 /// A change on its way.
 pub(crate) struct Proposal {
-    client: u32,
+    client: ClientIndex,
     generation: u32,
     place: ChangePlace,
     /// The command, to be run again when its change was based on old metadata.
@@ -61,7 +62,7 @@ pub(crate) struct Proposal {
 }
 
 impl WorkerCore {
-    fn answer_change(&mut self, index: u32, place: ChangePlace, answer: &[u8]) {
+    fn answer_change(&mut self, index: ClientIndex, place: ChangePlace, answer: &[u8]) {
         match place {
             ChangePlace::Reply(reply) => self.clients.answer(index, reply, answer),
             ChangePlace::Exec => self.exec_goes_on(index, answer),
@@ -71,7 +72,7 @@ impl WorkerCore {
     /// Proposes a change in the name of a client; its reply will be `answer`.
     pub(crate) fn propose(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         request: &RawRequest,
         change: Change,
         answer: Vec<u8>,

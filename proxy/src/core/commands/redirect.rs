@@ -6,6 +6,7 @@
 
 use super::peers::{Merge, PeerAsk};
 use crate::core::clients::Stall;
+use crate::core::index::ClientIndex;
 use crate::core::{Action, CLIENT_COUNT_BITS, CLIENT_COUNT_MASK, Now, WorkerCore};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::resp::{Args, RawRequest, encode};
@@ -47,7 +48,7 @@ impl WorkerCore {
 
     /// CLIENT TRACKING that names a client of another worker: asks that worker; the client waits.
     /// `false`: it is another command.
-    pub(crate) fn asked_for_target(&mut self, index: u32, request: &RawRequest) -> bool {
+    pub(crate) fn asked_for_target(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
         let Some(target) = self.redirect_elsewhere(request) else { return false };
         let Some(client) = self.clients.get_mut(index) else { return false };
         let reply = client.expect_reply();

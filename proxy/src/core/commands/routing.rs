@@ -3,6 +3,7 @@
 use super::local::{Handler, debug_object};
 use super::{Resolved, WorkerCore, respond, stats};
 use crate::core::clients::Stall;
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{
     Asker, Draft, Handle, Kind, Owner, READ_COMMAND, WRITE_COMMAND, is_single_key,
 };
@@ -15,7 +16,7 @@ use smallvec::SmallVec;
 /// Where a command with keys goes.
 pub(crate) enum Route {
     /// All keys are on this shard, the first one in this slot, whose lane the command uses.
-    One { shard: u32, slot: Slot },
+    One { shard: ShardIndex, slot: Slot },
     /// The keys are on several shards, or may be.
     Many,
     /// The command names no key.
@@ -28,7 +29,12 @@ pub(crate) enum Route {
 
 impl WorkerCore {
     /// A data command: to the shard of its keys, or Redis's error.
-    pub(crate) fn route_data(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(crate) fn route_data(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
         let db = self.db_of(index);
         match self.route(db, resolved.spec, &request) {
             Route::One { shard, slot } => self.forward(index, resolved, request, shard, slot),
@@ -53,13 +59,18 @@ impl WorkerCore {
     }
 
     /// The database that a client's next command is for, also inside MULTI.
-    pub(crate) fn db_of(&self, index: u32) -> u16 {
+    pub(crate) fn db_of(&self, index: ClientIndex) -> u16 {
         let Some(client) = self.clients.get(index) else { return 0 };
         client.transaction.as_ref().and_then(|t| t.selected()).unwrap_or(client.db)
     }
 
     /// DEBUG OBJECT: the shard of the key answers.
-    pub(super) fn ask_about_key(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(super) fn ask_about_key(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
         let db = self.db_of(index);
         let key = debug_object(&request).unwrap_or_default();
         match self.route_slot(self.settings.colocation_rules.slot_of(db, key)) {
@@ -69,7 +80,7 @@ impl WorkerCore {
     }
 
     /// CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT: the node that has the slot answers.
-    pub(super) fn ask_slot(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(super) fn ask_slot(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         match self.place_of_slot(&request) {
             Ok((shard, slot)) => self.forward(index, resolved, request, shard, slot),
             Err(text) => self.reject(index, resolved.index, text),
@@ -77,7 +88,10 @@ impl WorkerCore {
     }
 
     /// The slot that such a command names, and its shard.
-    pub(super) fn place_of_slot(&self, request: &RawRequest) -> Result<(u32, Slot), &'static str> {
+    pub(super) fn place_of_slot(
+        &self,
+        request: &RawRequest,
+    ) -> Result<(ShardIndex, Slot), &'static str> {
         let slot = std::str::from_utf8(request.arg(2)).ok().and_then(|text| text.parse().ok());
         let slot = slot.and_then(Slot::new).ok_or("ERR Invalid or out of range slot")?;
         let count = || std::str::from_utf8(request.arg(3)).ok()?.parse::<i32>().ok();
@@ -170,7 +184,7 @@ impl WorkerCore {
     /// The slot of a command with one key; `None` if it may touch several slots.
     pub(crate) fn single_key_slot(
         &self,
-        index: u32,
+        index: ClientIndex,
         resolved: &Resolved,
         request: &RawRequest,
     ) -> Option<Slot> {
@@ -188,10 +202,10 @@ impl WorkerCore {
     /// Sends a client's command to a shard as it came.
     pub(crate) fn forward(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
-        shard: u32,
+        shard: ShardIndex,
         slot: Slot,
     ) {
         if self.upstream.has_no_room(shard) {
@@ -222,10 +236,10 @@ impl WorkerCore {
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn submit_for(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         command: u16,
         kind: Kind,
-        shard: u32,
+        shard: ShardIndex,
         slot: Slot,
         body: Bytes,
         extra_flags: u8,
@@ -261,7 +275,12 @@ impl WorkerCore {
     }
 
     /// Keeps a request until its shard has room for it, or until the hold deadline.
-    pub(crate) fn park_for_shard(&mut self, index: u32, shard: u32, request: RawRequest) {
+    pub(crate) fn park_for_shard(
+        &mut self,
+        index: ClientIndex,
+        shard: ShardIndex,
+        request: RawRequest,
+    ) {
         if self.is_overdue(index, shard) {
             let command = command::lookup(request.arg(0)).map_or(stats::NO_COMMAND, |s| s.index);
             return self.reject(index, command, respond::SHARD_DOWN);
@@ -275,7 +294,7 @@ impl WorkerCore {
     }
 
     /// Has the client waited long enough for this shard, be it with earlier requests?
-    pub(super) fn is_overdue(&self, index: u32, shard: u32) -> bool {
+    pub(super) fn is_overdue(&self, index: ClientIndex, shard: ShardIndex) -> bool {
         let since_us = self.clients.get(index).and_then(|client| client.held_since_us);
         since_us.is_some_and(|since_us| self.upstream.is_overdue(shard, since_us))
     }

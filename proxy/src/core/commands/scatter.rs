@@ -6,6 +6,7 @@
 use super::Resolved;
 use super::local::Gather;
 use super::routing::Route;
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Owner};
 use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
 use crate::core::{WorkerCore, respond};
@@ -43,7 +44,7 @@ pub(crate) enum Spread {
 
 /// One split command.
 pub(crate) struct Scatter {
-    pub(crate) client: u32,
+    pub(crate) client: ClientIndex,
     pub(crate) generation: u32,
     /// The client's reply, or the position of a command in its transaction.
     place: ReplyPlace,
@@ -93,7 +94,7 @@ const CURSOR_SHARD_BITS: u32 = 6;
 impl WorkerCore {
     pub(crate) fn route_spread(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         spread: Spread,
         request: RawRequest,
@@ -129,7 +130,13 @@ impl WorkerCore {
     }
 
     /// One part per shard that owns some of the keys.
-    fn split_keys(&mut self, index: u32, resolved: Resolved, spread: Spread, request: RawRequest) {
+    fn split_keys(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        spread: Spread,
+        request: RawRequest,
+    ) {
         if spread == Spread::Pairs && request.len().is_multiple_of(2) {
             let text = holdfast_proto::command::arity_error(resolved.spec);
             return self.reject(index, resolved.index, &text);
@@ -139,7 +146,7 @@ impl WorkerCore {
             return self.forward(index, resolved, request, shard, slot);
         }
         let step = if spread == Spread::Pairs { 2 } else { 1 };
-        let mut groups: Vec<(u32, Slot, Vec<u32>)> = Vec::new();
+        let mut groups: Vec<(ShardIndex, Slot, Vec<u32>)> = Vec::new();
         for position in (1..request.len()).step_by(step) {
             let slot = self.settings.colocation_rules.slot_of(db, request.arg(position));
             let Some(shard) = self.upstream.map().shard_of(slot) else {
@@ -189,7 +196,7 @@ impl WorkerCore {
     /// The same command to every shard.
     fn send_everywhere(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         merge: Merge,
         request: &RawRequest,
@@ -214,10 +221,10 @@ impl WorkerCore {
 
     fn scatter(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         merge: Merge,
-        parts: Vec<(u32, Slot, Bytes, u8)>,
+        parts: Vec<(ShardIndex, Slot, Bytes, u8)>,
         queued: Option<u32>,
     ) -> Option<u32> {
         if queued.is_none() && parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard)) {
@@ -342,7 +349,7 @@ impl WorkerCore {
     }
 
     /// SCAN walks shard after shard; the cursor says where it is.
-    fn scan(&mut self, index: u32, resolved: Resolved, request: &RawRequest) {
+    fn scan(&mut self, index: ClientIndex, resolved: Resolved, request: &RawRequest) {
         let shards = self.upstream.map().serving_shards();
         let cursor = std::str::from_utf8(request.arg(1)).ok().and_then(|t| t.parse::<u64>().ok());
         let Some(cursor) = cursor else {
@@ -378,7 +385,7 @@ impl WorkerCore {
     /// down does not make INFO wait.
     pub(crate) fn ask_shards(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         gather: Gather,
         request: &RawRequest,

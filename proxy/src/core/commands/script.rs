@@ -16,6 +16,7 @@ use super::local::is_word;
 use super::routing::{Route, declares_no_writes};
 use super::scatter::Spread;
 use crate::core::clients::Stall;
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
 use crate::core::upstream::{Handle, Owner};
 use crate::core::{WorkerCore, respond, stats};
@@ -45,17 +46,17 @@ pub(crate) struct Scripts {
     order: VecDeque<Sha>,
     bytes: usize,
     /// Shards that have a script, or were just asked in vain.
-    places: BTreeSet<(u32, Sha)>,
+    places: BTreeSet<(ShardIndex, Sha)>,
     lookups: Slab<Lookup>,
 }
 
 /// A client waits to hear of a script.
 struct Lookup {
-    client: u32,
+    client: ClientIndex,
     generation: u32,
     sha: Sha,
     /// Where the script is to run.
-    shard: u32,
+    shard: ShardIndex,
     waiting: usize,
     over: bool,
 }
@@ -80,7 +81,7 @@ impl Scripts {
         body.is_some_and(|body| declares_no_writes(body))
     }
 
-    fn note_place(&mut self, shard: u32, sha: Sha) {
+    fn note_place(&mut self, shard: ShardIndex, sha: Sha) {
         if self.places.len() >= PLACES_MAX {
             self.places.clear();
         }
@@ -88,7 +89,7 @@ impl Scripts {
     }
 
     /// A shard says that it does not have the script of an EVALSHA.
-    pub(crate) fn forget(&mut self, shard: u32, command: &[u8]) {
+    pub(crate) fn forget(&mut self, shard: ShardIndex, command: &[u8]) {
         let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
         if parse_array(command, &mut args).is_ok()
             && let Some(sha) = split_caller(&args).1.get(1).and_then(|name| sha1::from_hex(name))
@@ -107,7 +108,12 @@ impl Scripts {
 
 impl WorkerCore {
     /// EVAL, EVALSHA, FCALL and their read-only forms.
-    pub(crate) fn handle_script(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(crate) fn handle_script(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
         let Some(request) = self.with_script(index, resolved, request) else { return };
         let db = self.clients.get(index).map_or(0, |client| client.db);
         match self.script_place(db, resolved, &request) {
@@ -140,7 +146,7 @@ impl WorkerCore {
         db: u16,
         resolved: Resolved,
         request: &RawRequest,
-    ) -> Result<(u32, Slot, bool), &'static str> {
+    ) -> Result<(ShardIndex, Slot, bool), &'static str> {
         match self.route(db, resolved.spec, request) {
             Route::One { shard, slot } => Ok((shard, slot, false)),
             Route::Many => Err(respond::CROSSSLOT),
@@ -165,7 +171,7 @@ impl WorkerCore {
     /// The command as its shard can execute it. `None`: the client waits, and then sends it again.
     pub(crate) fn with_script(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
     ) -> Option<RawRequest> {
@@ -210,7 +216,7 @@ impl WorkerCore {
     }
 
     /// Asks all shards that are up for a script; `false` if there is none to ask.
-    fn look_up(&mut self, index: u32, shard: u32, sha: Sha) -> bool {
+    fn look_up(&mut self, index: ClientIndex, shard: ShardIndex, sha: Sha) -> bool {
         let Some(client) = self.clients.get(index) else { return false };
         let asked = self.upstream.map().shards_up();
         if asked.is_empty() {
@@ -276,7 +282,7 @@ impl WorkerCore {
     /// SCRIPT and FUNCTION.
     pub(crate) fn handle_script_cache(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
     ) {

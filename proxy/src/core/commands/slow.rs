@@ -4,6 +4,7 @@
 //! those that took as long as the slow log asks for are remembered for a moment.
 
 use crate::core::WorkerCore;
+use crate::core::index::ShardIndex;
 use crate::core::stats::NO_COMMAND;
 use crate::core::upstream::{Draft, Handle, Kind, Owner, Request};
 use bytes::BytesMut;
@@ -24,7 +25,7 @@ pub(crate) struct SlowRequests(VecDeque<SlowRequest>);
 
 struct SlowRequest {
     tag: u64,
-    shard: u32,
+    shard: ShardIndex,
     slot: Slot,
     addr: SocketAddr,
     name: Vec<u8>,

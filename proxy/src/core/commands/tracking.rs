@@ -14,6 +14,7 @@
 
 use super::redirect::Redirected;
 use crate::core::clients::Client;
+use crate::core::index::ClientIndex;
 use crate::core::upstream::{Asker, Owner, Request};
 use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
@@ -64,7 +65,7 @@ pub(crate) struct Tracking {
 }
 
 /// Clients: index and generation.
-type Readers = SmallVec<[(u32, u32); 2]>;
+type Readers = SmallVec<[(ClientIndex, u32); 2]>;
 
 /// Of a worker.
 #[derive(Default)]
@@ -72,9 +73,9 @@ pub(crate) struct TrackingTable {
     /// Who read a key since it changed last.
     keys: BTreeMap<Bytes, Readers>,
     /// Clients with tracking on.
-    clients: BTreeSet<u32>,
+    clients: BTreeSet<ClientIndex>,
     /// Broadcasting clients by prefix.
-    prefixes: BTreeMap<Bytes, BTreeSet<u32>>,
+    prefixes: BTreeMap<Bytes, BTreeSet<ClientIndex>>,
     /// Readers in `keys`.
     items: usize,
     /// Of the keys.
@@ -89,7 +90,7 @@ impl TrackingTable {
         stats.tracking_prefixes = self.prefixes.len();
     }
 
-    fn remember(&mut self, key: Bytes, reader: (u32, u32)) {
+    fn remember(&mut self, key: Bytes, reader: (ClientIndex, u32)) {
         let len = key.len();
         let readers = self.keys.entry(key).or_default();
         if readers.is_empty() {
@@ -146,12 +147,12 @@ impl Client {
 
 impl WorkerCore {
     /// The flag of a read whose keys are to be remembered for the client.
-    pub(crate) fn tracking_flag(&self, index: u32, spec: &CommandSpec) -> u8 {
+    pub(crate) fn tracking_flag(&self, index: ClientIndex, spec: &CommandSpec) -> u8 {
         if spec.is_readonly() && self.tracks_now(index) { flags::TRACK } else { 0 }
     }
 
     /// Are the keys of the client's present command to be remembered?
-    pub(crate) fn tracks_now(&self, index: u32) -> bool {
+    pub(crate) fn tracks_now(&self, index: ClientIndex) -> bool {
         let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
         tracking.is_some_and(|tracking| match tracking.mode {
             Mode::Default => true,
@@ -183,7 +184,7 @@ impl WorkerCore {
     }
 
     /// A reply was made of keys read earlier: the client may not keep them.
-    pub(crate) fn invalidate_read(&mut self, index: u32, raw: &Bytes) {
+    pub(crate) fn invalidate_read(&mut self, index: ClientIndex, raw: &Bytes) {
         let keys = keys_of(raw);
         if !keys.is_empty() {
             self.invalidate(index, &keys, None);
@@ -191,7 +192,7 @@ impl WorkerCore {
     }
 
     /// The same for a transaction; `body` is the record's.
-    pub(crate) fn invalidate_exec_reads(&mut self, index: u32, body: &Bytes) {
+    pub(crate) fn invalidate_exec_reads(&mut self, index: ClientIndex, body: &Bytes) {
         let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
         if tracking.is_none_or(|tracking| tracking.mode == Mode::Broadcast) {
             return;
@@ -223,7 +224,7 @@ impl WorkerCore {
         if keys.is_empty() {
             return self.flush_tracking();
         }
-        let mut broadcasts: BTreeMap<u32, Vec<Bytes>> = BTreeMap::new();
+        let mut broadcasts: BTreeMap<ClientIndex, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
             for (prefix, clients) in &self.tracking.prefixes {
                 if key.starts_with(prefix) {
@@ -250,7 +251,7 @@ impl WorkerCore {
     }
 
     /// The client made the change itself and does not want to be told (NOLOOP).
-    fn is_own_write(&self, index: u32, writer: Option<Asker>) -> bool {
+    fn is_own_write(&self, index: ClientIndex, writer: Option<Asker>) -> bool {
         let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
         writer.is_some_and(|asker| asker.client == index)
             && tracking.is_some_and(|tracking| tracking.no_loop)
@@ -267,7 +268,7 @@ impl WorkerCore {
 
     /// Tells a client (or the one it named) to forget keys; all of them if `keys` is empty. Who
     /// changed them itself (`writer`) is told after the reply to its command.
-    fn invalidate(&mut self, index: u32, keys: &[Bytes], writer: Option<Asker>) {
+    fn invalidate(&mut self, index: ClientIndex, keys: &[Bytes], writer: Option<Asker>) {
         let Some(tracking) = self.clients.get(index).and_then(|c| c.tracking.as_deref()) else {
             return;
         };
@@ -287,7 +288,7 @@ impl WorkerCore {
     }
 
     /// The client to which a client's invalidations go is gone.
-    pub(crate) fn redirection_broke(&mut self, index: u32) {
+    pub(crate) fn redirection_broke(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(tracking) = &mut client.tracking else { return };
         let known = std::mem::replace(&mut tracking.broken, true);
@@ -305,7 +306,7 @@ impl WorkerCore {
     /// Tells a client to forget keys, which another one has read if it was redirected.
     pub(crate) fn tell_to_forget(
         &mut self,
-        target: u32,
+        target: ClientIndex,
         redirected: bool,
         keys: &[Bytes],
         writer: Option<Asker>,
@@ -336,7 +337,7 @@ impl WorkerCore {
     }
 
     /// RESET, CLIENT TRACKING OFF, or the client is gone.
-    pub(crate) fn stop_tracking(&mut self, index: u32, tracking: Option<Box<Tracking>>) {
+    pub(crate) fn stop_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
         let Some(tracking) = tracking else { return };
         self.tracking.clients.remove(&index);
         for prefix in &tracking.prefixes {
@@ -344,7 +345,7 @@ impl WorkerCore {
         }
     }
 
-    fn remove_prefix(&mut self, index: u32, prefix: &Bytes) {
+    fn remove_prefix(&mut self, index: ClientIndex, prefix: &Bytes) {
         if let Some(clients) = self.tracking.prefixes.get_mut(prefix) {
             clients.remove(&index);
             if clients.is_empty() {
@@ -386,7 +387,7 @@ struct Options {
 /// CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
 pub(crate) fn tracking(
     core: &mut WorkerCore,
-    index: u32,
+    index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
@@ -400,7 +401,7 @@ impl WorkerCore {
     /// `vouched`: another worker has the client to which invalidations are redirected.
     pub(crate) fn set_tracking(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         request: &RawRequest,
         vouched: bool,
     ) -> Result<(), String> {
@@ -463,7 +464,7 @@ impl WorkerCore {
         Ok(options)
     }
 
-    fn start_tracking(&mut self, index: u32, options: Options) -> Result<(), String> {
+    fn start_tracking(&mut self, index: ClientIndex, options: Options) -> Result<(), String> {
         let Some(client) = self.clients.get_mut(index) else { return Ok(()) };
         let old = client.tracking.as_deref();
         if !options.broadcast && !options.prefixes.is_empty() {
@@ -539,7 +540,12 @@ fn check_prefixes(old: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), String> {
 }
 
 /// CLIENT CACHING YES|NO
-pub(crate) fn caching(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(crate) fn caching(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let tracking = core.clients.get_mut(index).and_then(|client| client.tracking.as_deref_mut());
     let Some(tracking) = tracking else {
         return encode::error(
@@ -564,12 +570,12 @@ pub(crate) fn caching(core: &mut WorkerCore, index: u32, request: &RawRequest, o
 }
 
 /// CLIENT GETREDIR
-pub(crate) fn redirection(core: &WorkerCore, index: u32, out: &mut BytesMut) {
+pub(crate) fn redirection(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
     encode::integer(out, core.clients.get(index).map_or(-1, Client::redirection));
 }
 
 /// CLIENT TRACKINGINFO
-pub(crate) fn tracking_info(core: &WorkerCore, index: u32, out: &mut BytesMut) {
+pub(crate) fn tracking_info(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
     let Some(client) = core.clients.get(index) else { return };
     let resp3 = client.resp3;
     let tracking = client.tracking.as_deref();

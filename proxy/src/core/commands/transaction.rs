@@ -11,6 +11,7 @@ use super::pubsub::{PushCommand, pubsub_help, run_subscription};
 use super::routing::Route;
 use super::users::Account;
 use crate::core::clients::{Client, Stall, Watches};
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{WorkerCore, respond, stats};
@@ -32,7 +33,7 @@ pub(crate) struct Transaction {
     queue: Vec<Queued>,
     bytes: usize,
     /// The shard of the keys, and the slot of the first; `None` as long as no command had one.
-    place: Option<(u32, Slot)>,
+    place: Option<(ShardIndex, Slot)>,
     /// Some of the keys are not where a co-location rule puts them.
     unpinned: bool,
     /// A command was refused: EXEC will be, too.
@@ -64,7 +65,7 @@ enum Queued {
 #[derive(Clone, Copy)]
 enum Question {
     /// The primary of a shard: the slot's (DEBUG OBJECT, CLUSTER COUNTKEYSINSLOT), or any (PUBSUB).
-    Somebody(u32, Slot),
+    Somebody(ShardIndex, Slot),
     /// All of them (INFO, SLOWLOG).
     Everybody(Resolved, Gather),
 }
@@ -98,7 +99,7 @@ enum Part {
 }
 
 impl WorkerCore {
-    pub(crate) fn handle_multi(&mut self, index: u32) {
+    pub(crate) fn handle_multi(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.transaction.is_some() {
             return self.reply_error(index, respond::NESTED_MULTI);
@@ -109,7 +110,7 @@ impl WorkerCore {
         self.reply_with(index, encode::ok);
     }
 
-    pub(crate) fn handle_discard(&mut self, index: u32) {
+    pub(crate) fn handle_discard(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.transaction.take().is_none() {
             return self.reply_error(index, respond::DISCARD_WITHOUT_MULTI);
@@ -118,7 +119,7 @@ impl WorkerCore {
         self.reply_with(index, encode::ok);
     }
 
-    pub(crate) fn handle_unwatch(&mut self, index: u32) {
+    pub(crate) fn handle_unwatch(&mut self, index: ClientIndex) {
         if let Some(client) = self.clients.get_mut(index) {
             client.forget_watches();
         }
@@ -128,7 +129,7 @@ impl WorkerCore {
     /// A command between MULTI and EXEC.
     pub(crate) fn queue_in_transaction(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
     ) {
@@ -224,7 +225,7 @@ impl WorkerCore {
     /// All keys of a transaction live on one shard.
     fn place_in_transaction(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: &RawRequest,
     ) -> Result<(), &'static str> {
@@ -250,7 +251,7 @@ impl WorkerCore {
     }
 
     /// Asks a node for the answers that only nodes have; whether EXEC has to wait for them.
-    fn ask_before_exec(&mut self, index: u32) -> bool {
+    fn ask_before_exec(&mut self, index: ClientIndex) -> bool {
         let Some(client) = self.clients.get_mut(index) else { return false };
         let (generation, db) = (client.generation, client.db);
         let flags = client.frame_flags(self.settings.compatibility) | flags::KEYLESS;
@@ -291,7 +292,7 @@ impl WorkerCore {
     /// A node has answered a queued command.
     pub(crate) fn queued_answered(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         generation: u32,
         position: u32,
         payload: &[u8],
@@ -302,7 +303,7 @@ impl WorkerCore {
     }
 
     /// The answer to a queued command is known; after the last one EXEC goes on.
-    pub(crate) fn answer_queued(&mut self, index: u32, position: u32, payload: &[u8]) {
+    pub(crate) fn answer_queued(&mut self, index: ClientIndex, position: u32, payload: &[u8]) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let generation = client.generation;
         let Some(transaction) = &mut client.transaction else { return };
@@ -314,7 +315,12 @@ impl WorkerCore {
         }
     }
 
-    pub(crate) fn handle_exec(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(crate) fn handle_exec(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
         if self.ask_before_exec(index) {
             return self.clients.park(index, request, Stall::Script);
         }
@@ -376,7 +382,7 @@ impl WorkerCore {
     }
 
     /// What its user may not do any more is left out of a transaction.
-    fn recheck_transaction(&mut self, index: u32) {
+    fn recheck_transaction(&mut self, index: ClientIndex) {
         let version = self.users.version;
         let transaction = self.clients.get_mut(index).and_then(|c| c.transaction.as_mut());
         let Some(transaction) = transaction.filter(|t| t.users_version != version) else { return };
@@ -397,7 +403,7 @@ impl WorkerCore {
         &self,
         transaction: &Transaction,
         watches: Option<&Watches>,
-    ) -> Result<(u32, Slot), &'static str> {
+    ) -> Result<(ShardIndex, Slot), &'static str> {
         match (transaction.place, watches) {
             (Some(place), None) => Ok(place),
             (Some(place), Some(watches)) if watches.shard == place.0 => Ok(place),
@@ -412,7 +418,7 @@ impl WorkerCore {
     }
 
     /// A transaction of commands that no shard is needed for.
-    fn exec_here(&mut self, index: u32, transaction: Transaction) {
+    fn exec_here(&mut self, index: ClientIndex, transaction: Transaction) {
         self.stats.commands += 1;
         let Some(client) = self.clients.get_mut(index) else { return };
         let rest = ExecRest::of(client.expect_reply(), transaction);
@@ -421,7 +427,7 @@ impl WorkerCore {
 
     fn run_into(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         run: LocalCommand,
         request: &RawRequest,
         reply: &mut BytesMut,
@@ -435,7 +441,13 @@ impl WorkerCore {
     }
 
     /// The record of an EXEC is answered; what else was queued runs now.
-    pub(crate) fn finish_exec(&mut self, index: u32, reply: u32, payload: &[u8], record: &Bytes) {
+    pub(crate) fn finish_exec(
+        &mut self,
+        index: ClientIndex,
+        reply: u32,
+        payload: &[u8],
+        record: &Bytes,
+    ) {
         let databases = self.databases();
         let Some(client) = self.clients.get_mut(index) else { return };
         let rest = client.exec_rest.take_if(|rest| rest.reply == reply);
@@ -450,14 +462,14 @@ impl WorkerCore {
         self.begin_rest_of_exec(index, rest);
     }
 
-    fn begin_rest_of_exec(&mut self, index: u32, mut rest: Box<ExecRest>) {
+    fn begin_rest_of_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
         rest.subscriptions = self.subscription_changes();
         encode::array(&mut rest.out, rest.parts.len());
         self.go_on_with_exec(index, rest);
     }
 
     /// Goes through the queue in its order, until the sentinels are to answer or all is answered.
-    fn go_on_with_exec(&mut self, index: u32, mut rest: Box<ExecRest>) {
+    fn go_on_with_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
         while let Some(part) = rest.parts.pop_front() {
             match part {
                 Part::Local(run, request) => self.run_into(index, run, &request, &mut rest.out),
@@ -488,7 +500,7 @@ impl WorkerCore {
     }
 
     /// The sentinels have answered a change that is part of an EXEC.
-    pub(crate) fn exec_goes_on(&mut self, index: u32, answer: &[u8]) {
+    pub(crate) fn exec_goes_on(&mut self, index: ClientIndex, answer: &[u8]) {
         let rest = self.clients.get_mut(index).and_then(|client| client.exec_rest.take());
         if let Some(mut rest) = rest {
             rest.out.extend_from_slice(answer);
@@ -496,7 +508,12 @@ impl WorkerCore {
         }
     }
 
-    pub(crate) fn handle_watch(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    pub(crate) fn handle_watch(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.transaction.is_some() {
             return self.reply_error(index, respond::WATCH_INSIDE_MULTI);
@@ -529,7 +546,13 @@ impl WorkerCore {
     }
 
     /// The versions that WATCH asked for.
-    pub(crate) fn take_watches(&mut self, index: u32, shard: u32, slot: Slot, mut payload: &[u8]) {
+    pub(crate) fn take_watches(
+        &mut self,
+        index: ClientIndex,
+        shard: ShardIndex,
+        slot: Slot,
+        mut payload: &[u8],
+    ) {
         if let Some(client) = self.clients.get_mut(index) {
             let watches = client
                 .watches

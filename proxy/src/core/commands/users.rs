@@ -2,6 +2,7 @@
 //! check before each command, and the log of what was refused.
 
 use super::Resolved;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
@@ -180,7 +181,7 @@ impl WorkerCore {
         if !self.users.update(&password, rules) {
             return;
         }
-        let indexes: Vec<u32> = self.clients.iter().map(|(index, _)| index).collect();
+        let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         for index in indexes {
             let Some(client) = self.clients.get_mut(index) else { continue };
             let listens = |account: &Account| client.listens_within(&account.user);
@@ -203,7 +204,7 @@ impl WorkerCore {
     /// Makes a client this user if the password is right. `command` is what the client called it.
     pub(crate) fn authenticate(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         command: &[u8],
         name: &[u8],
         password: &[u8],
@@ -226,7 +227,7 @@ impl WorkerCore {
     /// Refuses a command that the client's user may not run; true when it did.
     pub(crate) fn refuse_unpermitted(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         request: &RawRequest,
     ) -> bool {
@@ -246,7 +247,7 @@ impl WorkerCore {
     /// The error text, if the user may not; it is logged and counted.
     fn check_permission(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         account: &Account,
         spec: &'static CommandSpec,
         args: &[&[u8]],
@@ -260,7 +261,7 @@ impl WorkerCore {
     /// What the user may not do; it is logged and counted.
     fn denied(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         account: &Account,
         spec: &'static CommandSpec,
         args: &[&[u8]],
@@ -286,7 +287,11 @@ impl WorkerCore {
 
     /// Checks a command again that was queued since MULTI, for users have changed meanwhile: the error that
     /// takes the place of its reply.
-    pub(crate) fn refusal_in_exec(&mut self, index: u32, request: &RawRequest) -> Option<Bytes> {
+    pub(crate) fn refusal_in_exec(
+        &mut self,
+        index: ClientIndex,
+        request: &RawRequest,
+    ) -> Option<Bytes> {
         let account = self.clients.get(index)?.account.clone();
         let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
         let sub = args.get(1).copied();
@@ -315,7 +320,13 @@ impl WorkerCore {
         self.log_refusal_in("lua", asker.client, reason, name.to_vec(), user);
     }
 
-    fn log_refusal(&mut self, index: u32, reason: &'static str, object: Vec<u8>, user: String) {
+    fn log_refusal(
+        &mut self,
+        index: ClientIndex,
+        reason: &'static str,
+        object: Vec<u8>,
+        user: String,
+    ) {
         let client = self.clients.get(index);
         let in_multi = client.is_some_and(|client| client.transaction.is_some());
         let context = if in_multi { "multi" } else { "toplevel" };
@@ -325,7 +336,7 @@ impl WorkerCore {
     fn log_refusal_in(
         &mut self,
         context: &'static str,
-        index: u32,
+        index: ClientIndex,
         reason: &'static str,
         mut object: Vec<u8>,
         user: String,

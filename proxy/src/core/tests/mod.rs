@@ -168,7 +168,7 @@ impl World {
     /// Link `link` (to node `link + 1`) connects and is welcomed.
     pub(super) fn connect(&mut self, link: usize) {
         let now = self.now();
-        self.core.link_up(link, now);
+        self.core.link_up(link.into(), now);
         self.greeted[link] = false;
         assert!(self.received(link).is_empty());
         assert!(self.greeted[link], "a link begins with Hello");
@@ -178,7 +178,7 @@ impl World {
 
     pub(super) fn disconnect(&mut self, link: usize) {
         let now = self.now();
-        self.core.link_down(link, now);
+        self.core.link_down(link.into(), now);
     }
 
     /// A node sends a frame.
@@ -186,7 +186,7 @@ impl World {
         let mut bytes = BytesMut::new();
         response.encode(&mut bytes);
         let now = self.now();
-        self.core.link_data(link, &mut bytes, now).unwrap();
+        self.core.link_data(link.into(), &mut bytes, now).unwrap();
     }
 
     pub(super) fn answer(&mut self, link: usize, tag: u64, status: AnswerStatus, payload: &[u8]) {
@@ -216,7 +216,7 @@ impl World {
 
     /// Everything that the core wrote to a node since the last look.
     pub(super) fn received(&mut self, link: usize) -> Vec<Received> {
-        let mut bytes = self.core.link_output(link).split();
+        let mut bytes = self.core.link_output(link.into()).split();
         let mut all = Vec::new();
         while let Some(frame) = Frame::decode(&mut bytes).unwrap() {
             match frame {

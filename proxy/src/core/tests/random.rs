@@ -173,7 +173,7 @@ impl Chaos {
     fn join(&mut self, link: usize) {
         if !self.up[link] {
             self.up[link] = true;
-            self.world.core.link_output(link).clear();
+            self.world.core.link_output(link.into()).clear();
             self.world.connect(link);
             if link == self.primary {
                 self.world.primary_is(link, 1, self.term);

@@ -4,6 +4,7 @@ use super::hold::NOT_READY_PAUSE_US;
 use super::request::{Progress, Request};
 use super::{Event, LinkState, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::Action;
+use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
 use holdfast_proto::frame::{AnswerRef, AnswerStatus, FrameError, RUNS_LONG, Response};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
@@ -17,7 +18,7 @@ const FROZEN_PAUSE_US: u64 = 3_000;
 
 impl Upstream {
     /// A frame about the link or its node's shards.
-    pub(crate) fn handle_frame(&mut self, link: usize, frame: &Response) {
+    pub(crate) fn handle_frame(&mut self, link: LinkIndex, frame: &Response) {
         match frame {
             Response::PrimaryIs { shard, term, node } => self.learn_primary(*shard, *term, *node),
             Response::Follows { version } => self.links[link].follows = *version,
@@ -38,7 +39,7 @@ impl Upstream {
         }
     }
 
-    fn handle_hello_ok(&mut self, link: usize, node: NodeId) {
+    fn handle_hello_ok(&mut self, link: LinkIndex, node: NodeId) {
         if node != self.links[link].node {
             tracing::warn!(expected = %self.links[link].node, found = %node, "wrong node at address");
             self.actions.push(Action::CloseLink { link });
@@ -48,18 +49,18 @@ impl Upstream {
     }
 
     /// The link is ready: what waited for its node is sent.
-    pub(crate) fn open(&mut self, link: usize) {
+    pub(crate) fn open(&mut self, link: LinkIndex) {
         self.links[link].state = LinkState::Ready;
         let node = self.links[link].node;
-        for shard in 0..self.router.shards.len() as u32 {
-            if self.router.shards[shard as usize].primary.node == Some(node) {
+        for shard in self.router.shards.indices() {
+            if self.router.shards[shard].primary.node == Some(node) {
                 self.flush(shard);
             }
         }
     }
 
     /// The link has a sign of life.
-    pub(crate) fn heard(&mut self, link: usize) {
+    pub(crate) fn heard(&mut self, link: LinkIndex) {
         self.links[link].last_heard_us = self.now_us;
         if self.links[link].stuck {
             self.link_recovered(link);
@@ -67,7 +68,7 @@ impl Upstream {
     }
 
     /// The answer to a request. `Some`: it is the final one, whoever waits gets it.
-    pub(crate) fn answered(&mut self, link: usize, answer: &AnswerRef<'_>) -> Option<Request> {
+    pub(crate) fn answered(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) -> Option<Request> {
         self.heard(link);
         self.answering = Some(link);
         let AnswerRef { tag, status, payload } = *answer;
@@ -102,15 +103,15 @@ impl Upstream {
     }
 
     /// An answer that only a primary gives: closes the outage of its shard.
-    fn note_alive(&mut self, index: u32, link: usize) {
+    fn note_alive(&mut self, index: RequestIndex, link: LinkIndex) {
         let shard_index = self.requests.get(index).shard;
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         if shard.primary.node.is_none() {
             shard.primary.node = Some(self.links[link].node);
             shard.down_since_us = None;
             self.flush(shard_index);
         }
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         if shard.outage.open {
             shard.outage.open = false;
             if shard.primary.term == shard.outage_term {
@@ -125,7 +126,7 @@ impl Upstream {
         }
     }
 
-    fn handle_not_primary(&mut self, index: u32, link: usize, payload: &[u8]) {
+    fn handle_not_primary(&mut self, index: RequestIndex, link: LinkIndex, payload: &[u8]) {
         let (mut term, mut node) = (Term(0), NodeId(0));
         if let Ok([a, b]) = words::<2>(payload) {
             (term, node) = (Term(a), NodeId(b));
@@ -134,7 +135,7 @@ impl Upstream {
         request.progress = Progress::Waiting;
         let shard_index = request.shard;
         let answering = self.links[link].node;
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         if shard.primary.node != Some(answering) {
             // A late refusal of an older primary, or of a probe.
             if node != NodeId(0) && node != answering {
@@ -157,7 +158,7 @@ impl Upstream {
         }
     }
 
-    fn handle_gap(&mut self, index: u32, payload: &[u8]) {
+    fn handle_gap(&mut self, index: RequestIndex, payload: &[u8]) {
         let next = words::<1>(payload).map_or(0, |[next]| next);
         let request = self.requests.get_mut(index);
         request.progress = Progress::Waiting;
@@ -172,7 +173,7 @@ impl Upstream {
         self.pause(shard, GAP_PAUSE_US);
     }
 
-    fn wait_and_pause(&mut self, index: u32, pause_us: u64) {
+    fn wait_and_pause(&mut self, index: RequestIndex, pause_us: u64) {
         let request = self.requests.get_mut(index);
         request.progress = Progress::Waiting;
         let shard = request.shard;
@@ -180,7 +181,7 @@ impl Upstream {
     }
 
     /// The slot lives elsewhere now: the request goes there with the same lane and seq.
-    fn handle_moved(&mut self, index: u32, payload: &[u8]) {
+    fn handle_moved(&mut self, index: RequestIndex, payload: &[u8]) {
         let target = (payload.len() >= 4).then(|| ShardId((&payload[..4]).get_u32_le()));
         let Some(target) = target.and_then(|id| self.router.index_of(id)) else {
             // A shard that this worker has not heard of yet: the metadata will tell.
@@ -194,22 +195,22 @@ impl Upstream {
         self.flush(target);
     }
 
-    fn move_to_shard(&mut self, index: u32, target: u32) {
+    fn move_to_shard(&mut self, index: RequestIndex, target: ShardIndex) {
         let request = self.requests.get_mut(index);
         let source = std::mem::replace(&mut request.shard, target);
         let size = request.body.len() + REQUEST_OVERHEAD_BYTES;
-        let from = &mut self.router.shards[source as usize];
+        let from = &mut self.router.shards[source];
         self.requests.unlink_from_shard(&mut from.list, index);
         from.unanswered -= 1;
         from.unanswered_bytes -= size;
-        let to = &mut self.router.shards[target as usize];
+        let to = &mut self.router.shards[target];
         self.requests.push_to_shard(&mut to.list, index);
         to.unanswered += 1;
         to.unanswered_bytes += size;
     }
 
     /// Final answer: the request is forgotten here.
-    pub(super) fn complete(&mut self, index: u32) -> Request {
+    pub(super) fn complete(&mut self, index: RequestIndex) -> Request {
         let request = self.take_out(index);
         if request.was_blocked {
             self.release_kept_reply(&request);
@@ -218,11 +219,11 @@ impl Upstream {
     }
 
     /// Unlinks a request from everything and removes it.
-    pub(super) fn take_out(&mut self, index: u32) -> Request {
+    pub(super) fn take_out(&mut self, index: RequestIndex) -> Request {
         self.end_long_script(index);
         self.leave_lane(index);
         let request = self.requests.get(index);
-        let shard = &mut self.router.shards[request.shard as usize];
+        let shard = &mut self.router.shards[request.shard];
         shard.unanswered -= 1;
         shard.unanswered_bytes -= request.body.len() + REQUEST_OVERHEAD_BYTES;
         let room = shard.unanswered_bytes <= self.config.held_bytes_max / 2;
@@ -235,7 +236,7 @@ impl Upstream {
     }
 
     /// What waited behind it is sent with the next tick.
-    pub(super) fn end_long_script(&mut self, index: u32) {
+    pub(super) fn end_long_script(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
         if std::mem::take(&mut request.long) {
             let shard = request.shard;
@@ -244,7 +245,7 @@ impl Upstream {
         }
     }
 
-    pub(super) fn leave_lane(&mut self, index: u32) {
+    pub(super) fn leave_lane(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
         if !std::mem::take(&mut request.in_lane) {
             return;

@@ -3,6 +3,7 @@
 
 use super::request::{Handle, Kind, Owner, Progress, Request};
 use super::{Draft, Upstream};
+use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::frame::{RecordOp, UnblockReason};
@@ -10,7 +11,7 @@ use holdfast_proto::slot::Slot;
 
 impl Upstream {
     /// The shard keeps the request and will answer later.
-    pub(super) fn note_blocked(&mut self, index: u32) {
+    pub(super) fn note_blocked(&mut self, index: RequestIndex) {
         if self.requests.get(index).owner == Owner::Nobody {
             // Its client left; the record that ends the wait is behind it in the lane.
             self.take_out(index);
@@ -31,7 +32,7 @@ impl Upstream {
         }
     }
 
-    fn submit_unblock(&mut self, shard: u32, slot: Slot, seq: u64, reason: UnblockReason) {
+    fn submit_unblock(&mut self, shard: ShardIndex, slot: Slot, seq: u64, reason: UnblockReason) {
         let mut body = BytesMut::with_capacity(9);
         body.put_u64_le(seq);
         body.put_u8(reason as u8);

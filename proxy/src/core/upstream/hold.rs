@@ -3,6 +3,7 @@
 use super::request::{Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
 use super::{Event, LinkState, Session, Upstream};
+use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::respond;
 use bytes::Bytes;
 use holdfast_proto::bugs;
@@ -23,10 +24,10 @@ pub(super) const FILLER: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 impl Upstream {
     /// The primary of a shard is gone or refuses: all that was sent to it waits for another.
-    pub(super) fn hold(&mut self, shard_index: u32) {
+    pub(super) fn hold(&mut self, shard_index: ShardIndex) {
         // What it knew of tracked keys is lost, or soon not complete any more.
         self.events.push(Event::PrimaryDoubtful);
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         // The next one says how its disks are.
         shard.out_of_room_since_us = None;
         shard.miss_primary(self.now_us);
@@ -42,10 +43,10 @@ impl Upstream {
     /// Learns of a primary. The greater term wins; within a term there is only one.
     pub(super) fn learn_primary(&mut self, id: ShardId, term: Term, node: NodeId) {
         let Some(shard_index) = self.router.index_of(id) else { return };
-        let known = self.router.shards[shard_index as usize].primary;
+        let known = self.router.shards[shard_index].primary;
         if term == known.term && known.node == Some(node) {
             // It serves now: what it had refused so far need not wait any longer.
-            self.router.shards[shard_index as usize].paused_until_us = None;
+            self.router.shards[shard_index].paused_until_us = None;
             return self.flush(shard_index);
         }
         if term < known.term {
@@ -57,16 +58,16 @@ impl Upstream {
         if known.node.is_some() || known.term > Term(0) {
             self.hold(shard_index);
         }
-        self.router.shards[shard_index as usize].primary = Primary { term, node: Some(node) };
+        self.router.shards[shard_index].primary = Primary { term, node: Some(node) };
         self.flush(shard_index);
     }
 
     /// The connection of a link is gone.
-    pub(super) fn link_lost(&mut self, link_index: usize) {
+    pub(super) fn link_lost(&mut self, link_index: LinkIndex) {
         let node = self.links[link_index].node;
         self.links[link_index].lost();
-        for shard in 0..self.router.shards.len() as u32 {
-            if self.router.shards[shard as usize].primary.node == Some(node) {
+        for shard in self.router.shards.indices() {
+            if self.router.shards[shard].primary.node == Some(node) {
                 self.note_lost_reads(shard);
                 self.hold(shard);
             }
@@ -74,7 +75,7 @@ impl Upstream {
     }
 
     /// A stuck link answers again: its shards are up, nothing needs to be sent twice.
-    pub(super) fn link_recovered(&mut self, link_index: usize) {
+    pub(super) fn link_recovered(&mut self, link_index: LinkIndex) {
         self.links[link_index].stuck = false;
         let node = self.links[link_index].node;
         for shard in &mut self.router.shards {
@@ -85,8 +86,8 @@ impl Upstream {
         }
     }
 
-    pub(super) fn pause(&mut self, shard: u32, pause_us: u64) {
-        let shard = &mut self.router.shards[shard as usize];
+    pub(super) fn pause(&mut self, shard: ShardIndex, pause_us: u64) {
+        let shard = &mut self.router.shards[shard];
         shard.paused_until_us.get_or_insert(self.now_us + pause_us);
         self.hurry = true;
     }
@@ -97,7 +98,7 @@ impl Upstream {
         self.tick_session();
         self.confirm_long_replies();
         self.requests.forget_skipped();
-        for link in 0..self.links.len() {
+        for link in self.links.indices() {
             if self.links[link].ping_if_due(self.now_us) {
                 self.mark_link(link);
             }
@@ -105,12 +106,12 @@ impl Upstream {
                 self.link_stuck(link);
             }
         }
-        for shard in 0..self.router.shards.len() as u32 {
+        for shard in self.router.shards.indices() {
             self.tick_shard(shard);
         }
     }
 
-    fn link_stuck(&mut self, link: usize) {
+    fn link_stuck(&mut self, link: LinkIndex) {
         self.links[link].stuck = true;
         let node = self.links[link].node;
         if self.router.shards.iter().any(|shard| shard.primary.node == Some(node)) {
@@ -123,8 +124,8 @@ impl Upstream {
         }
     }
 
-    fn tick_shard(&mut self, shard_index: u32) {
-        let shard = &mut self.router.shards[shard_index as usize];
+    fn tick_shard(&mut self, shard_index: ShardIndex) {
+        let shard = &mut self.router.shards[shard_index];
         if let Some(until) = shard.paused_until_us {
             if self.now_us >= until {
                 shard.paused_until_us = None;
@@ -133,13 +134,13 @@ impl Upstream {
                 self.hurry = true;
             }
         }
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         if !shard.list.is_empty() && self.flowing_link(shard_index).is_none() {
-            let shard = &mut self.router.shards[shard_index as usize];
+            let shard = &mut self.router.shards[shard_index];
             shard.down_since_us.get_or_insert(self.now_us);
             self.probe(shard_index);
         }
-        let shard = &self.router.shards[shard_index as usize];
+        let shard = &self.router.shards[shard_index];
         let is_over = |since_us| self.now_us >= since_us + self.config.hold_deadline_us;
         if shard.silent_since_us().is_some_and(is_over) {
             self.expire_held(shard_index, |_| true);
@@ -152,8 +153,8 @@ impl Upstream {
 
     /// Without a known primary: tries the first request on the next replica in turn. Primaries
     /// announce themselves on every link, so this only helps when that went wrong.
-    fn probe(&mut self, shard_index: u32) {
-        let shard = &mut self.router.shards[shard_index as usize];
+    fn probe(&mut self, shard_index: ShardIndex) {
+        let shard = &mut self.router.shards[shard_index];
         if shard.primary.node.is_some()
             || shard.replicas.is_empty()
             || self.now_us < shard.probed_us + PROBE_INTERVAL_US
@@ -174,9 +175,9 @@ impl Upstream {
     }
 
     /// Answers with an error what has waited for the hold deadline, if `is_concerned`.
-    fn expire_held(&mut self, shard_index: u32, is_concerned: impl Fn(&Request) -> bool) {
+    fn expire_held(&mut self, shard_index: ShardIndex, is_concerned: impl Fn(&Request) -> bool) {
         let deadline_us = self.config.hold_deadline_us;
-        let mut index = self.router.shards[shard_index as usize].list.head;
+        let mut index = self.router.shards[shard_index].list.head;
         while index != NONE {
             let next = self.requests.next_in_shard(index);
             let request = self.requests.get(index);
@@ -188,7 +189,7 @@ impl Upstream {
         }
         // Writes that were sent leave something in their place, so there may be no room for long.
         let now_us = self.now_us;
-        let stalled = &mut self.router.shards[shard_index as usize].stalled_clients;
+        let stalled = &mut self.router.shards[shard_index].stalled_clients;
         let overdue = stalled.extract_if(.., |(_, since_us)| now_us >= *since_us + deadline_us);
         let overdue: Vec<_> = overdue.map(|(client, _)| client).collect();
         if !overdue.is_empty() {
@@ -197,8 +198,8 @@ impl Upstream {
     }
 
     /// The link to a shard's primary broke: takes note of the reads that were there.
-    fn note_lost_reads(&mut self, shard_index: u32) {
-        let shard = &mut self.router.shards[shard_index as usize];
+    fn note_lost_reads(&mut self, shard_index: ShardIndex) {
+        let shard = &mut self.router.shards[shard_index];
         shard.lost_term = shard.primary.term;
         let mut index = shard.list.head;
         while index != NONE {
@@ -212,26 +213,26 @@ impl Upstream {
 
     /// Is this a read or a long script that may be what ended one primary after the other? Asked before it is sent again: by
     /// then it is known whether only the link had broken.
-    pub(super) fn is_deadly(&mut self, index: u32) -> bool {
+    pub(super) fn is_deadly(&mut self, index: RequestIndex) -> bool {
         let request = self.requests.get_mut(index);
         if !std::mem::take(&mut request.lost) {
             return false;
         }
-        let shard = &self.router.shards[request.shard as usize];
+        let shard = &self.router.shards[request.shard];
         request.outlived += u8::from(shard.primary.term > shard.lost_term);
         request.outlived >= PRIMARIES_PER_READ
     }
 
     /// Ends a request with an error made here. A write that was sent stays in its lane as a
     /// command without effect.
-    fn give_up(&mut self, index: u32) {
+    fn give_up(&mut self, index: RequestIndex) {
         let request = self.requests.get(index);
         let read = matches!(request.kind, Kind::Read(_));
         let unexecuted =
             request.attempts == 0 || read && request.kind != Kind::Read(ReadOp::Publish);
         let unexecuted_text = unexecuted || bugs::active(bugs::Bug::UnknownCalledFailed);
         let text = if unexecuted_text { respond::SHARD_DOWN } else { respond::OUTCOME_UNKNOWN };
-        self.router.shards[request.shard as usize].outage.failed += 1;
+        self.router.shards[request.shard].outage.failed += 1;
         self.counters.failed += 1;
         let ended = if unexecuted || read || request.was_blocked {
             self.complete(index)
@@ -253,14 +254,14 @@ impl Upstream {
     }
 
     /// Leaves a command without effect in the request's place; returns the request as it was.
-    pub(super) fn replace_by_filler(&mut self, index: u32) -> Request {
+    pub(super) fn replace_by_filler(&mut self, index: RequestIndex) -> Request {
         self.end_long_script(index);
         let request = self.requests.get_mut(index);
         let was = request.clone();
         request.owner = Owner::Nobody;
         request.kind = Kind::Write(RecordOp::Command);
         request.body = Bytes::from_static(FILLER);
-        let shard = &mut self.router.shards[was.shard as usize];
+        let shard = &mut self.router.shards[was.shard];
         shard.unanswered_bytes = shard.unanswered_bytes + FILLER.len() - was.body.len();
         was
     }

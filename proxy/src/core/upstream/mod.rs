@@ -35,6 +35,7 @@ pub(crate) use request::{Asker, Handle, Kind, Owner, Request};
 pub use router::Outage;
 
 use super::{Action, respond};
+use crate::core::index::{ClientIndex, LinkIndex, RequestIndex, ShardIndex};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::bugs;
 use holdfast_proto::command::{CommandSpec, flag};
@@ -44,6 +45,7 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
+use index_vec::IndexVec;
 use lane::Lanes;
 use link::{Link, LinkState};
 use long_replies::LongReplies;
@@ -66,7 +68,7 @@ pub(crate) struct Draft {
     pub(crate) flags: u8,
     pub(crate) db: u16,
     pub(crate) slot: Slot,
-    pub(crate) shard: u32,
+    pub(crate) shard: ShardIndex,
     pub(crate) depends_on: Handle,
     pub(crate) command: u16,
     pub(crate) body: Bytes,
@@ -78,11 +80,11 @@ pub(crate) enum Event {
     GivenUp(Box<Request>, &'static str),
     /// A link stands. Its node is to be told of subscriptions; then [`Upstream::open`] lets requests
     /// follow.
-    Greeted { link: usize },
+    Greeted { link: LinkIndex },
     /// A primary is gone, silent or refuses: what it remembered of tracked keys may be lost.
     PrimaryDoubtful,
     /// The shard of these clients (index, generation) has room again.
-    Room(Vec<(u32, u32)>),
+    Room(Vec<(ClientIndex, u32)>),
 }
 
 /// What links and requests need to know of the configuration.
@@ -108,7 +110,7 @@ pub(crate) struct Upstream {
     /// Of the present event.
     now_us: u64,
     router: Router,
-    links: Vec<Link>,
+    links: IndexVec<LinkIndex, Link>,
     requests: Requests,
     /// Unanswered scripts that run long.
     long_scripts: usize,
@@ -116,11 +118,11 @@ pub(crate) struct Upstream {
     session: Session,
     long_replies: LongReplies,
     /// The link whose answer was handled last.
-    answering: Option<usize>,
+    answering: Option<LinkIndex>,
     /// Ticks are needed in a millisecond rather than in a tenth of a second.
     hurry: bool,
     events: Vec<Event>,
-    dirty_links: Vec<usize>,
+    dirty_links: Vec<LinkIndex>,
     actions: Vec<Action>,
     pub(crate) counters: Counters,
 }
@@ -131,7 +133,7 @@ impl Upstream {
             config,
             now_us: 0,
             router: Router::new(),
-            links: Vec::new(),
+            links: IndexVec::new(),
             requests: Requests::new(),
             long_scripts: 0,
             lanes: Lanes::new(worker),
@@ -156,7 +158,7 @@ impl Upstream {
         for node in &topology.nodes {
             self.upsert_link(NodeId(node.id), &node.link_addr);
         }
-        for link in 0..self.links.len() {
+        for link in self.links.indices() {
             let node = self.links[link].node;
             if !topology.nodes.iter().any(|info| info.id == node.0)
                 && !self.links[link].addr.is_empty()
@@ -182,7 +184,7 @@ impl Upstream {
             Some(_) => {}
             None => {
                 self.links.push(Link::new(node, addr.to_owned()));
-                self.actions.push(Action::OpenLink { link: self.links.len() - 1 });
+                self.actions.push(Action::OpenLink { link: self.links.last_idx() });
             }
         }
     }
@@ -213,7 +215,7 @@ impl Upstream {
             refused_unexecuted: false,
             body: draft.body,
         });
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         self.requests.push_to_shard(&mut shard.list, index);
         shard.unanswered += 1;
         shard.unanswered_bytes += size;
@@ -221,14 +223,14 @@ impl Upstream {
         if let Some(link) = self.flowing_link(shard_index) {
             self.send_or_refuse(index, link);
         } else {
-            self.router.shards[shard_index as usize].outage.held += 1;
+            self.router.shards[shard_index].outage.held += 1;
         }
         handle
     }
 
     /// The link to send on, if the shard takes requests now.
-    fn flowing_link(&self, shard: u32) -> Option<usize> {
-        let shard = &self.router.shards[shard as usize];
+    fn flowing_link(&self, shard: ShardIndex) -> Option<LinkIndex> {
+        let shard = &self.router.shards[shard];
         if shard.paused_until_us.is_some() || !matches!(self.session, Session::Active) {
             return None;
         }
@@ -236,18 +238,18 @@ impl Upstream {
         (self.links[link].state == LinkState::Ready).then_some(link)
     }
 
-    fn link_index(&self, node: NodeId) -> Option<usize> {
-        self.links.iter().position(|link| link.node == node)
+    fn link_index(&self, node: NodeId) -> Option<LinkIndex> {
+        self.links.position(|link| link.node == node)
     }
 
     /// A write that the disks have no room for ends here, before it has a place in its lane; and a read that may
     /// be what ended one primary after the other.
-    fn send_or_refuse(&mut self, index: u32, link: usize) {
+    fn send_or_refuse(&mut self, index: RequestIndex, link: LinkIndex) {
         if self.long_scripts > 0 && self.is_behind_long_script(index) {
             return;
         }
         let request = self.requests.get(index);
-        let full = self.router.shards[request.shard as usize].out_of_room_since_us.is_some();
+        let full = self.router.shards[request.shard].out_of_room_since_us.is_some();
         let needs_room = matches!(request.kind, Kind::Write(RecordOp::Command | RecordOp::Exec))
             && request.attempts == 0
             && request.owner != Owner::Nobody;
@@ -270,7 +272,7 @@ impl Upstream {
 
     /// What comes after a long script in its lane, or from its client, would only be refused again and again. So it
     /// waits here.
-    fn is_behind_long_script(&self, index: u32) -> bool {
+    fn is_behind_long_script(&self, index: RequestIndex) -> bool {
         let request = self.requests.get(index);
         let first = self.lanes.lane(request.slot).unanswered.head;
         let in_lane = first != NONE && first != index && self.requests.get(first).long;
@@ -279,14 +281,14 @@ impl Upstream {
             || in_lane && matches!(request.kind, Kind::Write(_))
     }
 
-    fn send(&mut self, index: u32, link_index: usize) {
+    fn send(&mut self, index: RequestIndex, link_index: LinkIndex) {
         let tag = self.requests.renew_tag(index);
         let anew = self.requests.get(index).attempts == 0;
         if anew || bugs::active(bugs::Bug::NewSeqOnResend) {
             self.take_seq(index);
         }
         let request = self.requests.get(index);
-        let shard = &mut self.router.shards[request.shard as usize];
+        let shard = &mut self.router.shards[request.shard];
         let link = &mut self.links[link_index];
         if request.attempts > 0 {
             shard.outage.retried += 1;
@@ -343,7 +345,7 @@ impl Upstream {
     }
 
     /// Gives a write its place in its lane.
-    fn take_seq(&mut self, index: u32) {
+    fn take_seq(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
         if matches!(request.kind, Kind::Read(_)) {
             return;
@@ -356,9 +358,9 @@ impl Upstream {
     }
 
     /// Sends everything of a shard that waits, in order, if the shard flows.
-    fn flush(&mut self, shard_index: u32) {
+    fn flush(&mut self, shard_index: ShardIndex) {
         let Some(link) = self.flowing_link(shard_index) else { return };
-        let shard = &mut self.router.shards[shard_index as usize];
+        let shard = &mut self.router.shards[shard_index];
         if !self.links[link].stuck {
             shard.down_since_us = None;
         }
@@ -373,21 +375,21 @@ impl Upstream {
     }
 
     /// Writes a frame to a link, ahead of what is sent there next.
-    pub(crate) fn write(&mut self, link: usize, frame: &Frame) {
+    pub(crate) fn write(&mut self, link: LinkIndex, frame: &Frame) {
         frame.encode(&mut self.links[link].out);
         self.mark_link(link);
     }
 
     /// Writes a frame to every node that takes requests.
     pub(crate) fn write_to_all(&mut self, frame: &Frame) {
-        for link in 0..self.links.len() {
+        for link in self.links.indices() {
             if self.links[link].state == LinkState::Ready {
                 self.write(link, frame);
             }
         }
     }
 
-    fn mark_link(&mut self, link: usize) {
+    fn mark_link(&mut self, link: LinkIndex) {
         if !self.links[link].dirty {
             self.links[link].dirty = true;
             self.dirty_links.push(link);
@@ -427,26 +429,31 @@ impl Upstream {
         (self.requests.len(), down.map(|shard| shard.unanswered).sum())
     }
 
-    pub(crate) fn has_no_room(&self, shard: u32) -> bool {
-        self.router.shards[shard as usize].unanswered_bytes >= self.config.held_bytes_max
+    pub(crate) fn has_no_room(&self, shard: ShardIndex) -> bool {
+        self.router.shards[shard].unanswered_bytes >= self.config.held_bytes_max
     }
 
     /// [`Event::Room`] will name the client (index, generation): when there is room, or when what waits
     /// since then is overdue.
-    pub(crate) fn wait_for_room(&mut self, shard: u32, client: (u32, u32), since_us: u64) {
-        self.router.shards[shard as usize].stalled_clients.push((client, since_us));
+    pub(crate) fn wait_for_room(
+        &mut self,
+        shard: ShardIndex,
+        client: (ClientIndex, u32),
+        since_us: u64,
+    ) {
+        self.router.shards[shard].stalled_clients.push((client, since_us));
     }
 
     /// Is the shard without a primary, and has what waits for it since then waited long enough?
-    pub(crate) fn is_overdue(&self, shard: u32, since_us: u64) -> bool {
+    pub(crate) fn is_overdue(&self, shard: ShardIndex, since_us: u64) -> bool {
         let deadline_us = self.config.hold_deadline_us;
-        let silent = self.router.shards[shard as usize].silent_since_us();
+        let silent = self.router.shards[shard].silent_since_us();
         silent.is_some_and(|silent_us| self.now_us >= silent_us.max(since_us) + deadline_us)
     }
 
     /// Did the answer that was handled last come from the shard's known and living primary?
-    pub(crate) fn is_answered_by_primary(&self, shard: u32) -> bool {
-        let primary = self.router.shards[shard as usize].primary.node;
+    pub(crate) fn is_answered_by_primary(&self, shard: ShardIndex) -> bool {
+        let primary = self.router.shards[shard].primary.node;
         self.answering.is_some_and(|link| {
             let link = &self.links[link];
             Some(link.node) == primary && link.state == LinkState::Ready && !link.stuck
@@ -454,10 +461,10 @@ impl Upstream {
     }
 
     /// A former primary's message that comes behind its successor's.
-    pub(crate) fn is_late(&mut self, link: usize, slot: Slot) -> bool {
+    pub(crate) fn is_late(&mut self, link: LinkIndex, slot: Slot) -> bool {
         let Some(shard) = self.router.shard_of(slot) else { return false };
         let node = self.links[link].node;
-        self.router.shards[shard as usize].is_late(node)
+        self.router.shards[shard].is_late(node)
     }
 
     /// The version of the metadata that every connected node acts by; `None` without any.
@@ -473,35 +480,35 @@ impl Upstream {
     }
 
     /// The last registration that the node of this link has taken note of.
-    pub(crate) fn registered_at(&self, link: usize) -> u64 {
+    pub(crate) fn registered_at(&self, link: LinkIndex) -> u64 {
         self.links[link].registered
     }
 
-    pub(crate) fn note_registered(&mut self, link: usize, number: u64) {
+    pub(crate) fn note_registered(&mut self, link: LinkIndex, number: u64) {
         let link = &mut self.links[link];
         link.registered = link.registered.max(number);
     }
 
     // ---- what the shell does with links ----------------------------------------------------------
 
-    pub(crate) fn link_addr(&self, link: usize) -> Option<&str> {
+    pub(crate) fn link_addr(&self, link: LinkIndex) -> Option<&str> {
         let addr = self.links[link].addr.as_str();
         (!addr.is_empty()).then_some(addr)
     }
 
-    pub(crate) fn link_up(&mut self, link: usize) {
+    pub(crate) fn link_up(&mut self, link: LinkIndex) {
         let (cluster_id, secret) = (self.config.cluster_id, self.config.secret);
         self.links[link].greet(self.now_us, cluster_id, secret, self.lanes.worker);
         self.mark_link(link);
     }
 
-    pub(crate) fn link_down(&mut self, link: usize) {
+    pub(crate) fn link_down(&mut self, link: LinkIndex) {
         if self.links[link].state != LinkState::Down {
             self.link_lost(link);
         }
     }
 
-    pub(crate) fn link_output(&mut self, link: usize) -> &mut BytesMut {
+    pub(crate) fn link_output(&mut self, link: LinkIndex) -> &mut BytesMut {
         self.links[link].dirty = false;
         &mut self.links[link].out
     }
@@ -514,7 +521,7 @@ impl Upstream {
         std::mem::take(&mut self.events)
     }
 
-    pub(crate) fn take_dirty(&mut self, links: &mut Vec<usize>, actions: &mut Vec<Action>) {
+    pub(crate) fn take_dirty(&mut self, links: &mut Vec<LinkIndex>, actions: &mut Vec<Action>) {
         links.append(&mut self.dirty_links);
         actions.append(&mut self.actions);
     }

@@ -8,19 +8,21 @@
 //! Hot path: entries are reused, nothing here allocates once the slab has grown.
 
 use super::lane::Lanes;
+use crate::core::index::{ClientIndex, RequestIndex, ShardIndex};
 use bytes::Bytes;
 use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
+use index_vec::IndexVec;
 use std::collections::BTreeMap;
 
 /// "No entry" in the links of the lists.
-pub(crate) const NONE: u32 = u32::MAX;
+pub(crate) const NONE: RequestIndex = RequestIndex::from_raw_unchecked(u32::MAX);
 
 /// A reference that notices when the entry has been reused for another request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Handle {
-    pub(crate) index: u32,
+    pub(crate) index: RequestIndex,
     birth: u32,
 }
 
@@ -32,7 +34,7 @@ impl Handle {
 /// Item `reply` of the reply queue of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Asker {
-    pub(crate) client: u32,
+    pub(crate) client: ClientIndex,
     pub(crate) generation: u32,
     pub(crate) reply: u32,
 }
@@ -49,7 +51,7 @@ pub(crate) enum Owner {
     },
     /// A command queued in a client's transaction that EXEC waits for.
     Queued {
-        client: u32,
+        client: ClientIndex,
         generation: u32,
         position: u32,
     },
@@ -102,7 +104,7 @@ pub(crate) struct Request {
     pub(crate) db: u16,
     pub(crate) slot: Slot,
     /// Index of the shard in the router.
-    pub(crate) shard: u32,
+    pub(crate) shard: ShardIndex,
     /// How often it was sent. 0 means that it surely was not executed.
     pub(crate) attempts: u32,
     /// Its script was put off because it runs long.
@@ -144,8 +146,8 @@ struct Entry {
 /// Neighbours in one of the two lists; `next` also links free entries.
 #[derive(Clone, Copy)]
 struct Links {
-    previous: u32,
-    next: u32,
+    previous: RequestIndex,
+    next: RequestIndex,
 }
 
 const UNLINKED: Links = Links { previous: NONE, next: NONE };
@@ -153,8 +155,8 @@ const UNLINKED: Links = Links { previous: NONE, next: NONE };
 /// Ends of a list of requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct List {
-    pub(crate) head: u32,
-    pub(crate) tail: u32,
+    pub(crate) head: RequestIndex,
+    pub(crate) tail: RequestIndex,
 }
 
 impl List {
@@ -167,8 +169,8 @@ impl List {
 
 /// The slab of requests.
 pub(crate) struct Requests {
-    entries: Vec<Entry>,
-    free: u32,
+    entries: IndexVec<RequestIndex, Entry>,
+    free: RequestIndex,
     len: usize,
     /// Writes that ended before they had a place in their lane, each with the unanswered one before it: who was
     /// to wait for the first waits for the second.
@@ -177,7 +179,7 @@ pub(crate) struct Requests {
 
 impl Requests {
     pub(crate) fn new() -> Self {
-        Self { entries: Vec::new(), free: NONE, len: 0, skipped: BTreeMap::new() }
+        Self { entries: IndexVec::new(), free: NONE, len: 0, skipped: BTreeMap::new() }
     }
 
     /// How many requests are not answered.
@@ -185,21 +187,19 @@ impl Requests {
         self.len
     }
 
-    pub(crate) fn insert(&mut self, request: Request) -> u32 {
+    pub(crate) fn insert(&mut self, request: Request) -> RequestIndex {
         self.len += 1;
         if self.free == NONE {
-            let index = self.entries.len() as u32;
-            self.entries.push(Entry {
+            return self.entries.push(Entry {
                 request: Some(request),
                 birth: 0,
                 generation: 0,
                 shard_links: UNLINKED,
                 lane_links: UNLINKED,
             });
-            return index;
         }
         let index = self.free;
-        let entry = &mut self.entries[index as usize];
+        let entry = &mut self.entries[index];
         self.free = entry.shard_links.next;
         entry.generation = entry.generation.wrapping_add(1);
         entry.birth = entry.generation;
@@ -210,8 +210,8 @@ impl Requests {
     }
 
     /// Takes a request out of the slab. It must not be linked in any list.
-    pub(crate) fn remove(&mut self, index: u32) -> Request {
-        let entry = &mut self.entries[index as usize];
+    pub(crate) fn remove(&mut self, index: RequestIndex) -> Request {
+        let entry = &mut self.entries[index];
         let request = entry.request.take().expect("a linked entry holds a request");
         // Answers to any sending of it are late from now on.
         entry.generation = entry.generation.wrapping_add(1);
@@ -221,35 +221,35 @@ impl Requests {
         request
     }
 
-    pub(crate) fn get(&self, index: u32) -> &Request {
-        self.entries[index as usize].request.as_ref().expect("a linked entry holds a request")
+    pub(crate) fn get(&self, index: RequestIndex) -> &Request {
+        self.entries[index].request.as_ref().expect("a linked entry holds a request")
     }
 
-    pub(crate) fn get_mut(&mut self, index: u32) -> &mut Request {
-        self.entries[index as usize].request.as_mut().expect("a linked entry holds a request")
+    pub(crate) fn get_mut(&mut self, index: RequestIndex) -> &mut Request {
+        self.entries[index].request.as_mut().expect("a linked entry holds a request")
     }
 
-    pub(crate) fn handle(&self, index: u32) -> Handle {
-        Handle { index, birth: self.entries[index as usize].birth }
+    pub(crate) fn handle(&self, index: RequestIndex) -> Handle {
+        Handle { index, birth: self.entries[index].birth }
     }
 
     /// The request that a handle was made for, if it is still unanswered.
     pub(crate) fn resolve(&self, handle: Handle) -> Option<&Request> {
-        let entry = self.entries.get(handle.index as usize)?;
+        let entry = self.entries.get(handle.index)?;
         if entry.birth != handle.birth { None } else { entry.request.as_ref() }
     }
 
     /// A tag for a new sending; answers to earlier sendings no longer match.
-    pub(crate) fn renew_tag(&mut self, index: u32) -> u64 {
-        let entry = &mut self.entries[index as usize];
+    pub(crate) fn renew_tag(&mut self, index: RequestIndex) -> u64 {
+        let entry = &mut self.entries[index];
         entry.generation = entry.generation.wrapping_add(1);
-        u64::from(entry.generation) << 32 | u64::from(index)
+        u64::from(entry.generation) << 32 | u64::from(index.raw())
     }
 
     /// The entry that a tag names, if it is the tag of its latest sending.
-    pub(crate) fn of_tag(&self, tag: u64) -> Option<u32> {
-        let index = tag as u32;
-        let entry = self.entries.get(index as usize)?;
+    pub(crate) fn of_tag(&self, tag: u64) -> Option<RequestIndex> {
+        let index = RequestIndex::from_raw(tag as u32);
+        let entry = self.entries.get(index)?;
         let current = entry.generation == (tag >> 32) as u32 && entry.request.is_some();
         current.then_some(index)
     }
@@ -272,7 +272,7 @@ impl Requests {
     }
 
     /// A write ends that has no place in its lane.
-    pub(crate) fn skip(&mut self, index: u32) {
+    pub(crate) fn skip(&mut self, index: RequestIndex) {
         let before = self.unskipped(self.get(index).depends_on);
         if self.resolve(before).is_some() {
             self.skipped.insert(self.handle(index), before);
@@ -286,23 +286,23 @@ impl Requests {
         self.skipped = skipped;
     }
 
-    pub(crate) fn next_in_shard(&self, index: u32) -> u32 {
-        self.entries[index as usize].shard_links.next
+    pub(crate) fn next_in_shard(&self, index: RequestIndex) -> RequestIndex {
+        self.entries[index].shard_links.next
     }
 
-    pub(crate) fn push_to_shard(&mut self, list: &mut List, index: u32) {
+    pub(crate) fn push_to_shard(&mut self, list: &mut List, index: RequestIndex) {
         push(&mut self.entries, list, index, |entry| &mut entry.shard_links);
     }
 
-    pub(crate) fn unlink_from_shard(&mut self, list: &mut List, index: u32) {
+    pub(crate) fn unlink_from_shard(&mut self, list: &mut List, index: RequestIndex) {
         unlink(&mut self.entries, list, index, |entry| &mut entry.shard_links);
     }
 
-    pub(crate) fn push_to_lane(&mut self, list: &mut List, index: u32) {
+    pub(crate) fn push_to_lane(&mut self, list: &mut List, index: RequestIndex) {
         push(&mut self.entries, list, index, |entry| &mut entry.lane_links);
     }
 
-    pub(crate) fn unlink_from_lane(&mut self, list: &mut List, index: u32) {
+    pub(crate) fn unlink_from_lane(&mut self, list: &mut List, index: RequestIndex) {
         unlink(&mut self.entries, list, index, |entry| &mut entry.lane_links);
     }
 
@@ -314,35 +314,35 @@ impl Requests {
 }
 
 fn push(
-    entries: &mut [Entry],
+    entries: &mut IndexVec<RequestIndex, Entry>,
     list: &mut List,
-    index: u32,
+    index: RequestIndex,
     links: impl Fn(&mut Entry) -> &mut Links,
 ) {
-    *links(&mut entries[index as usize]) = Links { previous: list.tail, next: NONE };
+    *links(&mut entries[index]) = Links { previous: list.tail, next: NONE };
     if list.tail == NONE {
         list.head = index;
     } else {
-        links(&mut entries[list.tail as usize]).next = index;
+        links(&mut entries[list.tail]).next = index;
     }
     list.tail = index;
 }
 
 fn unlink(
-    entries: &mut [Entry],
+    entries: &mut IndexVec<RequestIndex, Entry>,
     list: &mut List,
-    index: u32,
+    index: RequestIndex,
     links: impl Fn(&mut Entry) -> &mut Links,
 ) {
-    let Links { previous, next } = std::mem::replace(links(&mut entries[index as usize]), UNLINKED);
+    let Links { previous, next } = std::mem::replace(links(&mut entries[index]), UNLINKED);
     if previous == NONE {
         list.head = next;
     } else {
-        links(&mut entries[previous as usize]).next = next;
+        links(&mut entries[previous]).next = next;
     }
     if next == NONE {
         list.tail = previous;
     } else {
-        links(&mut entries[next as usize]).previous = previous;
+        links(&mut entries[next]).previous = previous;
     }
 }

@@ -4,10 +4,12 @@
 //! the greater Raft term wins, whoever told it.
 
 use super::request::List;
+use crate::core::index::{ClientIndex, ShardIndex};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
+use index_vec::IndexVec;
 
 /// No shard serves the slot.
 const UNSERVED: u16 = u16::MAX;
@@ -43,7 +45,7 @@ pub(crate) struct Shard {
     pub(crate) probed_us: u64,
     pub(crate) probe_turn: usize,
     /// Clients that may not go on before there is room for another request, and since when.
-    pub(crate) stalled_clients: Vec<((u32, u32), u64)>,
+    pub(crate) stalled_clients: Vec<((ClientIndex, u32), u64)>,
     /// Term of the last primary whose link broke.
     pub(crate) lost_term: Term,
     pub(crate) outage: Outage,
@@ -98,9 +100,9 @@ pub struct Outage {
 /// The worker's copy of the cluster's map.
 pub(crate) struct Router {
     slots: Vec<u16>,
-    pub(super) shards: Vec<Shard>,
+    pub(super) shards: IndexVec<ShardIndex, Shard>,
     /// Indexes of the shards that own at least one slot, in the order of their ids.
-    serving: Vec<u32>,
+    serving: Vec<ShardIndex>,
     pub(crate) version: u64,
 }
 
@@ -108,7 +110,7 @@ impl Router {
     pub(crate) fn new() -> Self {
         Self {
             slots: vec![UNSERVED; SLOT_COUNT as usize],
-            shards: Vec::new(),
+            shards: IndexVec::new(),
             serving: Vec::new(),
             version: 0,
         }
@@ -117,30 +119,30 @@ impl Router {
     /// What a node says as primary of a shard.
     pub(super) fn note_room(&mut self, now_us: u64, shard: ShardId, from: NodeId, out: bool) {
         if let Some(index) = self.index_of(shard)
-            && self.shards[index as usize].primary.node == Some(from)
+            && self.shards[index].primary.node == Some(from)
         {
-            self.shards[index as usize].out_of_room_since_us = out.then_some(now_us);
+            self.shards[index].out_of_room_since_us = out.then_some(now_us);
         }
     }
 
     /// Index of the shard that serves a slot.
-    pub(crate) fn shard_of(&self, slot: Slot) -> Option<u32> {
+    pub(crate) fn shard_of(&self, slot: Slot) -> Option<ShardIndex> {
         let index = self.slots[slot.index()];
-        (index != UNSERVED).then_some(u32::from(index))
+        (index != UNSERVED).then_some(ShardIndex::from_raw(index))
     }
 
-    pub(crate) fn index_of(&self, id: ShardId) -> Option<u32> {
-        self.shards.iter().position(|shard| shard.id == id).map(|index| index as u32)
+    pub(crate) fn index_of(&self, id: ShardId) -> Option<ShardIndex> {
+        self.shards.position(|shard| shard.id == id)
     }
 
     /// Indexes of the shards that own at least one slot, in the order of their ids.
-    pub(crate) fn serving_shards(&self) -> &[u32] {
+    pub(crate) fn serving_shards(&self) -> &[ShardIndex] {
         &self.serving
     }
 
     /// Of these, the ones that have a primary as far as is known.
-    pub(crate) fn shards_up(&self) -> Vec<u32> {
-        let is_up = |shard: &&u32| self.shards[**shard as usize].down_since_us.is_none();
+    pub(crate) fn shards_up(&self) -> Vec<ShardIndex> {
+        let is_up = |shard: &&ShardIndex| self.shards[**shard].down_since_us.is_none();
         self.serving.iter().filter(is_up).copied().collect()
     }
 
@@ -150,8 +152,8 @@ impl Router {
     }
 
     /// The slot whose lane a command without a key uses on a shard: one of the shard's own.
-    pub(crate) fn keyless_slot(&self, shard: u32) -> Slot {
-        self.shards[shard as usize].first_slot.unwrap_or_default()
+    pub(crate) fn keyless_slot(&self, shard: ShardIndex) -> Slot {
+        self.shards[shard].first_slot.unwrap_or_default()
     }
 
     /// Replicas of the least copied shard.
@@ -159,8 +161,8 @@ impl Router {
         self.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0)
     }
 
-    pub(super) fn assign(&mut self, slot: Slot, shard: u32) {
-        self.slots[slot.index()] = shard as u16;
+    pub(super) fn assign(&mut self, slot: Slot, shard: ShardIndex) {
+        self.slots[slot.index()] = shard.raw();
         self.note_owners();
     }
 
@@ -169,13 +171,13 @@ impl Router {
             shard.first_slot = None;
         }
         for (slot, &index) in (0..).zip(&self.slots) {
-            if let Some(shard) = self.shards.get_mut(index as usize) {
+            if let Some(shard) = self.shards.get_mut(ShardIndex::from_raw(index)) {
                 shard.first_slot = shard.first_slot.or_else(|| Slot::new(slot));
             }
         }
-        let serving = |index: &u32| self.shards[*index as usize].first_slot.is_some();
-        self.serving = (0..self.shards.len() as u32).filter(serving).collect();
-        self.serving.sort_by_key(|&index| self.shards[index as usize].id);
+        let serving = |index: &ShardIndex| self.shards[*index].first_slot.is_some();
+        self.serving = self.shards.indices().filter(serving).collect();
+        self.serving.sort_by_key(|&index| self.shards[index].id);
     }
 
     /// Takes over shards and slots of newer metadata. Shards are never forgotten: requests refer
@@ -188,18 +190,18 @@ impl Router {
         self.slots.fill(UNSERVED);
         for info in &topology.shards {
             let index = self.index_or_insert(ShardId(info.id));
-            self.shards[index as usize].replicas = data_replicas(info);
+            self.shards[index].replicas = data_replicas(info);
             for range in &info.slots {
                 let last = range.last.min(u32::from(SLOT_COUNT) - 1);
                 for slot in range.first..=last {
-                    self.slots[slot as usize] = index as u16;
+                    self.slots[slot as usize] = index.raw();
                 }
             }
         }
         self.note_owners();
     }
 
-    fn index_or_insert(&mut self, id: ShardId) -> u32 {
+    fn index_or_insert(&mut self, id: ShardId) -> ShardIndex {
         if let Some(index) = self.index_of(id) {
             return index;
         }
@@ -222,8 +224,7 @@ impl Router {
             outage_since_us: 0,
             outage_term: Term(0),
             messages_from: None,
-        });
-        (self.shards.len() - 1) as u32
+        })
     }
 }
 

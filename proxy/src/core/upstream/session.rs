@@ -3,6 +3,7 @@
 use super::lane::Lanes;
 use super::request::{NONE, Owner, Progress};
 use super::{Event, LinkState, Upstream};
+use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::{Action, respond};
 use holdfast_proto::ids::WorkerId;
 
@@ -29,7 +30,7 @@ impl Upstream {
         self.hurry = true;
     }
 
-    pub(super) fn handle_session_expired(&mut self, index: u32) {
+    pub(super) fn handle_session_expired(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
         request.progress = Progress::Waiting;
         request.refused_unexecuted = request.attempts == 1;
@@ -50,7 +51,10 @@ impl Upstream {
     pub(super) fn tick_session(&mut self) {
         let Session::Draining { worker, since_us } = self.session else { return };
         self.hurry = true;
-        let outstanding = (0..self.router.shards.len() as u32)
+        let outstanding = self
+            .router
+            .shards
+            .indices()
             .any(|shard| self.flowing_but_for_session(shard) && self.has_sent(shard));
         if outstanding && self.now_us < since_us + SESSION_DRAIN_US {
             return;
@@ -58,14 +62,14 @@ impl Upstream {
         self.switch_session(worker);
     }
 
-    fn flowing_but_for_session(&self, shard: u32) -> bool {
-        let node = self.router.shards[shard as usize].primary.node;
+    fn flowing_but_for_session(&self, shard: ShardIndex) -> bool {
+        let node = self.router.shards[shard].primary.node;
         node.and_then(|node| self.link_index(node))
             .is_some_and(|link| self.links[link].state == LinkState::Ready)
     }
 
-    fn has_sent(&self, shard: u32) -> bool {
-        let mut index = self.router.shards[shard as usize].list.head;
+    fn has_sent(&self, shard: ShardIndex) -> bool {
+        let mut index = self.router.shards[shard].list.head;
         while index != NONE {
             if self.requests.get(index).progress == Progress::Sent {
                 return true;
@@ -78,8 +82,8 @@ impl Upstream {
     /// Starts over with fresh lanes. Writes sent under the old session end with "outcome unknown",
     /// but for those that were refused at their only sending.
     fn switch_session(&mut self, worker: WorkerId) {
-        for shard in 0..self.router.shards.len() as u32 {
-            let mut index = self.router.shards[shard as usize].list.head;
+        for shard in self.router.shards.indices() {
+            let mut index = self.router.shards[shard].list.head;
             while index != NONE {
                 let next = self.requests.next_in_shard(index);
                 self.detach_from_session(index);
@@ -89,14 +93,14 @@ impl Upstream {
         self.lanes = Lanes::new(worker);
         self.forget_long_replies();
         self.session = Session::Active;
-        for link in 0..self.links.len() {
+        for link in self.links.indices() {
             self.actions.push(Action::CloseLink { link });
             self.link_lost(link);
         }
         tracing::info!(%worker, "new session");
     }
 
-    fn detach_from_session(&mut self, index: u32) {
+    fn detach_from_session(&mut self, index: RequestIndex) {
         let request = self.requests.get(index);
         if request.seq == 0 {
             return;

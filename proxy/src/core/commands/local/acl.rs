@@ -4,6 +4,7 @@ use super::connection::{help, unknown_subcommand};
 use super::{is_word, number};
 use crate::core::commands::proposals::Change;
 use crate::core::commands::users::DEFAULT_USER;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::acl::{self, Selector, merge_selectors};
@@ -13,7 +14,12 @@ use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 use holdfast_proto::v1::UserChange;
 
-pub(super) fn acl(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn acl(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"whoami" => {
             let name = core.clients.get(index).map(|client| client.account.name.clone());
@@ -56,7 +62,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        REWRITE (assuming you have a Redis configuration file set) in order to \
                        store users in the Redis configuration.";
 
-fn get_user(core: &WorkerCore, index: u32, name: &[u8], out: &mut BytesMut) {
+fn get_user(core: &WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     let Some(account) = core.users.get(&text::of(name)) else { return encode::null(out, resp3) };
     let user = &account.user;
@@ -123,7 +129,12 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     Ok(Some(UserChange { name, expected, rules }))
 }
 
-fn delete_users(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn delete_users(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let mut changes: Vec<UserChange> = Vec::new();
     for name in request.iter().skip(2) {
         let name = text::of(name).into_owned();
@@ -211,7 +222,7 @@ fn generate(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
 }
 
 /// ACL LOG [count | RESET]
-fn log(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     const COUNT_DEFAULT: usize = 10;
     let mut count = COUNT_DEFAULT;
     let known = core.clients.get(index).map(|client| client.resp3);

@@ -4,6 +4,7 @@ use super::connection::{BAD_NAME, help, is_valid_label, unknown_subcommand};
 use super::{is_word, number};
 use crate::core::clients::{Client, ReplyMode};
 use crate::core::commands::tracking;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::frame::UnblockReason;
@@ -12,7 +13,12 @@ use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 use std::fmt::Write;
 
-pub(super) fn client(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn client(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let sub = request.arg(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"id" => encode::integer(out, core.clients.get(index).map_or(0, |c| c.id as i64)),
@@ -45,7 +51,7 @@ pub(super) fn client(core: &mut WorkerCore, index: u32, request: &RawRequest, ou
     }
 }
 
-fn get_name(core: &WorkerCore, index: u32, out: &mut BytesMut) {
+fn get_name(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
     let Some(client) = core.clients.get(index) else { return };
     if client.name().is_empty() {
         encode::null(out, client.resp3);
@@ -54,7 +60,7 @@ fn get_name(core: &WorkerCore, index: u32, out: &mut BytesMut) {
     }
 }
 
-fn set_name(core: &mut WorkerCore, index: u32, name: &[u8], out: &mut BytesMut) {
+fn set_name(core: &mut WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
     if !is_valid_label(name) {
         return encode::error(out, BAD_NAME);
     }
@@ -64,7 +70,7 @@ fn set_name(core: &mut WorkerCore, index: u32, name: &[u8], out: &mut BytesMut) 
     encode::ok(out);
 }
 
-fn set_info(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let (attribute, value) = (request.arg(2), request.arg(3));
     if !is_valid_label(value) {
         let attribute = text::of(attribute);
@@ -85,7 +91,7 @@ fn set_info(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut B
 }
 
 /// CLIENT LIST [TYPE type | ID id …]
-fn list(core: &WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn list(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let mut wanted: Option<Vec<u64>> = None;
     let mut subscribers = None;
     if request.len() > 2 {
@@ -153,7 +159,7 @@ impl Filter {
     }
 }
 
-fn kill(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn kill(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     if request.len() == 3 {
         let filter = Filter { addr: Some(request.arg(2).to_vec()), ..Filter::default() };
         return match kill_matching(core, index, &filter, false) {
@@ -206,9 +212,9 @@ fn kill(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut Bytes
     encode::integer(out, killed);
 }
 
-fn kill_matching(core: &mut WorkerCore, index: u32, filter: &Filter, skip_me: bool) -> i64 {
+fn kill_matching(core: &mut WorkerCore, index: ClientIndex, filter: &Filter, skip_me: bool) -> i64 {
     let now_us = core.now_us;
-    let targets: Vec<u32> = core
+    let targets: Vec<ClientIndex> = core
         .clients
         .iter()
         .filter(|(other, client)| !(skip_me && *other == index) && filter.matches(client, now_us))
@@ -225,7 +231,7 @@ fn kill_matching(core: &mut WorkerCore, index: u32, filter: &Filter, skip_me: bo
     targets.len() as i64
 }
 
-fn set_flag(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn set_flag(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let on = is_word(request.arg(2), "on");
     if !on && !is_word(request.arg(2), "off") {
         return encode::error(out, respond::SYNTAX);
@@ -240,7 +246,7 @@ fn set_flag(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut B
     encode::ok(out);
 }
 
-fn reply(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn reply(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let Some(client) = core.clients.get_mut(index) else { return };
     if is_word(request.arg(2), "on") {
         client.reply_mode = ReplyMode::On;
@@ -303,7 +309,7 @@ fn unblock(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
 
 impl WorkerCore {
     /// The client's line of CLIENT LIST.
-    pub(in crate::core) fn describe_client(&self, index: u32) -> String {
+    pub(in crate::core) fn describe_client(&self, index: ClientIndex) -> String {
         let Some(client) = self.clients.get(index) else { return String::new() };
         let labels = client.labels.as_deref();
         let text = |bytes: Option<&Vec<u8>>| {

@@ -4,6 +4,7 @@
 
 use super::connection::{help, unknown_subcommand};
 use crate::core::WorkerCore;
+use crate::core::index::ClientIndex;
 use bytes::BytesMut;
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -14,7 +15,12 @@ use std::fmt::Write;
 /// The name under which Sentinel clients know the cluster if they ask for all.
 const MASTER_NAME: &str = "mymaster";
 
-pub(super) fn cluster(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn cluster(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"slots" => slots(core, index, out),
@@ -37,7 +43,7 @@ pub(super) fn cluster(core: &mut WorkerCore, index: u32, request: &RawRequest, o
     }
 }
 
-fn slots(core: &WorkerCore, index: u32, out: &mut BytesMut) {
+fn slots(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
     encode::array(out, 1);
     encode::array(out, 3);
     encode::integer(out, 0);
@@ -82,7 +88,7 @@ fn shards(core: &WorkerCore, resp3: bool, out: &mut BytesMut) {
     text(out, "health", "online");
 }
 
-fn nodes(core: &WorkerCore, index: u32) -> String {
+fn nodes(core: &WorkerCore, index: ClientIndex) -> String {
     let (host, port) = (&core.config.announce_host, core.announced_port(index));
     format!(
         "{} {host}:{port}@{port} myself,master - 0 0 1 connected 0-{}\n",
@@ -110,7 +116,7 @@ fn info(core: &WorkerCore) -> String {
 
 impl WorkerCore {
     /// The port where a client finds what it speaks: TLS, or not.
-    fn announced_port(&self, index: u32) -> u16 {
+    fn announced_port(&self, index: ClientIndex) -> u16 {
         let config = &self.config;
         let port = self.clients.get(index).map_or(0, |client| client.local_addr.port());
         if config.tls_port != 0 && port == config.plain_port {
@@ -135,7 +141,7 @@ impl WorkerCore {
 /// The questions of Sentinel clients; the command is not part of a server's table.
 pub(crate) fn sentinel(
     core: &mut WorkerCore,
-    index: u32,
+    index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
@@ -178,7 +184,7 @@ pub(crate) fn sentinel(
     }
 }
 
-fn master(core: &WorkerCore, index: u32, name: &[u8], out: &mut BytesMut) {
+fn master(core: &WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     let port = core.announced_port(index).to_string();
     let id = core.cluster_node_id();

@@ -2,6 +2,7 @@
 
 use super::connection::{help, unknown_subcommand};
 use super::is_word;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::command::{
@@ -10,7 +11,12 @@ use holdfast_proto::command::{
 use holdfast_proto::glob;
 use holdfast_proto::resp::{RawRequest, encode};
 
-pub(super) fn command(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn command(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     let edition = core.settings.compatibility;
     if request.len() == 1 {

@@ -4,6 +4,7 @@
 use super::connection::{help, unknown_subcommand};
 use crate::core::WorkerCore;
 use crate::core::commands::proposals::Change;
+use crate::core::index::ClientIndex;
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::glob;
 use holdfast_proto::parameters::{self, Parameter, Scope};
@@ -12,7 +13,12 @@ use holdfast_proto::text;
 use holdfast_proto::v1::PersistenceMode;
 use std::collections::BTreeMap;
 
-pub(super) fn config(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn config(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"get" => get(core, index, request, out),
         b"set" => match changes(core, request) {
@@ -34,7 +40,7 @@ pub(super) fn config(core: &mut WorkerCore, index: u32, request: &RawRequest, ou
     }
 }
 
-fn get(core: &WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+fn get(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     let patterns: Vec<Vec<u8>> = request.iter().skip(2).map(<[u8]>::to_ascii_lowercase).collect();
     let mut found: Vec<(&str, String)> = Vec::new();

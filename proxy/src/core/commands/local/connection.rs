@@ -2,13 +2,19 @@
 
 use super::{is_word, number};
 use crate::core::clients::ReplyMode;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::command::{self, Edition};
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 
-pub(super) fn ping(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn ping(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let client = core.clients.get(index);
     let subscriber = client.is_some_and(|client| client.is_subscriber() && !client.resp3);
     match request.len() {
@@ -23,11 +29,16 @@ pub(super) fn ping(core: &mut WorkerCore, index: u32, request: &RawRequest, out:
     }
 }
 
-pub(super) fn echo(_: &mut WorkerCore, _: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn echo(_: &mut WorkerCore, _: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     encode::bulk(out, request.arg(1));
 }
 
-pub(super) fn auth(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn auth(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let (user, password) = match request.len() {
         2 if core.users.default_user().user.nopass => {
             return encode::error(out, respond::AUTH_WITHOUT_PASSWORD);
@@ -44,7 +55,12 @@ pub(super) fn auth(core: &mut WorkerCore, index: u32, request: &RawRequest, out:
 }
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
-pub(super) fn hello(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn hello(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let mut protocol = None;
     if request.len() > 1 {
         match number::<i64>(request.arg(1)) {
@@ -119,7 +135,7 @@ pub(super) fn is_valid_label(label: &[u8]) -> bool {
     label.iter().all(|&c| (b'!'..=b'~').contains(&c))
 }
 
-pub(super) fn reset(core: &mut WorkerCore, index: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     let open = core.is_open();
     let account = core.users.default_user().clone();
     let Some(client) = core.clients.get_mut(index) else { return };
@@ -146,7 +162,7 @@ pub(super) fn reset(core: &mut WorkerCore, index: u32, _: &RawRequest, out: &mut
     encode::simple(out, "RESET");
 }
 
-pub(super) fn quit(core: &mut WorkerCore, index: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn quit(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::ok(out);
     if let Some(client) = core.clients.get_mut(index) {
         client.close_when_answered();
@@ -154,7 +170,12 @@ pub(super) fn quit(core: &mut WorkerCore, index: u32, _: &RawRequest, out: &mut 
     }
 }
 
-pub(super) fn select(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn select(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let Some(db) = number::<i64>(request.arg(1)) else {
         return encode::error(out, respond::NOT_AN_INTEGER);
     };

@@ -4,6 +4,7 @@
 use super::connection::{help, unknown_subcommand};
 use super::{Gather, command, is_word, number, slot_stats};
 use crate::core::commands::Resolved;
+use crate::core::index::ClientIndex;
 use crate::core::stats::CommandStats;
 use crate::core::{Stats, WorkerCore};
 use bytes::{Bytes, BytesMut};
@@ -23,7 +24,7 @@ impl WorkerCore {
     /// Begins a command that needs every shard's numbers.
     pub(in crate::core) fn gather(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         gather: Gather,
         request: &RawRequest,
@@ -51,7 +52,7 @@ impl WorkerCore {
 
     pub(in crate::core) fn merge_gather(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         gather: Gather,
         request: &RawRequest,
         parts: &[Bytes],

@@ -4,6 +4,7 @@
 //! are `command` and, for commands that Redis calls fast, `fast-command`.
 
 use super::connection::{help, unknown_subcommand};
+use crate::core::index::ClientIndex;
 use crate::core::upstream::Request;
 use crate::core::{Stats, WorkerCore};
 use bytes::BytesMut;
@@ -75,7 +76,12 @@ impl WorkerCore {
     }
 }
 
-pub(super) fn latency(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn latency(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"latest" => {

@@ -17,6 +17,7 @@ pub(crate) use server::{Sleepers, debug_at_once, debug_object, may_debug};
 use super::WorkerCore;
 use super::pubsub::PushCommand;
 use super::scatter::Spread;
+use crate::core::index::ClientIndex;
 use bytes::BytesMut;
 use holdfast_proto::command::{self as commands, CommandSpec, Plan};
 use holdfast_proto::resp::RawRequest;
@@ -24,7 +25,7 @@ use std::sync::LazyLock;
 
 /// Answers a command of a client (named by its index) by appending to the buffer. Appending
 /// nothing is no reply.
-pub(crate) type LocalCommand = fn(&mut WorkerCore, u32, &RawRequest, &mut BytesMut);
+pub(crate) type LocalCommand = fn(&mut WorkerCore, ClientIndex, &RawRequest, &mut BytesMut);
 
 /// What is done with a command.
 #[derive(Clone, Copy)]

@@ -3,17 +3,18 @@
 use super::connection::{help, unknown_subcommand};
 use super::{is_word, number};
 use crate::core::clients::Stall;
+use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 
-pub(super) fn accept(_: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn accept(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::ok(out);
 }
 
-pub(super) fn time(core: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn time(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::array(out, 2);
     encode::bulk(out, (core.unix_us / 1_000_000).to_string().as_bytes());
     encode::bulk(out, (core.unix_us % 1_000_000).to_string().as_bytes());
@@ -21,7 +22,12 @@ pub(super) fn time(core: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut Byte
 
 /// Each acknowledged write is on a majority already, so there is nothing to wait for. The number
 /// of replicas that have it is at least that majority without the primary.
-pub(super) fn wait(core: &mut WorkerCore, _: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn wait(
+    core: &mut WorkerCore,
+    _: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     if number::<i64>(request.arg(1)).is_none() {
         return encode::error(out, respond::NOT_AN_INTEGER);
     }
@@ -32,7 +38,12 @@ pub(super) fn wait(core: &mut WorkerCore, _: u32, request: &RawRequest, out: &mu
     }
 }
 
-pub(super) fn waitaof(core: &mut WorkerCore, _: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn waitaof(
+    core: &mut WorkerCore,
+    _: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let numbers = [1, 2, 3].map(|at| number::<i64>(request.arg(at)));
     if numbers.contains(&None) {
         return encode::error(out, respond::NOT_AN_INTEGER);
@@ -52,7 +63,7 @@ impl WorkerCore {
     }
 }
 
-pub(super) fn lolwut(core: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn lolwut(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     let text = format!(
         "Holdfast {}: what was acknowledged, stays.\nRedis ver. {}\n",
         env!("CARGO_PKG_VERSION"),
@@ -61,13 +72,23 @@ pub(super) fn lolwut(core: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut By
     encode::bulk(out, text.as_bytes());
 }
 
-pub(super) fn monitor(core: &mut WorkerCore, index: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn monitor(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    _: &RawRequest,
+    out: &mut BytesMut,
+) {
     core.begin_monitor(index);
     encode::ok(out);
 }
 
 /// MEMORY DOCTOR, PURGE, MALLOC-STATS.
-pub(super) fn memory(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn memory(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"doctor" => encode::verbatim(
@@ -103,7 +124,7 @@ const MEMORY_HELP: &[&str] = &[
 ];
 
 /// May the client use DEBUG (`enable-debug-command`)?
-pub(crate) fn may_debug(core: &WorkerCore, index: u32) -> bool {
+pub(crate) fn may_debug(core: &WorkerCore, index: ClientIndex) -> bool {
     match core.settings.enable_debug_command {
         DebugCommand::No => false,
         DebugCommand::Yes => true,
@@ -121,7 +142,7 @@ pub(crate) fn debug_object(request: &RawRequest) -> Option<&[u8]> {
 /// DEBUG inside a transaction: nobody sleeps there.
 pub(crate) fn debug_at_once(
     core: &mut WorkerCore,
-    index: u32,
+    index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
@@ -132,7 +153,12 @@ pub(crate) fn debug_at_once(
 }
 
 /// What test suites use of DEBUG, when the operator allows it.
-pub(super) fn debug(core: &mut WorkerCore, index: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn debug(
+    core: &mut WorkerCore,
+    index: ClientIndex,
+    request: &RawRequest,
+    out: &mut BytesMut,
+) {
     if !may_debug(core, index) {
         return encode::error(out, respond::DEBUG_NOT_ALLOWED);
     }
@@ -173,11 +199,11 @@ pub(super) fn debug(core: &mut WorkerCore, index: u32, request: &RawRequest, out
 
 /// Clients in DEBUG SLEEP: until when, client, generation, reply.
 #[derive(Default)]
-pub(crate) struct Sleepers(Vec<(u64, u32, u32, u32)>);
+pub(crate) struct Sleepers(Vec<(u64, ClientIndex, u32, u32)>);
 
 impl WorkerCore {
     /// DEBUG SLEEP: the client alone waits.
-    fn sleep(&mut self, index: u32, seconds: f64) {
+    fn sleep(&mut self, index: ClientIndex, seconds: f64) {
         let until_us = self.now_us.saturating_add((seconds * 1e6) as u64);
         let Some(client) = self.clients.get_mut(index) else { return };
         let reply = client.expect_reply();
@@ -213,7 +239,7 @@ const DEBUG_HELP: &[&str] = &[
 ];
 
 /// There are no modules, and none can be loaded.
-pub(super) fn module(_: &mut WorkerCore, _: u32, request: &RawRequest, out: &mut BytesMut) {
+pub(super) fn module(_: &mut WorkerCore, _: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"list" => encode::array(out, 0),
         b"help" => help(out, MODULE_HELP),
@@ -230,11 +256,11 @@ const MODULE_HELP: &[&str] = &[
 ];
 
 /// Nodes save by themselves; every acknowledged write is on a majority now.
-pub(super) fn lastsave(core: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn lastsave(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::integer(out, (core.unix_us / 1_000_000) as i64);
 }
 
-pub(super) fn role(_: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(super) fn role(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::array(out, 3);
     encode::bulk(out, b"master");
     encode::integer(out, 0);

@@ -13,6 +13,7 @@ mod seen;
 
 use super::Resolved;
 use crate::core::clients::{Client, Stall};
+use crate::core::index::{ClientIndex, LinkIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Kind, Upstream};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
@@ -82,7 +83,7 @@ pub(crate) struct PubSub {
     /// Replies that wait for a confirmation, in the order of their numbers.
     waiting: VecDeque<Waiting>,
     /// Subscriptions that ended, until the nodes know it, in the order of their numbers.
-    leaving: VecDeque<(u64, Topic, Bytes, u32)>,
+    leaving: VecDeque<(u64, Topic, Bytes, ClientIndex)>,
     /// Counts what clients subscribe to and leave.
     changes: u64,
     /// Names this worker as a publisher, for as long as the process lives.
@@ -96,7 +97,7 @@ pub(crate) struct PubSub {
 
 /// A client that gets a message.
 struct Target {
-    client: u32,
+    client: ClientIndex,
     generation: u32,
     place: Place,
 }
@@ -114,7 +115,7 @@ enum Place {
 /// The clients of one name.
 #[derive(Default)]
 struct Subscribers {
-    clients: BTreeMap<u32, Subscriber>,
+    clients: BTreeMap<ClientIndex, Subscriber>,
     /// It stands in [`PubSub::changed`].
     changed: bool,
 }
@@ -129,7 +130,7 @@ struct Subscriber {
 
 struct Waiting {
     number: u64,
-    client: u32,
+    client: ClientIndex,
     generation: u32,
     reply: u32,
     /// The reply, and messages that came since.
@@ -176,7 +177,7 @@ impl PubSub {
         subscribers
     }
 
-    pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: u32, generation: u32) {
+    pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: ClientIndex, generation: u32) {
         let number = self.number + 1;
         let subscriber = Subscriber { generation, number, leaves: false };
         self.note_change(topic, name).clients.insert(client, subscriber);
@@ -185,7 +186,7 @@ impl PubSub {
     /// Tells the nodes something about the worker that has no name, like a client of its own.
     pub(crate) fn set_flag(&mut self, topic: Topic, on: bool) {
         /// No client has this index.
-        const WORKER: u32 = u32::MAX;
+        const WORKER: ClientIndex = ClientIndex::NOBODY;
         let name = Bytes::new();
         let known = self.topics[topic as usize].get(&name);
         match (known.is_some_and(|all| all.clients.contains_key(&WORKER)), on) {
@@ -196,7 +197,7 @@ impl PubSub {
     }
 
     /// Ends a subscription when the nodes know it.
-    fn leave(&mut self, topic: Topic, name: &Bytes, client: u32) {
+    fn leave(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
         let number = self.number + 1;
         if let Some(subscriber) = self.note_change(topic, name).clients.get_mut(&client) {
             (subscriber.number, subscriber.leaves) = (number, true);
@@ -204,7 +205,7 @@ impl PubSub {
         }
     }
 
-    pub(crate) fn remove(&mut self, topic: Topic, name: &Bytes, client: u32) {
+    pub(crate) fn remove(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
         self.note_change(topic, name).clients.remove(&client);
     }
 
@@ -259,7 +260,7 @@ impl PubSub {
     }
 
     /// The buffer for a message that stands beside a reply.
-    fn beside(&mut self, place: Place, client: u32) -> Option<&mut BytesMut> {
+    fn beside(&mut self, place: Place, client: ClientIndex) -> Option<&mut BytesMut> {
         let (number, before) = match place {
             Place::Next => return None,
             Place::Behind(number) => (number, false),
@@ -352,7 +353,7 @@ pub(crate) fn confinement_error(client: &Client, name: &str) -> Option<String> {
 /// Runs (UN)SUBSCRIBE and its kin; the reply is appended whatever the nodes know yet.
 pub(crate) fn run_subscription(
     core: &mut WorkerCore,
-    index: u32,
+    index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
@@ -372,7 +373,7 @@ pub(crate) fn run_subscription(
 impl WorkerCore {
     pub(crate) fn handle_push_command(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         resolved: Resolved,
         command: PushCommand,
         request: RawRequest,
@@ -393,7 +394,7 @@ impl WorkerCore {
         }
     }
 
-    fn handle_subscription(&mut self, index: u32, resolved: Resolved, request: RawRequest) {
+    fn handle_subscription(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         self.stats.commands += 1;
         self.stats.count_local(resolved.index);
         let mut out = BytesMut::new();
@@ -409,7 +410,13 @@ impl WorkerCore {
     }
 
     /// Answers a client; if subscriptions have changed since `before`, when every node knows it.
-    pub(crate) fn answer_after(&mut self, before: u64, index: u32, reply: u32, bytes: BytesMut) {
+    pub(crate) fn answer_after(
+        &mut self,
+        before: u64,
+        index: ClientIndex,
+        reply: u32,
+        bytes: BytesMut,
+    ) {
         if self.pubsub.changes == before {
             self.clients.answer(index, reply, &bytes);
         } else {
@@ -418,7 +425,12 @@ impl WorkerCore {
     }
 
     /// Answers a client when every node knows of all changes so far.
-    pub(crate) fn answer_when_registered(&mut self, index: u32, reply: u32, bytes: BytesMut) {
+    pub(crate) fn answer_when_registered(
+        &mut self,
+        index: ClientIndex,
+        reply: u32,
+        bytes: BytesMut,
+    ) {
         let number = self.pubsub.announcing();
         if number <= self.pubsub.confirmed {
             return self.clients.answer(index, reply, &bytes);
@@ -432,7 +444,7 @@ impl WorkerCore {
 
     fn subscribe(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         topic: Topic,
         request: &RawRequest,
         verb: &[u8],
@@ -453,7 +465,7 @@ impl WorkerCore {
 
     fn unsubscribe(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         topic: Topic,
         request: &RawRequest,
         verb: &[u8],
@@ -485,7 +497,7 @@ impl WorkerCore {
     /// RESET, or the client is gone: its subscriptions end without a word.
     pub(crate) fn forget_subscriptions(
         &mut self,
-        index: u32,
+        index: ClientIndex,
         subscriptions: Option<Box<Subscriptions>>,
     ) {
         let Some(subscriptions) = subscriptions else { return };
@@ -511,7 +523,7 @@ impl WorkerCore {
     }
 
     /// Tells a node everything: its link is new.
-    pub(crate) fn register_everything(&mut self, link: usize) {
+    pub(crate) fn register_everything(&mut self, link: LinkIndex) {
         if self.pubsub.number == 0 {
             return;
         }
@@ -532,7 +544,7 @@ impl WorkerCore {
     }
 
     /// A node has taken note of a registration.
-    pub(crate) fn handle_registered(&mut self, link: usize, number: u64) {
+    pub(crate) fn handle_registered(&mut self, link: LinkIndex, number: u64) {
         self.upstream.note_registered(link, number);
         self.confirm_subscriptions();
     }
@@ -561,7 +573,13 @@ impl WorkerCore {
 
     // ---- messages --------------------------------------------------------------------------------
 
-    fn publish(&mut self, index: u32, resolved: Resolved, sharded: bool, request: RawRequest) {
+    fn publish(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        sharded: bool,
+        request: RawRequest,
+    ) {
         let slot = Slot::of_key(request.arg(1));
         let Some(shard) = self.upstream.map().shard_of(slot) else {
             return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
@@ -596,7 +614,7 @@ impl WorkerCore {
     /// Whoever gets a message sees what its publisher had written before: on the channel's shard
     /// the message waits for the client's writes there; here, for those to other shards. The reply
     /// to wait for, if there are any.
-    fn write_elsewhere(&self, index: u32, shard: u32) -> Option<u32> {
+    fn write_elsewhere(&self, index: ClientIndex, shard: ShardIndex) -> Option<u32> {
         let client = self.clients.get(index)?;
         let open = client
             .last_writes
@@ -606,7 +624,7 @@ impl WorkerCore {
     }
 
     /// A message for some of this worker's clients.
-    pub(crate) fn handle_message(&mut self, link: usize, encoded: &[u8]) {
+    pub(crate) fn handle_message(&mut self, link: LinkIndex, encoded: &[u8]) {
         let Ok(message) = Message::decode(encoded) else {
             tracing::error!("a node sent a malformed message");
             return;
@@ -707,7 +725,7 @@ fn encode_message(out: &mut BytesMut, message: &Message<'_>, resp3: bool) {
     encode::bulk(out, message.payload);
 }
 
-pub(crate) fn pubsub_help(_: &mut WorkerCore, _: u32, _: &RawRequest, out: &mut BytesMut) {
+pub(crate) fn pubsub_help(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     crate::core::commands::local::help(
         out,
         &[

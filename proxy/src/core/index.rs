@@ -1,0 +1,30 @@
+//! Positions in a worker's tables. Each is a type, so that none is taken for another; none means anything to another
+//! worker.
+
+use index_vec::define_index_type;
+
+define_index_type! {
+    /// Of a client's connection. Used again after it has closed: what outlasts a turn keeps the generation too.
+    pub struct ClientIndex = u32;
+}
+
+define_index_type! {
+    /// Of the link to a node.
+    pub struct LinkIndex = u32;
+    DISPLAY_FORMAT = "{}";
+}
+
+define_index_type! {
+    /// Of a shard in the router; not its id.
+    pub struct ShardIndex = u16;
+}
+
+define_index_type! {
+    /// Of an unanswered request.
+    pub struct RequestIndex = u32;
+}
+
+impl ClientIndex {
+    /// Of no connection: the worker itself acts, or another one has asked.
+    pub(crate) const NOBODY: Self = Self::from_raw_unchecked(u32::MAX);
+}
