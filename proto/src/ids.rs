@@ -1,5 +1,7 @@
-//! Newtypes for everything that would otherwise be "some integer".
+//! Newtypes for everything that would otherwise be "some integer". `{}` shows one with its prefix (`n2`), `{:#}` the
+//! number alone, for sentences ("node 2").
 
+use crate::v1;
 use std::fmt;
 
 macro_rules! id {
@@ -10,7 +12,7 @@ macro_rules! id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($prefix, "{}"), self.0)
+                write!(f, "{}{}", if f.alternate() { "" } else { $prefix }, self.0)
             }
         }
 
@@ -25,6 +27,14 @@ macro_rules! id {
 id!(
     /// A storage node process, named by the sentinel group when it first registers; 0 is nobody.
     NodeId, u64, "n"
+);
+id!(
+    /// A sentinel, as the configuration of all sentinels numbers it.
+    SentinelId, u64, "sentinel "
+);
+id!(
+    /// A proxy process, named by the sentinel group when it registers.
+    ProxyId, u64, "proxy "
 );
 id!(
     /// One Raft group and the slots it owns. The sentinels' own metadata group is [`ShardId::METADATA`].
@@ -60,4 +70,26 @@ impl ShardId {
 impl WorkerId {
     /// The author of commands that a primary proposes by itself (expiry, unblocking, retirement).
     pub const SHARD: Self = Self(0);
+}
+
+/// Protocol buffers know only integers: this gives the ids in a message their types.
+macro_rules! typed_fields {
+    ($($message:ident { $($field:ident: $id:ident),* })*) => {$(
+        impl v1::$message {$(
+            #[doc = concat!("The field of this name as a [`", stringify!($id), "`].")]
+            pub fn $field(&self) -> $id {
+                $id(self.$field)
+            }
+        )*}
+    )*};
+}
+
+typed_fields! {
+    NodeInfo { id: NodeId }
+    ShardInfo { id: ShardId, primary_node: NodeId }
+    ReplicaInfo { raft_id: RaftId, node: NodeId }
+    ReplicaStatus { shard: ShardId, raft_id: RaftId, leader_raft_id: RaftId }
+    HeartbeatReply { node: NodeId }
+    SentinelInfo { id: SentinelId }
+    ProxyInfo { id: ProxyId }
 }

@@ -55,14 +55,14 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
 
 async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogReply, Status> {
     let address = |node| {
-        let unknown = || Status::not_found(format!("the address of node {node} is not known"));
+        let unknown = || Status::not_found(format!("the address of node {node:#} is not known"));
         sentinel.control_addr(node).ok_or_else(unknown)
     };
     let (primary, shard) = (address(order.primary)?, order.shard);
     let served = sentinel.orders.served_index(&primary, shard).await?;
     let (archived_index, archived_term) = order.archived;
     let request = v1::ArchiveLogRequest {
-        shard,
+        shard: shard.0,
         archived_index,
         archived_term,
         until_index: served.index,
@@ -72,7 +72,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogR
     let reply = sentinel.orders.archive_log(&address(order.node)?, request).await?;
     for other in &order.others {
         let keep = v1::ArchiveLogRequest {
-            shard,
+            shard: shard.0,
             archived_index: reply.index,
             archived_term: reply.term,
             ..Default::default()

@@ -108,7 +108,7 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBoo
 fn reader(sentinel: &Sentinel, topology: &v1::Topology) -> Option<String> {
     let observer = sentinel.observer();
     let view = observer.view();
-    let nodes = topology.nodes.iter().filter(|node| node.stores_backups && view.is_live(node.id));
+    let nodes = topology.nodes.iter().filter(|node| node.stores_backups && view.is_live(node.id()));
     let leads = |node: &v1::NodeInfo| {
         topology.shards.iter().filter(|shard| shard.primary_node == node.id).count()
     };
@@ -154,7 +154,7 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
 
 async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status> {
     let address = |node| {
-        let unknown = || Status::not_found(format!("the address of node {node} is not known"));
+        let unknown = || Status::not_found(format!("the address of node {node:#} is not known"));
         sentinel.control_addr(node).ok_or_else(unknown)
     };
     match &order.task {

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_consensus::{LogStore, OpenError};
 use holdfast_platform::{clock, durable, random};
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
 use tokio::sync::{oneshot, watch};
@@ -34,8 +34,8 @@ type Asker = oneshot::Sender<ProposeResult>;
 
 pub(crate) struct Driver {
     /// Which sentinel this is.
-    own: u64,
-    sentinels: Vec<u64>,
+    own: SentinelId,
+    sentinels: Vec<SentinelId>,
     folder: Folder,
     disk: Disk,
     part: Part,
@@ -54,8 +54,8 @@ enum Part {
 impl Driver {
     /// Opens what is stored.
     pub(crate) fn open(
-        own: u64,
-        sentinels: Vec<u64>,
+        own: SentinelId,
+        sentinels: Vec<SentinelId>,
         mut folder: Folder,
         peers: Peers,
         published: watch::Sender<Published>,
@@ -290,7 +290,7 @@ impl Driver {
     }
 }
 
-fn entrance(own: u64, sentinels: &[u64], folder: &Folder, disk: &Disk) -> Entrance {
+fn entrance(own: SentinelId, sentinels: &[SentinelId], folder: &Folder, disk: &Disk) -> Entrance {
     let last_index = disk.stored.as_ref().map(|stored| stored.last.0.0);
     let sentinels = sentinels.iter().copied();
     Entrance::new(clock::monotonic(), own, sentinels, folder.place(), last_index)

@@ -1,6 +1,6 @@
 //! The handle on the metadata group: propose a change, read what is applied.
 
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
 use tokio::sync::{oneshot, watch};
 
@@ -18,7 +18,7 @@ pub(crate) enum Input {
     Answered(v1::SentinelIntroduction),
     /// An operator has the group founded anew from this member's data.
     Refound(RaftId, oneshot::Sender<Result<(), String>>),
-    Unreachable(u64),
+    Unreachable(SentinelId),
     Stop,
 }
 

@@ -70,7 +70,8 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
 /// Only the leader has something to say of copies.
 fn write_copies(page: &mut Page, view: &ClusterView, copies: &[v1::ShardCopies]) {
     let nodes = view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
-    let spare = nodes.filter(|node| view.verdict(node.id) == Verdict::Up && !view.hosts(node.id));
+    let spare =
+        nodes.filter(|node| view.verdict(node.id()) == Verdict::Up && !view.hosts(node.id()));
     page.gauge("holdfast_spare_nodes", "Nodes that are up and have no copies.").is(spare.count());
     let help = "Copies of a shard that are up to date.";
     let mut there = page.gauge("holdfast_shard_copies", help);
@@ -109,7 +110,7 @@ fn write_view(page: &mut Page, view: &ClusterView, shards: &[v1::ShardInfo]) {
     let help = "Node id of the serving primary; 0 is none.";
     let mut primary = page.gauge("holdfast_sentinel_shard_primary", help);
     for shard in shards {
-        let node = view.serving(shard.id).map_or(0, |primary| primary.node);
+        let node = view.serving(shard.id()).map_or(0, |primary| primary.node.0);
         primary.of(format_args!("shard=\"{}\"", shard.id), node);
     }
 }

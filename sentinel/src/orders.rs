@@ -4,6 +4,7 @@
 //! a container that came back with another address, never says that it is gone, and TCP alone would
 //! wait for it for a quarter of an hour.
 
+use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
@@ -54,7 +55,7 @@ impl Orders {
         order: &NodeOrder,
     ) -> Result<v1::OrderReply, Status> {
         let (secret, order_, shard) = (self.secret.clone(), order.order.clone(), order.shard);
-        let request = v1::OrderRequest { secret, shard, order: Some(order_) };
+        let request = v1::OrderRequest { secret, shard: shard.0, order: Some(order_) };
         self.ask(addr, order.patience(), request, |channel, request| async move {
             NodeControlClient::new(channel).order(request).await
         })
@@ -64,9 +65,9 @@ impl Orders {
     pub(crate) async fn restart_replica(
         &self,
         addr: &str,
-        shard: u32,
+        shard: ShardId,
     ) -> Result<v1::NodeRestartReplicaReply, Status> {
-        let request = v1::NodeRestartReplicaRequest { secret: self.secret.clone(), shard };
+        let request = v1::NodeRestartReplicaRequest { secret: self.secret.clone(), shard: shard.0 };
         self.ask(addr, RESTART, request, |channel, request| async move {
             NodeControlClient::new(channel).restart_replica(request).await
         })
@@ -77,9 +78,9 @@ impl Orders {
     pub(crate) async fn served_index(
         &self,
         addr: &str,
-        shard: u32,
+        shard: ShardId,
     ) -> Result<v1::ServedIndexReply, Status> {
-        let request = v1::ServedIndexRequest { secret: self.secret.clone(), shard };
+        let request = v1::ServedIndexRequest { secret: self.secret.clone(), shard: shard.0 };
         self.ask(addr, QUESTION, request, |channel, request| async move {
             NodeControlClient::new(channel).served_index(request).await
         })
@@ -90,11 +91,11 @@ impl Orders {
         &self,
         addr: &str,
         backup: &str,
-        shard: u32,
+        shard: ShardId,
         min_index: u64,
     ) -> Result<v1::StoreShardReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
-        let request = v1::StoreShardRequest { secret, backup, shard, min_index };
+        let request = v1::StoreShardRequest { secret, backup, shard: shard.0, min_index };
         self.ask(addr, QUESTION, request, |channel, request| async move {
             NodeControlClient::new(channel).store_shard(request).await
         })
@@ -224,6 +225,7 @@ impl Orders {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::ids::NodeId;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
@@ -233,7 +235,7 @@ mod tests {
 
     fn campaign() -> NodeOrder {
         let order = Order::Campaign(v1::Campaign { term: 1 });
-        NodeOrder { node: 1, shard: 1, order }
+        NodeOrder { node: NodeId(1), shard: ShardId(1), order }
     }
 
     /// As a machine that lost power: the connection stands, nobody answers.

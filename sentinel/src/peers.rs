@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crossbeam_channel::Sender;
 use holdfast_consensus::transport::{Transport, TransportConfig, TransportEvents, TransportHandle};
 use holdfast_platform::starts::Start;
-use holdfast_proto::ids::{RaftId, ShardId};
+use holdfast_proto::ids::{RaftId, SentinelId, ShardId};
 use holdfast_proto::v1;
 
 use crate::config::{Config, Member};
@@ -29,7 +29,7 @@ impl TransportEvents for Inbox {
     }
 
     fn unreachable(&self, sentinel: u64) {
-        let _ = self.0.try_send(Input::Unreachable(sentinel));
+        let _ = self.0.try_send(Input::Unreachable(SentinelId(sentinel)));
     }
 }
 
@@ -68,7 +68,7 @@ impl Peers {
 
     pub(crate) fn send(&self, messages: Vec<v1::RaftMessage>) {
         for message in messages {
-            self.transport.send(sentinel_of(RaftId(message.to)), ShardId::METADATA, message);
+            self.transport.send(sentinel_of(RaftId(message.to)).0, ShardId::METADATA, message);
         }
     }
 

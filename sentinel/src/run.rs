@@ -3,6 +3,7 @@
 //! Threads: the calling one serves gRPC, metrics and the peers and runs the control task; one thread
 //! owns the metadata group; one thread watches the nodes; one serves the dashboard, if there is one.
 
+use holdfast_proto::ids::SentinelId;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -92,8 +93,8 @@ async fn serve(
         others: config.members.iter().filter(|m| m.id != config.id).cloned().collect(),
         inputs: inputs.clone(),
     };
-    let sentinels = config.members.iter().map(|m| m.id).collect();
-    let driver = Driver::open(config.id, sentinels, folder, peers, published)?;
+    let sentinels = config.members.iter().map(|m| SentinelId(m.id)).collect();
+    let driver = Driver::open(SentinelId(config.id), sentinels, folder, peers, published)?;
     let driver = thread::Builder::new()
         .name("metadata".to_owned())
         .spawn(move || driver.run(&inputs_received))?;
@@ -159,7 +160,7 @@ fn spawn_watcher(
     published: watch::Receiver<Published>,
 ) -> anyhow::Result<thread::JoinHandle<()>> {
     let identity = Identity {
-        sentinel: config.id,
+        sentinel: SentinelId(config.id),
         cluster_id: Bytes::copy_from_slice(&config.cluster_id.0),
         secret: secret.clone(),
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_platform::clock;
 use holdfast_platform::config_file::{same_secret, to_hex};
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::Sentinel as Api;
@@ -107,7 +107,7 @@ impl Service {
         let mut topology = (*self.sentinel.group.published().topology).clone();
         let (observer, now) = (self.sentinel.observer(), now());
         for proxy in &mut topology.proxies {
-            if let Some(at) = observer.proxy_heard(proxy.id) {
+            if let Some(at) = observer.proxy_heard(proxy.id()) {
                 let ago = now.monotonic.saturating_sub(at).as_millis() as u64;
                 proxy.last_seen_ms = now.unix_ms.saturating_sub(ago);
             }
@@ -119,7 +119,7 @@ impl Service {
         let now = clock::monotonic();
         let observer = self.sentinel.observer();
         let nodes = observer.view().nodes.iter().map(|(id, node)| v1::NodeStatus {
-            node: *id,
+            node: id.0,
             health: match node.verdict {
                 Verdict::Unknown => v1::NodeHealth::Unspecified,
                 Verdict::Up => v1::NodeHealth::Up,
@@ -139,7 +139,7 @@ impl Service {
         let (now, observer) = (clock::monotonic(), self.sentinel.observer());
         let proxies = observer.view().topology.proxies.iter();
         let status = |proxy: &v1::ProxyInfo| {
-            let silent = now.saturating_sub(observer.proxy_heard(proxy.id)?);
+            let silent = now.saturating_sub(observer.proxy_heard(proxy.id())?);
             let last_seen_ms_ago = silent.as_millis() as u64;
             Some(v1::ProxyStatus { proxy: proxy.id, last_seen_ms_ago })
         };
@@ -170,7 +170,7 @@ impl Service {
         shard: u32,
         index: u64,
     ) -> Answer<v1::RecoverShardReply> {
-        let order = refounding::set_aside(self.sentinel.observer().view(), shard, index);
+        let order = refounding::set_aside(self.sentinel.observer().view(), ShardId(shard), index);
         let order = order.ok_or_else(|| {
             let text = format!("shard {shard} does not stand still before log entry {index}");
             Status::failed_precondition(text)
@@ -186,7 +186,7 @@ impl Service {
         let text = format!(
             "an operator had the record in log entry {index} set aside, though it may have been answered"
         );
-        self.note(author, "record-given-up", shard, node, text).await;
+        self.note(author, "record-given-up", shard, node.0, text).await;
         Ok(Response::new(v1::RecoverShardReply { done: true, ..Default::default() }))
     }
 
@@ -262,7 +262,7 @@ impl Api for Service {
         let id = request.proxy_id;
         let known =
             self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
-        self.sentinel.step(Input::Proxy(id));
+        self.sentinel.step(Input::Proxy(ProxyId(id)));
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {
@@ -279,10 +279,10 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let primary = Primary { term: request.term, node: request.node };
+        let primary = Primary { term: request.term, node: NodeId(request.node) };
         let v1::ReportPrimaryRequest { shard, term, node, .. } = request;
         tracing::info!(shard, term, node, "primary reported");
-        self.sentinel.step(Input::Primary { shard: request.shard, primary });
+        self.sentinel.step(Input::Primary { shard: ShardId(request.shard), primary });
         Ok(Response::new(v1::ReportPrimaryReply {}))
     }
 
@@ -336,7 +336,7 @@ impl Api for Service {
             sentinels,
             proxies: self.proxy_statuses(),
             copies: self.sentinel.observer().copies(),
-            sentinel_leader: self.sentinel.group.published().leader.unwrap_or(0),
+            sentinel_leader: self.sentinel.group.published().leader.unwrap_or(SentinelId(0)).0,
             backups: backups::status(&self.sentinel),
         }))
     }
@@ -353,7 +353,10 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let report = self.sentinel.hand_over(request.author, request.shard, request.to_node).await;
+        let report = self
+            .sentinel
+            .hand_over(request.author, ShardId(request.shard), NodeId(request.to_node))
+            .await;
         let report = report.map_err(|reason| match self.check_leader() {
             Ok(()) => Status::aborted(reason),
             Err(not_leader) => not_leader,
@@ -373,18 +376,18 @@ impl Api for Service {
             .sentinel
             .observer()
             .view()
-            .shard(shard)
+            .shard(ShardId(shard))
             .is_some_and(|s| s.replicas.iter().any(|r| r.node == node));
         if !hosts {
             let text = format!("node {node} has no replica of shard {shard}");
             return Err(Status::not_found(text));
         }
-        let addr = self.sentinel.control_addr(node);
+        let addr = self.sentinel.control_addr(NodeId(node));
         let addr = addr.ok_or_else(|| Status::not_found(format!("node {node} is gone")))?;
-        let restarted = self.sentinel.orders.restart_replica(&addr, shard).await;
+        let restarted = self.sentinel.orders.restart_replica(&addr, ShardId(shard)).await;
         restarted.map_err(|status| {
             let text = format!("node {node}: {}", status.message());
-            let is_down = self.sentinel.observer().view().verdict(node).is_down();
+            let is_down = self.sentinel.observer().view().verdict(NodeId(node)).is_down();
             // It may be this sentinel that is cut off: whoever leads next is asked again.
             if status.source().is_some() && !is_down {
                 Status::unavailable(text)
@@ -404,7 +407,7 @@ impl Api for Service {
         let v1::RemoveNodeRequest { secret, node, author } = request.into_inner();
         self.check(&secret)?;
         self.check_leader()?;
-        if self.sentinel.observer().view().answers(clock::monotonic(), node) {
+        if self.sentinel.observer().view().answers(clock::monotonic(), NodeId(node)) {
             let text = format!(
                 "node {node} runs: stop it first (`holdfast node drain` moves its copies away before that)"
             );
@@ -423,7 +426,7 @@ impl Api for Service {
         self.check_leader()?;
         let (node, duty, incarnation) = (request.node, request.duty(), request.incarnation);
         let reply = match incarnation {
-            0 => checks::drain(self.sentinel.observer().view(), node, duty),
+            0 => checks::drain(self.sentinel.observer().view(), NodeId(node), duty),
             // It goes in any case.
             _ => v1::DrainNodeReply::default(),
         };
@@ -466,16 +469,16 @@ impl Api for Service {
         }
         let (mut remains, command) = {
             let observer = self.sentinel.observer();
-            let remains = observer.remains(shard);
+            let remains = observer.remains(ShardId(shard));
             let remains =
                 remains.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))?;
-            let info = observer.view().shard(shard);
-            if info.is_some_and(|info| refounding::is_done(info, request.from_raft_id)) {
+            let info = observer.view().shard(ShardId(shard));
+            if info.is_some_and(|info| refounding::is_done(info, RaftId(request.from_raft_id))) {
                 let refusal = String::new();
                 return Ok(Response::new(v1::RecoverShardReply { refusal, done: true, ..remains }));
             }
             let from = remains.copies.first().filter(|copy| copy.raft_id == request.from_raft_id);
-            let info = observer.view().shard(shard).filter(|_| remains.refusal.is_empty());
+            let info = observer.view().shard(ShardId(shard)).filter(|_| remains.refusal.is_empty());
             let command =
                 info.zip(from).map(|(i, from)| refounding::command(observer.view(), i, *from));
             (remains, command)
@@ -569,7 +572,7 @@ impl Api for Service {
     ) -> Answer<v1::SentinelIntroduction> {
         let other = request.into_inner();
         self.check_cluster(&other.secret, &other.cluster_id)?;
-        let stored = self.sentinel.observer().stored(other.raft_id);
+        let stored = self.sentinel.observer().stored(RaftId(other.raft_id));
         let answer = self.sentinel.group.introduce(other).await;
         let answer = answer.ok_or_else(|| Status::unavailable("this sentinel is busy"))?;
         let you_stored = answer.you_stored.max(stored);

@@ -1,6 +1,7 @@
 //! What the tasks of a sentinel share: the core behind a lock that nobody keeps while he waits, and
 //! the means to carry out its effects.
 
+use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +27,7 @@ type HandedOver = Result<v1::FailoverReport, String>;
 
 /// An operator who waits for one.
 struct Waiting {
-    shard: u32,
+    shard: ShardId,
     author: String,
     done: oneshot::Sender<HandedOver>,
 }
@@ -70,7 +71,7 @@ impl Sentinel {
         let observer = ObserverConfig {
             sentinels: config.sentinels(),
             founding_nodes: config.founding_nodes() as usize,
-            ..ObserverConfig::new(config.id, cluster_id.clone(), config.spec())
+            ..ObserverConfig::new(SentinelId(config.id), cluster_id.clone(), config.spec())
         };
         Self {
             observer: Mutex::new(Observer::new(now(), observer)),
@@ -119,8 +120,8 @@ impl Sentinel {
     pub(crate) async fn hand_over(
         self: &Arc<Self>,
         author: String,
-        shard: u32,
-        to_node: u64,
+        shard: ShardId,
+        to_node: NodeId,
     ) -> HandedOver {
         let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, done) = oneshot::channel();
@@ -143,8 +144,8 @@ impl Sentinel {
         }
     }
 
-    fn share(self: &Arc<Self>, opinion: &v1::SentinelOpinion, with: &[u64]) {
-        for member in self.config.members.iter().filter(|m| with.contains(&m.id)) {
+    fn share(self: &Arc<Self>, opinion: &v1::SentinelOpinion, with: &[SentinelId]) {
+        for member in self.config.members.iter().filter(|m| with.contains(&SentinelId(m.id))) {
             let (sentinel, addr) = (Arc::clone(self), member.api_addr.clone());
             let (secret, unix_us) = (self.secret.clone(), clock::wall_us());
             let opinion = v1::SentinelOpinion { secret, unix_us, ..opinion.clone() };
@@ -178,7 +179,8 @@ impl Sentinel {
                 counters.transfers += 1;
                 // Only one of a shard is under way at a time.
                 let operators = lock(&self.operators);
-                let operator = operators.values().find(|waiting| waiting.shard == report.shard);
+                let operator =
+                    operators.values().find(|waiting| waiting.shard == ShardId(report.shard));
                 author = operator.map(|waiting| waiting.author.clone()).unwrap_or_default();
             } else {
                 counters.failovers += 1;
@@ -194,16 +196,16 @@ impl Sentinel {
     }
 
     /// Where a node takes orders.
-    pub(crate) fn control_addr(&self, node: u64) -> Option<String> {
+    pub(crate) fn control_addr(&self, node: NodeId) -> Option<String> {
         let topology = self.group.published().topology;
-        let info = topology.nodes.iter().find(|n| n.id == node)?;
+        let info = topology.nodes.iter().find(|n| n.id() == node)?;
         (!info.control_addr.is_empty()).then(|| info.control_addr.clone())
     }
 
     /// The api address of the leader of the sentinels, if it is known.
     pub(crate) fn leader_addr(&self) -> Option<String> {
         let leader = self.group.published().leader?;
-        let member = self.config.members.iter().find(|m| m.id == leader)?;
+        let member = self.config.members.iter().find(|m| m.id == leader.0)?;
         Some(member.api_addr.clone())
     }
 }

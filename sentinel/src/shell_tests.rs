@@ -1,6 +1,7 @@
 //! The shell without Raft: a metadata group of one that applies at once, and fake nodes with real
 //! sockets. What is tested is the way from a closed socket to a recorded failover.
 
+use holdfast_proto::ids::SentinelId;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ fn config() -> Config {
 /// Applies what is proposed, at once and alone.
 fn group_of_one() -> MetadataGroup {
     let (inputs, received) = crossbeam_channel::bounded(INPUTS_MAX);
-    let published = Published { leads: true, leader: Some(1), ..Default::default() };
+    let published = Published { leads: true, leader: Some(SentinelId(1)), ..Default::default() };
     let (sender, receiver) = watch::channel(published);
     std::thread::spawn(move || {
         let mut metadata = Metadata::default();
@@ -70,7 +71,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     let config = config();
     let secret = bytes::Bytes::copy_from_slice(&config.load_secret().unwrap());
     let identity = Identity {
-        sentinel: 1,
+        sentinel: SentinelId(1),
         cluster_id: config.cluster_id.0.to_vec().into(),
         secret: secret.clone(),
     };

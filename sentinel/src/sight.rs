@@ -4,6 +4,7 @@
 //! The thread leaves what it heard in [`Sight`], from where the control task takes it. The control task
 //! is woken only when something changed that could matter.
 
+use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +36,7 @@ const REPLY_LEN_MAX: usize = 1024 * 1024;
 /// Who asks.
 #[derive(Clone)]
 pub(crate) struct Identity {
-    pub(crate) sentinel: u64,
+    pub(crate) sentinel: SentinelId,
     pub(crate) cluster_id: bytes::Bytes,
     pub(crate) secret: bytes::Bytes,
 }
@@ -86,10 +87,10 @@ impl Sight {
 
     /// See [`Heard::time_us`].
     pub(crate) fn time_us(&self) -> u64 {
-        self.lock().time_us(clock::monotonic(), clock::wall_us())
+        self.lock().time_us(clock::monotonic(), SentinelId(clock::wall_us()))
     }
 
-    fn input(&self, node: u64, input: Input) {
+    fn input(&self, node: NodeId, input: Input) {
         self.note(|heard, now| heard.input(now, node, input));
     }
 
@@ -104,14 +105,14 @@ pub(crate) async fn watch_nodes(
     identity: Identity,
     mut published: watch::Receiver<Published>,
 ) {
-    let mut watchers: BTreeMap<(u64, String), JoinHandle<()>> = BTreeMap::new();
+    let mut watchers: BTreeMap<(NodeId, String), JoinHandle<()>> = BTreeMap::new();
     let mut beats = sight.beats();
     loop {
-        let nodes: Vec<(u64, String)> = {
+        let nodes: Vec<(NodeId, String)> = {
             let published = published.borrow_and_update();
             let reachable =
                 published.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
-            reachable.map(|n| (n.id, n.heartbeat_addr.clone())).collect()
+            reachable.map(|n| (n.id(), n.heartbeat_addr.clone())).collect()
         };
         watchers.retain(|node, task| {
             let keep = nodes.contains(node);
@@ -140,14 +141,14 @@ pub(crate) async fn watch_nodes(
     }
 }
 
-async fn watch_node(sight: Arc<Sight>, identity: Identity, node: u64, addr: String) {
+async fn watch_node(sight: Arc<Sight>, identity: Identity, node: NodeId, addr: String) {
     loop {
         let began = Instant::now();
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await {
             Ok(Ok(stream)) => {
                 let ended = converse(&sight, &identity, node, stream).await;
                 if let Err(error) = ended {
-                    tracing::debug!(node, %error, "heartbeat connection ended");
+                    tracing::debug!(%node, %error, "heartbeat connection ended");
                     if error.kind() != io::ErrorKind::TimedOut {
                         sight.input(node, Input::Reset);
                     }
@@ -163,7 +164,7 @@ async fn watch_node(sight: Arc<Sight>, identity: Identity, node: u64, addr: Stri
                 sleep(if known { RECONNECT_PAUSE } else { REFUSAL_SPACING }).await;
             }
             Ok(Err(error)) => {
-                tracing::debug!(node, addr, %error, "heartbeat connection failed");
+                tracing::debug!(%node, addr, %error, "heartbeat connection failed");
                 sleep(RECONNECT_PAUSE).await;
             }
             Err(_) => {}
@@ -175,14 +176,14 @@ async fn watch_node(sight: Arc<Sight>, identity: Identity, node: u64, addr: Stri
 async fn converse(
     sight: &Sight,
     identity: &Identity,
-    node: u64,
+    node: NodeId,
     mut stream: TcpStream,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut request = v1::HeartbeatRequest {
         cluster_id: identity.cluster_id.clone(),
         secret: identity.secret.clone(),
-        sentinel: identity.sentinel,
+        sentinel: identity.sentinel.0,
         sequence: 0,
         time_us: 0,
     };
@@ -213,8 +214,8 @@ async fn converse(
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 while let Some(reply) = decode(&mut input)? {
-                    if reply.node != node {
-                        let text = format!("node {} answers for node {node}", reply.node);
+                    if reply.node != node.0 {
+                        let text = format!("node {} answers for node {node:#}", reply.node);
                         return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                     }
                     heard = Instant::now();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 use holdfast_sentinel::core::checks;
@@ -94,7 +94,10 @@ impl World {
     pub(crate) fn order_drain(&mut self, node: usize, duty: NodeDuty) -> bool {
         let id = node as u64 + 1;
         let command = SetDuty { node: id, duty: duty.into(), incarnation: 0 };
-        self.order(|view| checks::drain(view, id, duty).obstacles, Command::SetDuty(command))
+        self.order(
+            |view| checks::drain(view, NodeId(id), duty).obstacles,
+            Command::SetDuty(command),
+        )
     }
 
     pub(crate) fn order_copies(&mut self, copies: u32) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_consensus::Role;
 use holdfast_node::sim::PendingOrder;
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use holdfast_proxy::core::registration;
@@ -167,7 +167,7 @@ impl World {
         self.machines[at].set_clock(self.now);
         self.machines[at].rested &= !matches!(order.order, Order::Campaign(_));
         let Some(process) = &mut self.machines[at].process else { return };
-        let pending = process.order(ShardId(order.shard), order.order);
+        let pending = process.order(order.shard, order.order);
         self.machines[at].orders.extend(asker.map(|(from, number)| (pending, from, number)));
         self.settle_node(at);
     }
@@ -287,7 +287,11 @@ impl World {
             return false;
         };
         let order = Order::TransferLeader(v1::TransferLeader { to_raft_id: raft_id });
-        self.take_order(from, None, NodeOrder { node: from as u64 + 1, shard, order });
+        self.take_order(
+            from,
+            None,
+            NodeOrder { node: NodeId(from as u64 + 1), shard: ShardId(shard), order },
+        );
         true
     }
 
@@ -320,7 +324,11 @@ impl World {
             let campaign = Order::Campaign(v1::Campaign { term });
             let orders = [Some(forget), Some(campaign).filter(|_| at == node)];
             for order in orders.into_iter().flatten() {
-                self.take_order(at, None, NodeOrder { node: at as u64 + 1, shard, order });
+                self.take_order(
+                    at,
+                    None,
+                    NodeOrder { node: NodeId(at as u64 + 1), shard: ShardId(shard), order },
+                );
             }
         }
     }

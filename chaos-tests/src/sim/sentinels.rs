@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_consensus::log::LogStore;
 use holdfast_consensus::log::memory::MemoryStore;
-use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use holdfast_proto::ids::{LogIndex, NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
 use holdfast_proto::v1::order_request::Order;
@@ -169,7 +169,7 @@ impl Sentinel {
             snapshot_every: SNAPSHOT_EVERY,
             cache_bytes: 4_000,
             log_tail_bytes: 4_000,
-            ..GroupConfig::new(own, (1..=sentinels as u64).collect())
+            ..GroupConfig::new(own, (1..=sentinels as u64).map(SentinelId).collect())
         };
         let disk = &mut self.disk;
         disk.place = Place { standing: Standing::Member, raft_id: own };
@@ -185,7 +185,13 @@ impl Sentinel {
     fn enter(&mut self, sentinels: usize, now: Duration) -> Entrance {
         let stored = self.disk.log.load(ShardId::METADATA).expect("memory does not fail");
         let last_index = stored.map(|stored| stored.last.0.0);
-        Entrance::new(now, self.id, 1..=sentinels as u64, self.disk.place, last_index)
+        Entrance::new(
+            now,
+            SentinelId(self.id),
+            (1..=sentinels as u64).map(SentinelId),
+            self.disk.place,
+            last_index,
+        )
     }
 
     fn open(&mut self, plan: &Plan, now: Now) -> Process {
@@ -195,7 +201,7 @@ impl Sentinel {
             sentinels: members.map(|id| v1::SentinelInfo { id, ..Default::default() }).collect(),
             founding_nodes: plan.nodes,
             proxy_silence_max: PROXY_SILENCE_MAX,
-            ..ObserverConfig::new(self.id, Bytes::copy_from_slice(&CLUSTER), spec(plan))
+            ..ObserverConfig::new(SentinelId(self.id), Bytes::copy_from_slice(&CLUSTER), spec(plan))
         };
         Process {
             part,
@@ -260,9 +266,10 @@ impl World {
                 let Some(Some(order)) = order else { return };
                 Input::Answered(order, reply.map(Box::new))
             }
-            Rpc::ReportPrimary { shard, term, node } => {
-                Input::Primary { shard, primary: Primary { term, node } }
-            }
+            Rpc::ReportPrimary { shard, term, node } => Input::Primary {
+                shard: ShardId(shard),
+                primary: Primary { term, node: NodeId(node) },
+            },
             Rpc::ReportAmnesia(report) => Input::Amnesia(report),
             Rpc::ProxyHeartbeat { proxy, proxy_id } => {
                 if self.sentinels[at].leads() {
@@ -271,7 +278,7 @@ impl World {
                     let answer = Rpc::ProxyBeaten { proxy_id, known };
                     self.send(Proc::Sentinel(at), Proc::Proxy(proxy), answer);
                 }
-                Input::Proxy(proxy_id)
+                Input::Proxy(ProxyId(proxy_id))
             }
             Rpc::RegisterProxy { proxy, attempt, request } => {
                 let command = Command::RegisterProxy(RegisterProxy {
@@ -317,8 +324,8 @@ impl World {
                 group.tick(now);
             }
             let nodes: Vec<u64> = p.published.topology.nodes.iter().map(|n| n.id).collect();
-            p.heard.watch(now.monotonic, nodes.iter().copied());
-            (late, p.ticks, nodes, p.heard.time_us(now.monotonic, unix_us))
+            p.heard.watch(now.monotonic, nodes.iter().copied().map(NodeId));
+            (late, p.ticks, nodes, p.heard.time_us(now.monotonic, SentinelId(unix_us)))
         });
         let Some((late, sequence, nodes, time_us)) = nodes else { return };
         let inc = self.sentinels[at].incarnation;
@@ -346,11 +353,11 @@ impl World {
         }
         let id = node as u64 + 1;
         if first {
-            self.heard(at, |heard, now| heard.input(now, id, detector::Input::Reset));
+            self.heard(at, |heard, now| heard.input(now, NodeId(id), detector::Input::Reset));
             let again = Rpc::NodeGone { node, first: false };
             self.remind(Proc::Sentinel(at), REFUSAL_SPACING, again);
         }
-        self.heard(at, |heard, now| heard.input(now, id, detector::Input::Refused));
+        self.heard(at, |heard, now| heard.input(now, NodeId(id), detector::Input::Refused));
     }
 
     /// What matters is looked at now, the rest at the observer's own time.
@@ -388,7 +395,7 @@ impl World {
                 let opinion = v1::SentinelOpinion { unix_us, ..opinion };
                 for id in with {
                     let (opinion, answer_to) = (opinion.clone(), Some(at));
-                    let to = Proc::Sentinel(id as usize - 1);
+                    let to = Proc::Sentinel(id.0 as usize - 1);
                     self.send(Proc::Sentinel(at), to, Rpc::Opinion { opinion, answer_to });
                 }
             }
@@ -425,9 +432,9 @@ impl World {
 
     fn order_node(&mut self, at: usize, order: NodeOrder) {
         if let Order::ChangeMembership(change) = &order.order {
-            self.check_new_voters(order.shard, &change.add_voters);
+            self.check_new_voters(order.shard.0, &change.add_voters);
         }
-        let to = Proc::Node(order.node as usize - 1);
+        let to = Proc::Node(order.node.0 as usize - 1);
         let patience = self.sentinels[at].clock.truly(order.patience());
         let number = self.with_sentinel(at, |p, _| {
             p.last_order += 1;
@@ -476,7 +483,7 @@ impl World {
                 match effect {
                     group::Effect::Send(messages) => {
                         for message in messages {
-                            let to = sentinel_of(RaftId(message.to)) as usize - 1;
+                            let to = sentinel_of(RaftId(message.to)).0 as usize - 1;
                             let to = Proc::Sentinel(to);
                             self.send(Proc::Sentinel(at), to, Rpc::Raft(message));
                         }
@@ -581,7 +588,7 @@ impl World {
             return;
         };
         let answer = self.with_sentinel(at, |p, now| {
-            let stored = p.observer.stored(other.raft_id);
+            let stored = p.observer.stored(RaftId(other.raft_id));
             let answer = match &mut p.part {
                 Part::Member(group) => group.introduced(now, &other),
                 Part::Outside(entrance) => {

@@ -4,6 +4,7 @@
 //! on record, that the other goes on without it; whoever was given up learns again. So one node may be lost
 //! as with three copies, and no third one stores anything (`consensus/src/deputy.rs` says why that is safe).
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ pub enum Step {
 #[derive(Debug, Default)]
 pub struct Alone {
     /// Shards that miss a copy, since when, and how long it is waited for.
-    since: BTreeMap<u32, (Duration, Duration)>,
-    ordered: BTreeMap<u32, Duration>,
+    since: BTreeMap<ShardId, (Duration, Duration)>,
+    ordered: BTreeMap<ShardId, Duration>,
 }
 
 impl Alone {
@@ -55,17 +56,18 @@ impl Alone {
             .iter()
             .filter_map(|shard| Some((shard.id, missing(now, view, shard)?)))
             .collect();
-        self.since.retain(|shard, _| missing.contains_key(shard));
-        self.ordered.retain(|shard, _| missing.contains_key(shard));
+        self.since.retain(|shard, _| missing.contains_key(&shard.0));
+        self.ordered.retain(|shard, _| missing.contains_key(&shard.0));
         let mut steps = Vec::new();
         for (shard, missing) in missing {
-            let (since, patience) = self.since.entry(shard).or_insert((now, missing.patience));
+            let (since, patience) =
+                self.since.entry(ShardId(shard)).or_insert((now, missing.patience));
             *patience = missing.patience;
-            let rests = self.ordered.get(&shard).is_some_and(|at| now < *at + AGAIN);
+            let rests = self.ordered.get(&ShardId(shard)).is_some_and(|at| now < *at + AGAIN);
             if rests || now < *since + *patience {
                 continue;
             }
-            self.ordered.insert(shard, now);
+            self.ordered.insert(ShardId(shard), now);
             steps.push(missing.step);
         }
         steps
@@ -81,36 +83,37 @@ struct Missing {
 /// What would have the shard go on, if its other copy is missing.
 fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<Missing> {
     let voters = || shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
-    let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id, order });
-    let away = voters().find(|replica| view.verdict(replica.node).is_down());
+    let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id(), order });
+    let away = voters().find(|replica| view.verdict(replica.node()).is_down());
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
-        let status = view.status(replica.node, shard.id, replica.raft_id);
+        let status = view.status(replica.node(), shard.id(), replica.raft_id());
         status.map(|status| (status.last_term, status.last_index))
     };
-    let apart = || voters().min_by_key(end).filter(|_| view.serving(shard.id).is_none());
+    let apart = || voters().min_by_key(end).filter(|_| view.serving(shard.id()).is_none());
     let patience = if away.is_some() { PATIENCE } else { APART_PATIENCE };
     if let Some(lost) = away.or_else(apart).filter(|_| voters().count() == 2) {
-        let (left, status) = intact(now, view, shard, lost.raft_id)?;
+        let (left, status) = intact(now, view, shard, RaftId(lost.raft_id))?;
         let leads = status.role() == v1::RaftRole::Leader;
         let step = if leads || status.leader_raft_id == 0 {
-            Step::Record(command(shard, left.raft_id, false))
+            Step::Record(command(shard, RaftId(left.raft_id), false))
         } else {
             // It refuses while a lease may hold, or while it hears that leader itself.
             let (term, leader_raft_id) = (status.term, status.leader_raft_id);
-            order(left.node, Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id }))
+            order(NodeId(left.node), Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id }))
         };
         return Some(Missing { patience, step });
     }
     // It is decided; the group still counts the other one.
     let left = voters().next().filter(|_| places(shard).count() == 2 && voters().count() == 1)?;
-    let status =
-        view.status(left.node, shard.id, left.raft_id).filter(|_| view.is_live(left.node))?;
+    let status = view
+        .status(NodeId(left.node), shard.id(), RaftId(left.raft_id))
+        .filter(|_| view.is_live(NodeId(left.node)))?;
     let members = &status.membership.as_ref()?.voters;
     let listed = |id: &u64| shard.replicas.iter().any(|replica| replica.raft_id == *id);
     let lost: Vec<u64> = members.iter().copied().filter(|id| !listed(id)).collect();
     let counts = members.len() == 2 && members.contains(&left.raft_id) && lost.len() == 1;
-    let step = order(left.node, Order::VoteFor(v1::VoteFor { lost }));
+    let step = order(NodeId(left.node), Order::VoteFor(v1::VoteFor { lost }));
     counts.then_some(Missing { patience: Duration::ZERO, step })
 }
 
@@ -119,18 +122,18 @@ fn intact<'a>(
     now: Duration,
     view: &'a ClusterView,
     shard: &'a v1::ShardInfo,
-    lost: u64,
+    lost: RaftId,
 ) -> Option<(&'a v1::ReplicaInfo, &'a v1::ReplicaStatus)> {
-    let left = other_of_two(shard, lost)?;
-    let status = view.status(left.node, shard.id, left.raft_id)?;
+    let left = other_of_two(shard, lost.0)?;
+    let status = view.status(NodeId(left.node), shard.id(), RaftId(left.raft_id))?;
     let members = status.membership.as_ref()?;
     let both = members.voters.len() == 2
         && members.voters_outgoing.is_empty()
-        && [lost, left.raft_id].iter().all(|id| members.voters.contains(id));
+        && [lost, RaftId(left.raft_id)].iter().all(|id| members.voters.contains(&id.0));
     let last = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
     let fit = !status.held && !status.recovering && status.recovery == last;
-    let heard = now < view.nodes.get(&left.node)?.last_reply + HEARD_WITHIN;
-    (both && fit && heard && view.is_live(left.node)).then_some((left, status))
+    let heard = now < view.nodes.get(&NodeId(left.node))?.last_reply + HEARD_WITHIN;
+    (both && fit && heard && view.is_live(NodeId(left.node))).then_some((left, status))
 }
 
 /// To go on without a replica that has lost its data, if that is possible.
@@ -140,12 +143,12 @@ pub fn without(
     shard: &v1::ShardInfo,
     lost: u64,
 ) -> Option<GoOnAlone> {
-    let (left, _) = intact(now, view, shard, lost)?;
-    Some(command(shard, left.raft_id, true))
+    let (left, _) = intact(now, view, shard, RaftId(lost))?;
+    Some(command(shard, RaftId(left.raft_id), true))
 }
 
-fn command(shard: &v1::ShardInfo, raft_id: u64, data_lost: bool) -> GoOnAlone {
-    GoOnAlone { shard: shard.id, expected_epoch: shard.epoch, raft_id, data_lost }
+fn command(shard: &v1::ShardInfo, raft_id: RaftId, data_lost: bool) -> GoOnAlone {
+    GoOnAlone { shard: shard.id, expected_epoch: shard.epoch, raft_id: raft_id.0, data_lost }
 }
 
 #[cfg(test)]
@@ -193,14 +196,15 @@ mod tests {
         down(&mut view, 1);
         next(&mut alone, 1000, &mut view);
         let forget = Order::ForgetLeader(v1::ForgetLeader { term: 5, leader_raft_id: 11 });
-        let forget = Step::Order(NodeOrder { node: 2, shard: SHARD, order: forget });
+        let forget =
+            Step::Order(NodeOrder { node: NodeId(2), shard: ShardId(SHARD), order: forget });
         assert_eq!(next(&mut alone, 1300, &mut view), [forget]);
         status_mut(&mut view, 2).leader_raft_id = 0;
         assert!(matches!(next(&mut alone, 1400, &mut view)[..], [Step::Record(_)]));
         let other = &mut topology_mut(&mut view).shards[0].replicas[0];
         (other.raft_id, other.role) = (15, ReplicaRole::Learner.into());
         let vote = Order::VoteFor(v1::VoteFor { lost: vec![11] });
-        let vote = Step::Order(NodeOrder { node: 2, shard: SHARD, order: vote });
+        let vote = Step::Order(NodeOrder { node: NodeId(2), shard: ShardId(SHARD), order: vote });
         assert_eq!(next(&mut alone, 1500, &mut view), [vote]);
         status_mut(&mut view, 2).membership.as_mut().unwrap().voters = vec![12];
         assert_eq!(next(&mut alone, 1600, &mut view), []);

@@ -4,6 +4,7 @@
 //! What is archived is the store's to tell. A sentinel that begins to lead does not know it and has the first node
 //! that it asks look there; all others learn it, so that they keep the log behind it.
 
+use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,20 +25,20 @@ const FAILURES_TOLD: u32 = 3;
 /// What a node is to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
-    pub shard: u32,
-    pub node: u64,
+    pub shard: ShardId,
+    pub node: NodeId,
     /// Who says up to where.
-    pub primary: u64,
+    pub primary: NodeId,
     /// Index and term of the last archived entry; zeros: not known.
     pub archived: (u64, u64),
     /// They learn what is archived by now.
-    pub others: Vec<u64>,
+    pub others: Vec<NodeId>,
 }
 
 /// How the log of one shard is coming on.
 #[derive(Default)]
 struct Progress {
-    node: u64,
+    node: NodeId,
     /// An order is on its way.
     asked: bool,
     /// When it was asked last.
@@ -58,7 +59,7 @@ struct Progress {
 /// Conducts the archiving. Only the sentinel that leads steps it.
 #[derive(Default)]
 pub struct Archivist {
-    shards: BTreeMap<u32, Progress>,
+    shards: BTreeMap<ShardId, Progress>,
     /// A log that did not reach back to its archive: from then on moments need a new backup. Unix time in ms.
     gap_ms: u64,
 }
@@ -76,7 +77,7 @@ impl Archivist {
             return Vec::new();
         };
         let shards = &view.topology.shards;
-        self.shards.retain(|id, _| shards.iter().any(|shard| shard.id == *id));
+        self.shards.retain(|id, _| shards.iter().any(|shard| shard.id() == *id));
         shards.iter().filter_map(|shard| self.shard(now, interval, shard, view)).collect()
     }
 
@@ -87,8 +88,8 @@ impl Archivist {
         shard: &v1::ShardInfo,
         view: &ClusterView,
     ) -> Option<Order> {
-        let progress = self.shards.entry(shard.id).or_default();
-        let bytes = log_bytes(view, progress.node, shard.id);
+        let progress = self.shards.entry(shard.id()).or_default();
+        let bytes = log_bytes(view, progress.node, shard.id());
         // A node that has started again counts anew.
         let enough = bytes.saturating_sub(progress.bytes) >= ENOUGH_BYTES || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
@@ -96,12 +97,13 @@ impl Archivist {
         if progress.asked || now < progress.not_before || !is_wanted {
             return None;
         }
-        let primary = view.serving(shard.id)?.node;
-        let stores = |node: u64| {
-            view.topology.nodes.iter().any(|info| info.id == node && info.stores_backups)
+        let primary = view.serving(shard.id())?.node;
+        let stores = |node: NodeId| {
+            view.topology.nodes.iter().any(|info| info.id() == node && info.stores_backups)
         };
-        let live: Vec<u64> = view.live_voters(shard).map(|(replica, _)| replica.node).collect();
-        let mut nodes: Vec<u64> = live.iter().copied().filter(|node| stores(*node)).collect();
+        let live: Vec<NodeId> =
+            view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
+        let mut nodes: Vec<NodeId> = live.iter().copied().filter(|node| stores(*node)).collect();
         // Followers first; after a failure another one.
         nodes.sort_by_key(|node| (*node == primary, *node));
         let other = progress.failures > 0 || progress.node == primary;
@@ -110,10 +112,10 @@ impl Archivist {
         }
         progress.asked = true;
         progress.begun = Some(now);
-        progress.bytes = log_bytes(view, progress.node, shard.id);
+        progress.bytes = log_bytes(view, progress.node, shard.id());
         let (node, archived) = (progress.node, progress.archived);
         let others = live.into_iter().filter(|other| *other != node).collect();
-        Some(Order { shard: shard.id, node, primary, archived, others })
+        Some(Order { shard: shard.id(), node, primary, archived, others })
     }
 
     /// Takes what a node said at `unix_ms`; returns what is to be recorded.
@@ -171,12 +173,12 @@ impl Archivist {
 
 fn event(kind: &str, order: &Order, text: String) -> Command {
     let (kind, shard, node) = (kind.to_owned(), order.shard, order.node);
-    Command::RecordEvent(RecordEvent { kind, shard, node, text })
+    Command::RecordEvent(RecordEvent { kind, shard: shard.0, node: node.0, text })
 }
 
-fn log_bytes(view: &ClusterView, node: u64, shard: u32) -> u64 {
+fn log_bytes(view: &ClusterView, node: NodeId, shard: ShardId) -> u64 {
     let replicas = view.nodes.get(&node).map(|node| node.replicas.as_slice()).unwrap_or_default();
-    replicas.iter().find(|replica| replica.shard == shard).map_or(0, |replica| replica.log_bytes)
+    replicas.iter().find(|replica| replica.shard() == shard).map_or(0, |replica| replica.log_bytes)
 }
 
 #[cfg(test)]
@@ -206,8 +208,8 @@ mod tests {
         let mut view = view();
         let mut archivist = Archivist::default();
         let first = only(archivist.step(ms(0), MINUTE, &view));
-        assert_eq!((first.node, first.primary, first.archived), (2, 1, (0, 0)));
-        assert_eq!(first.others, [1, 3]);
+        assert_eq!((first.node.0, first.primary.0, first.archived), (2, 1, (0, 0)));
+        assert_eq!(first.others, [1, 3].map(NodeId));
         assert_eq!(archivist.step(ms(90_000), MINUTE, &view), [], "it was asked");
         assert_eq!(archivist.answered(ms(500), 7, &first, Ok(reply(50))), None);
         assert_eq!(archivist.status(), (500, String::new()));
@@ -216,7 +218,7 @@ mod tests {
         assert_eq!(only(archivist.step(ms(59_100), MINUTE, &view)).archived, (50, 5));
         archivist.answered(ms(59_200), 7, &first, Ok(reply(60)));
         assert_eq!(archivist.step(ms(60_000), MINUTE, &view), []);
-        assert_eq!(only(archivist.step(ms(119_200), MINUTE, &view)).node, 2);
+        assert_eq!(only(archivist.step(ms(119_200), MINUTE, &view)).node, NodeId(2));
         archivist.answered(ms(119_250), 7, &first, Ok(reply(60)));
         let second = Some(Duration::from_secs(1));
         assert_eq!(archivist.step(ms(120_300), second, &view).len(), 1, "the new interval counts");
@@ -237,7 +239,7 @@ mod tests {
             }
             now += 100;
         }
-        assert_eq!((nodes, told), (vec![2, 3, 1, 2, 3, 1], vec![3]));
+        assert_eq!((nodes, told), ([2, 3, 1, 2, 3, 1].map(NodeId).to_vec(), vec![3]));
         assert_eq!(archivist.status().1, "503");
         let order = only(archivist.step(ms(now + 60_000), MINUTE, &view));
         assert!(archivist.answered(ms(now + 60_000), 7, &order, Ok(reply(50))).is_some());

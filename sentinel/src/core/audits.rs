@@ -3,6 +3,7 @@
 //! A replica that differs from the majority is wrong, whoever leads. Without a majority (two copies) the
 //! primary's state holds: it is what clients have seen.
 
+use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -13,14 +14,14 @@ const INDEXES_MAX: usize = 4;
 
 /// The latest digests of each shard: by log index, then by raft id.
 #[derive(Clone, Debug, Default)]
-pub struct Audits(BTreeMap<u32, BTreeMap<u64, BTreeMap<u64, Bytes>>>);
+pub struct Audits(BTreeMap<ShardId, BTreeMap<u64, BTreeMap<RaftId, Bytes>>>);
 
 /// Replicas that have another state than they should.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     pub index: u64,
     /// Raft ids.
-    pub odd: Vec<u64>,
+    pub odd: Vec<RaftId>,
     /// There was none; the primary's state was taken for right.
     pub by_majority: bool,
 }
@@ -30,23 +31,28 @@ impl Audits {
         if status.digest_index == 0 {
             return;
         }
-        let shard = self.0.entry(status.shard).or_default();
+        let shard = self.0.entry(status.shard()).or_default();
         let digests = shard.entry(status.digest_index).or_default();
-        digests.entry(status.raft_id).or_insert_with(|| status.digest.clone());
+        digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
         while shard.len() > INDEXES_MAX {
             shard.pop_first();
         }
     }
 
     /// Judges by the last audit that all of these replicas took part in.
-    pub fn difference(&self, shard: u32, replicas: &[u64], primary: u64) -> Option<Difference> {
+    pub fn difference(
+        &self,
+        shard: ShardId,
+        replicas: &[RaftId],
+        primary: RaftId,
+    ) -> Option<Difference> {
         let (index, digests) = self.0.get(&shard)?.iter().rev().find(|(_, digests)| {
             replicas.len() > 1 && replicas.iter().all(|id| digests.contains_key(id))
         })?;
         let with = |digest: &Bytes| replicas.iter().filter(|id| digests[id] == digest).count();
         let majority = replicas.iter().find(|id| 2 * with(&digests[id]) > replicas.len());
         let right = &digests[majority.unwrap_or(&primary)];
-        let odd: Vec<u64> = replicas.iter().copied().filter(|id| digests[id] != right).collect();
+        let odd: Vec<RaftId> = replicas.iter().copied().filter(|id| digests[id] != right).collect();
         let by_majority = majority.is_some();
         (!odd.is_empty()).then_some(Difference { index: *index, odd, by_majority })
     }
@@ -68,27 +74,37 @@ mod tests {
     }
 
     fn odd(index: u64, odd: &[u64], by_majority: bool) -> Option<Difference> {
-        Some(Difference { index, odd: odd.to_vec(), by_majority })
+        Some(Difference { index, odd: odd.iter().copied().map(RaftId).collect(), by_majority })
     }
 
     #[test]
     fn the_majority_is_right_whoever_leads() {
         let audits = heard(&[(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y")]);
-        assert_eq!(audits.difference(1, &[11, 12, 13], 11), odd(7, &[11], true));
-        assert_eq!(audits.difference(1, &[12, 13], 12), None);
+        assert_eq!(
+            audits.difference(ShardId(1), &[RaftId(11), RaftId(12), RaftId(13)], RaftId(11)),
+            odd(7, &[11], true)
+        );
+        assert_eq!(audits.difference(ShardId(1), &[RaftId(12), RaftId(13)], RaftId(12)), None);
     }
 
     #[test]
     fn of_two_copies_the_primarys_holds() {
         let audits = heard(&[(7, 11, b"x"), (7, 12, b"y")]);
-        assert_eq!(audits.difference(1, &[11, 12], 12), odd(7, &[11], false));
+        assert_eq!(
+            audits.difference(ShardId(1), &[RaftId(11), RaftId(12)], RaftId(12)),
+            odd(7, &[11], false)
+        );
     }
 
     #[test]
     fn only_equal_indexes_are_compared() {
         let audits = heard(&[(7, 11, b"x"), (8, 12, b"y"), (7, 12, b"x"), (9, 11, b"z")]);
-        assert_eq!(audits.difference(1, &[11, 12], 12), None);
-        assert_eq!(audits.difference(1, &[11, 13], 11), None, "13 has not said anything");
-        assert_eq!(audits.difference(2, &[11, 12], 12), None);
+        assert_eq!(audits.difference(ShardId(1), &[RaftId(11), RaftId(12)], RaftId(12)), None);
+        assert_eq!(
+            audits.difference(ShardId(1), &[RaftId(11), RaftId(13)], RaftId(11)),
+            None,
+            "13 has not said anything"
+        );
+        assert_eq!(audits.difference(ShardId(2), &[RaftId(11), RaftId(12)], RaftId(12)), None);
     }
 }

@@ -3,6 +3,7 @@
 //! What is done is in the metadata, so whichever sentinel leads goes on; what is only under way is asked for
 //! again. Nodes answer at once and store in the background.
 
+use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ const MANIFEST: u32 = 0;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Order {
     pub number: u64,
-    pub node: u64,
+    pub node: NodeId,
     pub task: Task,
 }
 
@@ -35,8 +36,8 @@ pub enum Task {
     /// `min_index`: the least that must be in it; unknown until `primary` has been asked.
     Shard {
         backup: String,
-        shard: u32,
-        primary: u64,
+        shard: ShardId,
+        primary: NodeId,
         min_index: Option<u64>,
     },
     Manifest {
@@ -46,10 +47,10 @@ pub enum Task {
 }
 
 impl Task {
-    fn key(&self) -> u32 {
+    fn key(&self) -> ShardId {
         match self {
             Self::Shard { shard, .. } => *shard,
-            Self::Manifest { .. } => MANIFEST,
+            Self::Manifest { .. } => ShardId(MANIFEST),
         }
     }
 }
@@ -74,7 +75,7 @@ pub enum Answer {
 /// How one shard, or the manifest, is coming on.
 #[derive(Default)]
 struct Attempt {
-    node: u64,
+    node: NodeId,
     /// An order is on its way.
     asked: bool,
     next: Duration,
@@ -92,7 +93,7 @@ struct Attempt {
 #[derive(Default)]
 pub struct Conductor {
     number: u64,
-    attempts: BTreeMap<u32, Attempt>,
+    attempts: BTreeMap<ShardId, Attempt>,
 }
 
 impl Conductor {
@@ -105,9 +106,9 @@ impl Conductor {
         if self.number != backup.number {
             *self = Self { number: backup.number, attempts: BTreeMap::new() };
         }
-        let stored = |shard: u32| backup.parts.iter().any(|part| part.shard == shard);
+        let stored = |shard: ShardId| backup.parts.iter().any(|part| part.shard == shard.0);
         let missing: Vec<&v1::ShardInfo> =
-            view.topology.shards.iter().filter(|shard| !stored(shard.id)).collect();
+            view.topology.shards.iter().filter(|shard| !stored(shard.id())).collect();
         self.attempts.retain(|shard, _| !stored(*shard));
         if missing.is_empty() {
             return self.manifest(now, backup, view).into_iter().collect();
@@ -122,18 +123,18 @@ impl Conductor {
         shard: &v1::ShardInfo,
         view: &ClusterView,
     ) -> Option<Order> {
-        if !self.attempts.entry(shard.id).or_default().is_due(now) {
+        if !self.attempts.entry(shard.id()).or_default().is_due(now) {
             return None;
         }
-        let primary = view.serving(shard.id)?.node;
-        let mut nodes: Vec<u64> =
-            view.live_voters(shard).map(|(replica, _)| replica.node).collect();
+        let primary = view.serving(shard.id())?.node;
+        let mut nodes: Vec<NodeId> =
+            view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
         // Followers first, and not all shards from the same node.
-        nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id), *node));
-        let attempt = self.attempts.entry(shard.id).or_default();
+        nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id()), *node));
+        let attempt = self.attempts.entry(shard.id()).or_default();
         let node = attempt.choose(&nodes)?;
         let (backup, min_index) = (backup.id.clone(), attempt.min_index);
-        let task = Task::Shard { backup, shard: shard.id, primary, min_index };
+        let task = Task::Shard { backup, shard: shard.id(), primary, min_index };
         Some(Order { number: self.number, node, task })
     }
 
@@ -143,11 +144,11 @@ impl Conductor {
         backup: &v1::Backup,
         view: &ClusterView,
     ) -> Option<Order> {
-        let attempt = self.attempts.entry(MANIFEST).or_default();
+        let attempt = self.attempts.entry(ShardId(MANIFEST)).or_default();
         if !attempt.is_due(now) {
             return None;
         }
-        let nodes: Vec<u64> =
+        let nodes: Vec<NodeId> =
             view.nodes.keys().copied().filter(|node| view.is_live(*node)).collect();
         let node = attempt.choose(&nodes)?;
         let databases = view.topology.spec.as_ref().map_or(0, |spec| spec.databases);
@@ -156,7 +157,7 @@ impl Conductor {
     }
 
     /// How many other shards a node stores.
-    fn load(&self, node: u64, besides: u32) -> usize {
+    fn load(&self, node: NodeId, besides: ShardId) -> usize {
         let busy = self.attempts.iter().filter(|(shard, _)| **shard != besides);
         busy.filter(|(_, attempt)| attempt.node == node).count()
     }
@@ -180,10 +181,10 @@ impl Conductor {
             Answer::ManifestStored => BackupStep::End(EndBackup { number, error: String::new() }),
             Answer::Failed { reason, lasting } => {
                 let what = match order.task.key() {
-                    MANIFEST => "the manifest".to_owned(),
-                    shard => format!("shard {shard}"),
+                    ShardId(MANIFEST) => "the manifest".to_owned(),
+                    shard => format!("shard {shard:#}"),
                 };
-                let error = format!("{what}, node {}: {reason}", order.node);
+                let error = format!("{what}, node {:#}: {reason}", order.node);
                 if !attempt.fail(now, &error, lasting) {
                     return None;
                 }
@@ -195,10 +196,10 @@ impl Conductor {
 
     /// For people who wait.
     pub fn progress(&self) -> Vec<v1::BackupProgress> {
-        let shards = self.attempts.iter().filter(|(shard, _)| **shard != MANIFEST);
+        let shards = self.attempts.iter().filter(|(shard, _)| **shard != ShardId(MANIFEST));
         let progress = shards.map(|(shard, attempt)| v1::BackupProgress {
-            shard: *shard,
-            node: attempt.node,
+            shard: shard.0,
+            node: attempt.node.0,
             done_bytes: attempt.done_bytes,
             total_bytes: attempt.total_bytes,
             trouble: attempt.trouble.clone(),
@@ -213,11 +214,11 @@ impl Attempt {
     }
 
     /// The node that has it already, or the next one.
-    fn choose(&mut self, nodes: &[u64]) -> Option<u64> {
+    fn choose(&mut self, nodes: &[NodeId]) -> Option<NodeId> {
         if nodes.is_empty() {
             return None;
         }
-        if self.node == 0 || !nodes.contains(&self.node) {
+        if self.node == NodeId(0) || !nodes.contains(&self.node) {
             self.node = nodes[self.failures as usize % nodes.len()];
         }
         self.candidates = nodes.len();
@@ -230,7 +231,7 @@ impl Attempt {
         self.failures += 1;
         self.unfit += usize::from(lasting);
         error.clone_into(&mut self.trouble);
-        (self.node, self.done_bytes, self.total_bytes) = (0, 0, 0);
+        (self.node, self.done_bytes, self.total_bytes) = (NodeId(0), 0, 0);
         self.next = match lasting {
             true => now,
             false => now + RETRY_AFTER * 2_u32.pow(self.failures - 1),
@@ -276,7 +277,7 @@ mod tests {
         let mut conductor = Conductor::default();
         let orders = conductor.step(ms(0), metadata.backups(), &view);
         let [order] = orders.as_slice() else { panic!("{orders:?}") };
-        assert_eq!(order.node, 2, "node 1 is the primary");
+        assert_eq!(order.node, NodeId(2), "node 1 is the primary");
         assert!(conductor.step(ms(900), metadata.backups(), &view).is_empty(), "it was asked");
         let under_way = Answer::UnderWay { min_index: 50, done_bytes: 1, total_bytes: 9 };
         assert_eq!(conductor.answered(ms(900), order, under_way), None);
@@ -315,7 +316,7 @@ mod tests {
             assert!(conductor.progress()[0].trouble.contains("503"));
             assert!(conductor.step(now + ms(900), metadata.backups(), &view).is_empty());
         };
-        assert_eq!(nodes, [2, 3, 1, 2]);
+        assert_eq!(nodes, [2, 3, 1, 2].map(NodeId));
         assert!(now >= ms(7000), "{now:?}");
         let Command::Backup(BackupChange { step: Some(BackupStep::End(end)) }) = end else {
             panic!("{end:?}")

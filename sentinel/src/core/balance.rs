@@ -2,6 +2,7 @@
 //!
 //! Always by planned transfers, one at a time, and only in a cluster that has been quiet for a while.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -23,10 +24,10 @@ const SLOW_FSYNC: Duration = Duration::from_secs(1);
 /// A planned hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    pub shard: u32,
-    pub from_node: u64,
-    pub to_node: u64,
-    pub to_raft_id: u64,
+    pub shard: ShardId,
+    pub from_node: NodeId,
+    pub to_node: NodeId,
+    pub to_raft_id: RaftId,
     pub reason: Reason,
 }
 
@@ -68,16 +69,16 @@ impl fmt::Display for Reason {
 /// Why there is no transfer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoTransfer {
-    #[error("there is no shard {0}")]
-    UnknownShard(u32),
-    #[error("shard {0} has no primary now")]
-    NoPrimary(u32),
-    #[error("node {node} is primary of shard {shard} already")]
-    AlreadyPrimary { shard: u32, node: u64 },
-    #[error("node {node} has no replica of shard {shard} that could lead: {reason}")]
-    Unfit { shard: u32, node: u64, reason: &'static str },
-    #[error("no other replica of shard {0} is alive and caught up")]
-    NoCandidate(u32),
+    #[error("there is no shard {0:#}")]
+    UnknownShard(ShardId),
+    #[error("shard {0:#} has no primary now")]
+    NoPrimary(ShardId),
+    #[error("node {node:#} is primary of shard {shard:#} already")]
+    AlreadyPrimary { shard: ShardId, node: NodeId },
+    #[error("node {node:#} has no replica of shard {shard:#} that could lead: {reason}")]
+    Unfit { shard: ShardId, node: NodeId, reason: &'static str },
+    #[error("no other replica of shard {0:#} is alive and caught up")]
+    NoCandidate(ShardId),
 }
 
 /// When the last transfer was, and since when the cluster is quiet.
@@ -91,9 +92,9 @@ impl Balancer {
     /// The next transfer, if one is due. `busy`: a failover is under way.
     pub fn next(&mut self, now: Duration, view: &ClusterView, busy: bool) -> Option<Transfer> {
         let watched = view.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
-        let up = |node: &v1::NodeInfo| view.verdict(node.id) == Verdict::Up;
+        let up = |node: &v1::NodeInfo| view.verdict(node.id()) == Verdict::Up;
         // Who has nothing is missed by nobody.
-        let quiet = !busy && watched.into_iter().all(|node| up(node) || !view.hosts(node.id));
+        let quiet = !busy && watched.into_iter().all(|node| up(node) || !view.hosts(node.id()));
         self.quiet_since = quiet.then(|| self.quiet_since.unwrap_or(now));
         if busy {
             return None;
@@ -110,20 +111,24 @@ impl Balancer {
 }
 
 /// A transfer for an operator; `to_node` 0 means the best replica.
-pub fn planned(view: &ClusterView, shard: u32, to_node: u64) -> Result<Transfer, NoTransfer> {
+pub fn planned(
+    view: &ClusterView,
+    shard: ShardId,
+    to_node: NodeId,
+) -> Result<Transfer, NoTransfer> {
     let info = view.shard(shard).ok_or(NoTransfer::UnknownShard(shard))?;
     let from = view.serving(shard).ok_or(NoTransfer::NoPrimary(shard))?.node;
     if from == to_node {
         return Err(NoTransfer::AlreadyPrimary { shard, node: to_node });
     }
-    let chosen = if to_node == 0 {
+    let chosen = if to_node == NodeId(0) {
         best_target(view, info, from).ok_or(NoTransfer::NoCandidate(shard))?
     } else {
         let unfit = |reason| NoTransfer::Unfit { shard, node: to_node, reason };
-        let replica = info.replicas.iter().find(|r| r.node == to_node);
+        let replica = info.replicas.iter().find(|r| r.node() == to_node);
         let replica = replica.ok_or_else(|| unfit("it hosts none"))?;
         check_target(view, info, from, replica).map_err(unfit)?;
-        (to_node, replica.raft_id)
+        (to_node, replica.raft_id())
     };
     let (to_node, to_raft_id) = chosen;
     Ok(Transfer { shard, from_node: from, to_node, to_raft_id, reason: Reason::Planned })
@@ -132,19 +137,19 @@ pub fn planned(view: &ClusterView, shard: u32, to_node: u64) -> Result<Transfer,
 fn check_target(
     view: &ClusterView,
     shard: &v1::ShardInfo,
-    from: u64,
+    from: NodeId,
     replica: &v1::ReplicaInfo,
 ) -> Result<(), &'static str> {
-    if !view.is_live(replica.node) {
+    if !view.is_live(replica.node()) {
         return Err("the node is down");
     }
     if replica.role() != v1::ReplicaRole::Voter {
         return Err("it does not vote yet");
     }
-    let status = view.status(replica.node, shard.id, replica.raft_id);
+    let status = view.status(replica.node(), shard.id(), replica.raft_id());
     let status = status.ok_or("it has not started")?;
-    let primary = shard.replicas.iter().find(|r| r.node == from);
-    let primary = primary.and_then(|p| view.status(from, shard.id, p.raft_id));
+    let primary = shard.replicas.iter().find(|r| r.node() == from);
+    let primary = primary.and_then(|p| view.status(from, shard.id(), RaftId(p.raft_id)));
     let goal = primary.map_or(0, |p| p.last_index);
     if status.last_index + LAG_ENTRIES_MAX < goal {
         return Err("it has not caught up");
@@ -154,26 +159,30 @@ fn check_target(
 
 /// The fit replica with the most applied entries on the node that leads the fewest shards; one in trouble
 /// only if there is no other.
-fn best_target(view: &ClusterView, shard: &v1::ShardInfo, from: u64) -> Option<(u64, u64)> {
+fn best_target(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    from: NodeId,
+) -> Option<(NodeId, RaftId)> {
     let leads = primaries(view);
     let fit = shard
         .replicas
         .iter()
-        .filter(|r| r.node != from && check_target(view, shard, from, r).is_ok());
+        .filter(|r| r.node() != from && check_target(view, shard, from, r).is_ok());
     let best = fit.min_by_key(|r| {
-        let applied = view.status(r.node, shard.id, r.raft_id).map_or(0, |s| s.applied_index);
-        let troubled = trouble(view, r.node).is_some();
-        (troubled, leads.get(&r.node).copied().unwrap_or(0), std::cmp::Reverse(applied), r.node)
+        let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
+        let troubled = trouble(view, r.node()).is_some();
+        (troubled, leads.get(&r.node()).copied().unwrap_or(0), std::cmp::Reverse(applied), r.node)
     });
-    best.map(|r| (r.node, r.raft_id))
+    best.map(|r| (r.node(), r.raft_id()))
 }
 
 /// How many shards each live node leads.
-fn primaries(view: &ClusterView) -> BTreeMap<u64, u32> {
+fn primaries(view: &ClusterView) -> BTreeMap<NodeId, u32> {
     let live = view.nodes.keys().filter(|node| view.is_live(**node));
-    let mut leads: BTreeMap<u64, u32> = live.map(|node| (*node, 0)).collect();
+    let mut leads: BTreeMap<NodeId, u32> = live.map(|node| (*node, 0)).collect();
     for shard in &view.topology.shards {
-        if let Some(primary) = view.serving(shard.id) {
+        if let Some(primary) = view.serving(shard.id()) {
             *leads.entry(primary.node).or_default() += 1;
         }
     }
@@ -184,13 +193,13 @@ fn towards_balance(view: &ClusterView) -> Option<Transfer> {
     let leads = primaries(view);
     let mut moves = Vec::new();
     for shard in &view.topology.shards {
-        let Some(primary) = view.serving(shard.id) else { continue };
+        let Some(primary) = view.serving(shard.id()) else { continue };
         for replica in &shard.replicas {
-            let (most, least) = (leads.get(&primary.node)?, leads.get(&replica.node));
+            let (most, least) = (leads.get(&primary.node)?, leads.get(&replica.node()));
             let gain = most.saturating_sub(*least.unwrap_or(most));
             // A difference of one would only move the difference.
             if gain >= 2
-                && trouble(view, replica.node).is_none()
+                && trouble(view, replica.node()).is_none()
                 && check_target(view, shard, primary.node, replica).is_ok()
             {
                 moves.push((std::cmp::Reverse(gain), shard.id, primary.node, replica));
@@ -199,20 +208,20 @@ fn towards_balance(view: &ClusterView) -> Option<Transfer> {
     }
     let best = moves.into_iter().min_by_key(|(gain, shard, _, r)| (*gain, *shard, r.node));
     best.map(|(_, shard, from_node, replica)| Transfer {
-        shard,
+        shard: ShardId(shard),
         from_node,
-        to_node: replica.node,
-        to_raft_id: replica.raft_id,
+        to_node: replica.node(),
+        to_raft_id: replica.raft_id(),
         reason: Reason::Balance,
     })
 }
 
 fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
     view.topology.shards.iter().filter_map(|shard| {
-        let from_node = view.serving(shard.id)?.node;
-        let from = shard.replicas.iter().find(|r| r.node == from_node)?;
+        let from_node = view.serving(shard.id())?.node;
+        let from = shard.replicas.iter().find(|r| r.node() == from_node)?;
         let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
-        let wrong = odd.contains(&from.raft_id).then_some(Reason::WrongState);
+        let wrong = odd.contains(&RaftId(from.raft_id)).then_some(Reason::WrongState);
         let leaves = (from.role() == v1::ReplicaRole::Leaving).then_some(Reason::Leaving);
         let reason = wrong.or(leaves).or_else(|| trouble(view, from_node))?;
         let target = best_target(view, shard, from_node);
@@ -223,13 +232,13 @@ fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
             _ => trouble(view, node).is_none(),
         };
         let (to_node, to_raft_id) = target.filter(|t| fit(t.0) && !odd.contains(&t.1))?;
-        Some(Transfer { shard: shard.id, from_node, to_node, to_raft_id, reason })
+        Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason })
     })
 }
 
 /// Why a node should not lead if another can.
-fn trouble(view: &ClusterView, node: u64) -> Option<Reason> {
-    let info = view.topology.nodes.iter().find(|info| info.id == node)?;
+fn trouble(view: &ClusterView, node: NodeId) -> Option<Reason> {
+    let info = view.topology.nodes.iter().find(|info| info.id() == node)?;
     if info.duty() != v1::NodeDuty::Serves {
         return Some(Reason::Maintenance);
     }
@@ -275,7 +284,7 @@ mod tests {
         assert_eq!(balancer.next(ms(0), &view, false), None);
         assert_eq!(balancer.next(ms(9_999), &view, false), None);
         let first = balancer.next(ms(10_000), &view, false).unwrap();
-        assert_eq!((first.shard, first.from_node, first.to_node), (1, 1, 2));
+        assert_eq!((first.shard.0, first.from_node.0, first.to_node.0), (1, 1, 2));
         assert_eq!(balancer.next(ms(14_999), &view, false), None);
         assert!(balancer.next(ms(15_000), &view, false).is_some());
     }
@@ -301,46 +310,54 @@ mod tests {
     fn a_replica_that_lags_gets_nothing() {
         let mut view = unbalanced();
         for node in [2, 3] {
-            for status in &mut view.nodes.get_mut(&node).unwrap().replicas {
+            for status in &mut view.nodes.get_mut(&NodeId(node)).unwrap().replicas {
                 status.last_index = 0;
             }
         }
-        for status in &mut view.nodes.get_mut(&1).unwrap().replicas {
+        for status in &mut view.nodes.get_mut(&NodeId(1)).unwrap().replicas {
             status.last_index = 129;
         }
         assert_eq!(towards_balance(&view), None);
-        let lag = NoTransfer::Unfit { shard: 1, node: 2, reason: "it has not caught up" };
-        assert_eq!(planned(&view, 1, 2), Err(lag));
-        assert_eq!(planned(&view, 1, 0), Err(NoTransfer::NoCandidate(1)));
+        let lag = NoTransfer::Unfit {
+            shard: ShardId(1),
+            node: NodeId(2),
+            reason: "it has not caught up",
+        };
+        assert_eq!(planned(&view, ShardId(1), NodeId(2)), Err(lag));
+        assert_eq!(planned(&view, ShardId(1), NodeId(0)), Err(NoTransfer::NoCandidate(ShardId(1))));
     }
 
     #[test]
     fn operators_are_told_what_is_wrong() {
         let view = three_nodes();
-        assert_eq!(planned(&view, 9, 0), Err(NoTransfer::UnknownShard(9)));
-        let already = NoTransfer::AlreadyPrimary { shard: 1, node: 1 };
-        assert_eq!(planned(&view, 1, 1), Err(already));
-        let none = NoTransfer::Unfit { shard: 1, node: 9, reason: "it hosts none" };
-        assert_eq!(planned(&view, 1, 9), Err(none));
-        assert_eq!(planned(&view, 1, 3).map(|t| t.to_raft_id), Ok(13));
+        assert_eq!(
+            planned(&view, ShardId(9), NodeId(0)),
+            Err(NoTransfer::UnknownShard(ShardId(9)))
+        );
+        let already = NoTransfer::AlreadyPrimary { shard: ShardId(1), node: NodeId(1) };
+        assert_eq!(planned(&view, ShardId(1), NodeId(1)), Err(already));
+        let none =
+            NoTransfer::Unfit { shard: ShardId(1), node: NodeId(9), reason: "it hosts none" };
+        assert_eq!(planned(&view, ShardId(1), NodeId(9)), Err(none));
+        assert_eq!(planned(&view, ShardId(1), NodeId(3)).map(|t| t.to_raft_id.0), Ok(13));
     }
 
     #[test]
     fn a_slow_disk_is_left_at_once() {
         let mut view = three_nodes();
-        view.nodes.get_mut(&1).unwrap().fsync_latency = SLOW_FSYNC;
+        view.nodes.get_mut(&NodeId(1)).unwrap().fsync_latency = SLOW_FSYNC;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
-        assert_eq!((next.from_node, next.reason), (1, Reason::SlowDisk));
+        assert_eq!((next.from_node.0, next.reason), (1, Reason::SlowDisk));
     }
 
     #[test]
     fn a_full_disk_is_left_and_not_come_back_to() {
         let mut view = unbalanced();
-        view.nodes.get_mut(&2).unwrap().short_of_room = true;
-        assert_eq!(towards_balance(&view).map(|transfer| transfer.to_node), Some(3));
-        view.nodes.get_mut(&1).unwrap().short_of_room = true;
+        view.nodes.get_mut(&NodeId(2)).unwrap().short_of_room = true;
+        assert_eq!(towards_balance(&view).map(|transfer| transfer.to_node.0), Some(3));
+        view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
-        assert_eq!((next.from_node, next.to_node, next.reason), (1, 3, Reason::FullDisk));
+        assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
     }
 
     #[test]
@@ -350,9 +367,9 @@ mod tests {
         let mut balancer = Balancer::default();
         for shard in 1..=3 {
             let next = balancer.next(ms(0), &view, false).unwrap();
-            assert_eq!((next.shard, next.reason), (shard, Reason::Maintenance));
+            assert_eq!((next.shard.0, next.reason), (shard, Reason::Maintenance));
             let of = shard as usize - 1;
-            view.nodes.get_mut(&1).unwrap().replicas[of].serving = false;
+            view.nodes.get_mut(&NodeId(1)).unwrap().replicas[of].serving = false;
             let status = &mut view.nodes.get_mut(&next.to_node).unwrap().replicas[of];
             (status.serving, status.role) = (true, v1::RaftRole::Leader.into());
         }
@@ -366,11 +383,11 @@ mod tests {
         let set = |view: &mut ClusterView, node, ms| {
             view.nodes.get_mut(&node).unwrap().clock_ahead_ms = ms;
         };
-        set(&mut view, 1, -86_400_000);
-        set(&mut view, 2, 501);
+        set(&mut view, NodeId(1), -86_400_000);
+        set(&mut view, NodeId(2), 501);
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
-        assert_eq!((next.from_node, next.to_node, next.reason), (1, 3, Reason::WrongClock));
-        set(&mut view, 3, 7_000);
+        assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::WrongClock));
+        set(&mut view, NodeId(3), 7_000);
         assert_eq!(Balancer::default().next(ms(0), &view, false), None);
     }
 }

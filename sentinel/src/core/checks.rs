@@ -1,6 +1,7 @@
 //! What an operator's order about a node, or about what the cluster is, would do; and what is in its way.
 //! An order that could not be carried out is refused at once, with what would help.
 
+use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{
     DrainNodeReply, NodeDuty, PersistenceMode, ReplicaRole, SetPlanReply, SetPlanRequest,
@@ -13,10 +14,10 @@ use super::sites::{choose, size, zone, zones};
 use super::view::{ClusterView, quorum};
 
 /// A node is to restart, to be emptied, or neither any more.
-pub fn drain(view: &ClusterView, node: u64, duty: NodeDuty) -> DrainNodeReply {
+pub fn drain(view: &ClusterView, node: NodeId, duty: NodeDuty) -> DrainNodeReply {
     let mut reply = DrainNodeReply::default();
-    let Some(info) = view.topology.nodes.iter().find(|info| info.id == node) else {
-        reply.obstacles.push(format!("there is no node {node}"));
+    let Some(info) = view.topology.nodes.iter().find(|info| info.id() == node) else {
+        reply.obstacles.push(format!("there is no node {node:#}"));
         return reply;
     };
     if info.duty() == duty {
@@ -24,13 +25,13 @@ pub fn drain(view: &ClusterView, node: u64, duty: NodeDuty) -> DrainNodeReply {
     }
     if duty != NodeDuty::Serves && view.verdict(node) != Verdict::Up {
         let text = format!(
-            "node {node} is not up: if it will not come back, `holdfast node remove {node}` has its copies made anew"
+            "node {node:#} is not up: if it will not come back, `holdfast node remove {node:#}` has its copies made anew"
         );
         reply.obstacles.push(text);
         return reply;
     }
     for shard in &view.topology.shards {
-        let replica = shard.replicas.iter().find(|r| r.node == node);
+        let replica = shard.replicas.iter().find(|r| r.node() == node);
         let Some(replica) = replica.filter(|r| r.role() != ReplicaRole::Leaving) else { continue };
         match duty {
             NodeDuty::Serves => {}
@@ -42,13 +43,13 @@ pub fn drain(view: &ClusterView, node: u64, duty: NodeDuty) -> DrainNodeReply {
 }
 
 /// The others must be a majority, also without those that may go at any time.
-fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: u64, reply: &mut DrainNodeReply) {
+fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId, reply: &mut DrainNodeReply) {
     let id = shard.id;
-    let stays = |n: u64| {
-        let info = view.topology.nodes.iter().find(|info| info.id == n);
+    let stays = |n: NodeId| {
+        let info = view.topology.nodes.iter().find(|info| info.id() == n);
         n != node && info.is_some_and(|info| info.duty() != NodeDuty::Restarts)
     };
-    let left = places(shard).filter(|r| stays(r.node) && view.has_caught_up(shard, r));
+    let left = places(shard).filter(|r| stays(r.node()) && view.has_caught_up(shard, r));
     let copies = places(shard).count();
     // Of two copies either may go on.
     let (left, needed) = (left.count(), if copies == 2 { 1 } else { quorum(shard) });
@@ -62,7 +63,7 @@ fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: u64, reply: &mut D
             "shard {id} needs {needed} copies to serve, and would have {left}: wait until the others are back"
         );
         reply.obstacles.push(text);
-    } else if view.serving(id).is_some_and(|primary| primary.node == node) {
+    } else if view.serving(ShardId(id)).is_some_and(|primary| primary.node == node) {
         reply.steps.push(format!("shard {id}: another copy becomes primary"));
     }
 }
@@ -77,22 +78,22 @@ fn may_move(
     if replica.role() == ReplicaRole::Reserve {
         return;
     }
-    let target = match choose(view, shard, Some(replica.raft_id)) {
+    let target = match choose(view, shard, Some(replica.raft_id())) {
         Ok(target) => target,
         Err(reason) => return reply.obstacles.push(format!("shard {id}: {reason}")),
     };
-    let mut after = zones(view, shard, Some(replica.raft_id));
+    let mut after = zones(view, shard, Some(replica.raft_id()));
     after.insert(zone(view, target));
     let before = zones(view, shard, None).len();
     if after.len() < before {
         let text = format!(
             "shard {id} would be in {} zones instead of {before}: start a node in zone {} first",
             after.len(),
-            zone(view, replica.node)
+            zone(view, replica.node())
         );
         return reply.obstacles.push(text);
     }
-    reply.steps.push(format!("shard {id}: its copy moves to node {target}"));
+    reply.steps.push(format!("shard {id}: its copy moves to node {target:#}"));
 }
 
 /// The cluster is to be another one.
@@ -128,7 +129,7 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         return reply.obstacles.push(format!("a shard has 1, 2, 3 or 5 copies, not {copies}"));
     }
     let fit = |info: &&v1::NodeInfo| {
-        info.duty() == NodeDuty::Serves && view.verdict(info.id) == Verdict::Up
+        info.duty() == NodeDuty::Serves && view.verdict(info.id()) == Verdict::Up
     };
     let nodes = view.topology.nodes.iter().filter(fit).count();
     if copies > present && copies as usize > nodes {
@@ -139,7 +140,7 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         let id = shard.id;
         match choose(view, shard, None) {
             Ok(node) => {
-                reply.steps.push(format!("shard {id}: another copy is made on node {node}"))
+                reply.steps.push(format!("shard {id}: another copy is made on node {node:#}"))
             }
             Err(reason) => reply.obstacles.push(format!("shard {id}: {reason}")),
         }
@@ -204,15 +205,15 @@ mod tests {
     #[test]
     fn a_node_restarts_while_the_others_can_do_without_it() {
         let mut view = three_nodes();
-        let reply = drain(&view, 1, NodeDuty::Restarts);
+        let reply = drain(&view, NodeId(1), NodeDuty::Restarts);
         assert_eq!((reply.obstacles.len(), reply.steps.len()), (0, 1), "{reply:?}");
-        assert!(drain(&view, 2, NodeDuty::Restarts).steps.is_empty());
+        assert!(drain(&view, NodeId(2), NodeDuty::Restarts).steps.is_empty());
         duty(&mut view, 3, NodeDuty::Restarts);
-        let reply = drain(&view, 2, NodeDuty::Restarts);
+        let reply = drain(&view, NodeId(2), NodeDuty::Restarts);
         assert!(reply.obstacles[0].contains("wait until the others are back"), "{reply:?}");
         verdict(&mut view, 2, Verdict::ObjectivelyDown { hard: true });
-        assert!(drain(&view, 2, NodeDuty::Restarts).obstacles[0].contains("node remove"));
-        assert!(drain(&view, 9, NodeDuty::Restarts).obstacles[0].contains("no node 9"));
+        assert!(drain(&view, NodeId(2), NodeDuty::Restarts).obstacles[0].contains("node remove"));
+        assert!(drain(&view, NodeId(9), NodeDuty::Restarts).obstacles[0].contains("no node 9"));
     }
 
     #[test]
@@ -220,18 +221,18 @@ mod tests {
         let mut view = three_nodes();
         topology_mut(&mut view).shards[0].replicas.truncate(1);
         topology_mut(&mut view).nodes.truncate(1);
-        let reply = drain(&view, 1, NodeDuty::Restarts);
+        let reply = drain(&view, NodeId(1), NodeDuty::Restarts);
         assert!(reply.obstacles[0].contains("no other copy"), "{reply:?}");
-        let reply = drain(&view, 1, NodeDuty::Drained);
+        let reply = drain(&view, NodeId(1), NodeDuty::Drained);
         assert!(reply.obstacles[0].contains("no spare node"), "{reply:?}");
     }
 
     #[test]
     fn a_drained_node_costs_no_zone() {
         let view = with_spare("c");
-        let reply = drain(&view, 3, NodeDuty::Drained);
+        let reply = drain(&view, NodeId(3), NodeDuty::Drained);
         assert_eq!(reply.steps, ["shard 1: its copy moves to node 4"]);
-        let reply = drain(&view, 2, NodeDuty::Drained);
+        let reply = drain(&view, NodeId(2), NodeDuty::Drained);
         assert!(reply.obstacles[0].contains("start a node in zone b"), "{reply:?}");
     }
 

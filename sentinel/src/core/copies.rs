@@ -6,6 +6,7 @@
 //! A reserve does not change who votes, so copying begins early and the vote moves late: a node that is back
 //! before costs no more than some traffic.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,15 +35,15 @@ const SLEPT_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub struct Copies {
     /// Nodes that are down, and since when.
-    away: BTreeMap<u64, Duration>,
+    away: BTreeMap<NodeId, Duration>,
     /// Nodes that are up and about to restart, and since when.
-    restarting: BTreeMap<u64, Duration>,
+    restarting: BTreeMap<NodeId, Duration>,
     quiet_since: Option<Duration>,
     looked_at: Duration,
     /// Too many nodes are away, and operators have been told.
     alarmed: bool,
     /// What is being done about each shard, or waited for.
-    progress: BTreeMap<u32, String>,
+    progress: BTreeMap<ShardId, String>,
 }
 
 /// Why a shard's copies are not as they should be.
@@ -51,13 +52,13 @@ enum Need {
     /// There is one too many.
     Fewer,
     /// This replica's node stays away.
-    Replace { raft_id: u64, node: u64, vote_at: Duration },
+    Replace { raft_id: RaftId, node: NodeId, vote_at: Duration },
     /// This replica's node is drained.
-    Drain { raft_id: u64, node: u64 },
+    Drain { raft_id: RaftId, node: NodeId },
     /// There is one too few.
     More,
     /// This replica shares a zone with another one, and could have its own.
-    Spread { raft_id: u64 },
+    Spread { raft_id: RaftId },
 }
 
 /// What comes next for a shard.
@@ -71,7 +72,7 @@ enum Next {
 struct Round<'a> {
     now: Duration,
     view: &'a ClusterView,
-    away: &'a BTreeMap<u64, Duration>,
+    away: &'a BTreeMap<NodeId, Duration>,
     copy_after: Duration,
     vote_after: Duration,
     /// Why nobody is replaced.
@@ -106,10 +107,10 @@ impl Copies {
             held_up |= round.outage.is_some() && round.is_missed(shard);
             match round.next(shard) {
                 Next::Nothing => {}
-                Next::Wait(why) => drop(self.progress.insert(shard.id, why)),
+                Next::Wait(why) => drop(self.progress.insert(shard.id(), why)),
                 Next::Change(command, what) => {
                     changes.push(*command);
-                    self.progress.insert(shard.id, what);
+                    self.progress.insert(shard.id(), what);
                 }
             }
         }
@@ -139,7 +140,7 @@ impl Copies {
                 shard: shard.id,
                 there: there.count() as u32,
                 wanted,
-                progress: self.progress.get(&shard.id).cloned().unwrap_or_default(),
+                progress: self.progress.get(&shard.id()).cloned().unwrap_or_default(),
             }
         };
         view.topology.shards.iter().map(of_shard).collect()
@@ -151,23 +152,24 @@ impl Copies {
             self.quiet_since = None;
         }
         let nodes = || view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
-        self.away
-            .retain(|id, _| nodes().any(|node| node.id == *id) && view.verdict(*id) != Verdict::Up);
-        for node in nodes().filter(|node| view.verdict(node.id).is_down()) {
-            self.away.entry(node.id).or_insert(now);
+        self.away.retain(|id, _| {
+            nodes().any(|node| node.id() == *id) && view.verdict(*id) != Verdict::Up
+        });
+        for node in nodes().filter(|node| view.verdict(node.id()).is_down()) {
+            self.away.entry(node.id()).or_insert(now);
         }
         let quiet =
-            nodes().all(|node| view.verdict(node.id) == Verdict::Up || !view.hosts(node.id));
+            nodes().all(|node| view.verdict(node.id()) == Verdict::Up || !view.hosts(node.id()));
         self.quiet_since = quiet.then(|| self.quiet_since.unwrap_or(now));
     }
 
     /// Who said that it restarts, and did not, takes part in everything again.
     fn end_restarts(&mut self, now: Duration, view: &ClusterView) -> impl Iterator<Item = Command> {
         let restarts = |node: &&v1::NodeInfo| {
-            node.duty() == NodeDuty::Restarts && view.verdict(node.id) == Verdict::Up
+            node.duty() == NodeDuty::Restarts && view.verdict(node.id()) == Verdict::Up
         };
-        let there: Vec<u64> =
-            view.topology.nodes.iter().filter(restarts).map(|node| node.id).collect();
+        let there: Vec<NodeId> =
+            view.topology.nodes.iter().filter(restarts).map(|node| node.id()).collect();
         self.restarting.retain(|id, _| there.contains(id));
         for id in there {
             self.restarting.entry(id).or_insert(now);
@@ -175,7 +177,7 @@ impl Copies {
         let over = self.restarting.iter().filter(move |(_, since)| now >= **since + RESTART_MAX);
         over.map(|(node, _)| {
             let (node, duty, incarnation) = (*node, NodeDuty::Serves.into(), 0);
-            Command::SetDuty(SetDuty { node, duty, incarnation })
+            Command::SetDuty(SetDuty { node: node.0, duty, incarnation })
         })
     }
 }
@@ -183,14 +185,14 @@ impl Copies {
 /// Whether so much is away that it is rather the network, or the power of a building: copying everything
 /// elsewhere would be worse than waiting. Of nodes that are away only those count that host something; a zone
 /// of one node is just that node.
-fn outage(view: &ClusterView, away: &BTreeMap<u64, Duration>) -> Option<String> {
+fn outage(view: &ClusterView, away: &BTreeMap<NodeId, Duration>) -> Option<String> {
     if bugs::active(Bug::NoMassGuard) {
         return None;
     }
     let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for node in view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
-        let is_away = away.contains_key(&node.id);
-        if !is_away || view.hosts(node.id) {
+        let is_away = away.contains_key(&node.id());
+        if !is_away || view.hosts(node.id()) {
             let (missing, all) = zones.entry(&node.zone).or_default();
             (*missing, *all) = (*missing + usize::from(is_away), *all + 1);
         }
@@ -217,20 +219,20 @@ impl Round<'_> {
         }
     }
 
-    fn node(&self, id: u64) -> Option<&v1::NodeInfo> {
-        self.view.topology.nodes.iter().find(|node| node.id == id)
+    fn node(&self, id: NodeId) -> Option<&v1::NodeInfo> {
+        self.view.topology.nodes.iter().find(|node| node.id() == id)
     }
 
-    fn is_gone(&self, id: u64) -> bool {
+    fn is_gone(&self, id: NodeId) -> bool {
         self.node(id).is_none_or(|node| node.heartbeat_addr.is_empty())
     }
 
-    fn duty(&self, id: u64) -> NodeDuty {
+    fn duty(&self, id: NodeId) -> NodeDuty {
         self.node(id).map_or(NodeDuty::Serves, v1::NodeInfo::duty)
     }
 
     /// From when on a node that is away is replaced: by a reserve, and for good.
-    fn patience(&self, node: u64) -> Option<(Duration, Duration)> {
+    fn patience(&self, node: NodeId) -> Option<(Duration, Duration)> {
         let since = *self.away.get(&node)?;
         Some(match self.duty(node) {
             NodeDuty::Restarts => (since + RESTART_MAX, since + RESTART_MAX),
@@ -240,7 +242,8 @@ impl Round<'_> {
 
     /// A place whose node is away for long enough.
     fn is_missed(&self, shard: &v1::ShardInfo) -> bool {
-        places(shard).any(|r| self.patience(r.node).is_some_and(|(copy_at, _)| self.now >= copy_at))
+        places(shard)
+            .any(|r| self.patience(r.node()).is_some_and(|(copy_at, _)| self.now >= copy_at))
     }
 
     fn need(&self, shard: &v1::ShardInfo, reserve: Option<&v1::ReplicaInfo>) -> Option<Need> {
@@ -250,21 +253,32 @@ impl Round<'_> {
         }
         let replace = |replica: &v1::ReplicaInfo| {
             let (raft_id, node) = (replica.raft_id, replica.node);
-            if self.is_gone(node) {
+            if self.is_gone(NodeId(node)) {
                 // Without a reserve another learner takes the place at once.
-                return reserve.map(|_| Need::Replace { raft_id, node, vote_at: self.now });
+                return reserve.map(|_| Need::Replace {
+                    raft_id: RaftId(raft_id),
+                    node: NodeId(node),
+                    vote_at: self.now,
+                });
             }
-            let (copy_at, vote_at) = self.patience(node).filter(|_| self.outage.is_none())?;
-            (self.now >= copy_at).then_some(Need::Replace { raft_id, node, vote_at })
+            let (copy_at, vote_at) =
+                self.patience(NodeId(node)).filter(|_| self.outage.is_none())?;
+            (self.now >= copy_at).then_some(Need::Replace {
+                raft_id: RaftId(raft_id),
+                node: NodeId(node),
+                vote_at,
+            })
         };
         let drain = |replica: &v1::ReplicaInfo| {
             let (raft_id, node) = (replica.raft_id, replica.node);
-            (self.duty(node) == NodeDuty::Drained).then_some(Need::Drain { raft_id, node })
+            (self.duty(NodeId(node)) == NodeDuty::Drained)
+                .then_some(Need::Drain { raft_id: RaftId(raft_id), node: NodeId(node) })
         };
         let more = || (places(shard).count() < wanted).then_some(Need::More);
         let spread = || {
             let raft_id = sites::better_zone(self.view, shard, reserve)?.raft_id;
-            (self.settled && !is_changing(shard)).then_some(Need::Spread { raft_id })
+            (self.settled && !is_changing(shard))
+                .then_some(Need::Spread { raft_id: RaftId(raft_id) })
         };
         let lost = places(shard).find_map(replace);
         lost.or_else(|| places(shard).find_map(drain)).or_else(more).or_else(spread)
@@ -272,13 +286,13 @@ impl Round<'_> {
 
     /// Nothing is to be done yet; a node may be waited for.
     fn expected(&self, shard: &v1::ShardInfo) -> Next {
-        let away = places(shard).find_map(|r| Some((r.node, self.patience(r.node)?.0)));
+        let away = places(shard).find_map(|r| Some((r.node, self.patience(r.node())?.0)));
         let Some((node, copy_at)) = away else { return Next::Nothing };
         Next::Wait(match &self.outage {
-            Some(outage) => format!("node {node} is waited for: {outage}"),
+            Some(outage) => format!("node {node:#} is waited for: {outage}"),
             None => {
                 let seconds = copy_at.saturating_sub(self.now).as_secs();
-                format!("node {node} is away; another copy is begun in {seconds} s")
+                format!("node {node:#} is away; another copy is begun in {seconds} s")
             }
         })
     }
@@ -308,13 +322,13 @@ impl Round<'_> {
         if is_changing(shard) || places(shard).any(|r| r.role() != ReplicaRole::Voter) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
-        let primary = self.view.serving(shard.id).map_or(0, |primary| primary.node);
+        let primary = self.view.serving(shard.id()).map_or(0, |primary| primary.node.0);
         let fit = |r: &v1::ReplicaInfo| {
-            self.view.has_caught_up(shard, r) && self.duty(r.node) == NodeDuty::Serves
+            self.view.has_caught_up(shard, r) && self.duty(r.node()) == NodeDuty::Serves
         };
-        let zone = |node: u64| self.node(node).map(|node| node.zone.as_str());
+        let zone = |node: NodeId| self.node(node).map(|node| node.zone.as_str());
         let alone = |r: &v1::ReplicaInfo| {
-            !places(shard).any(|o| o.raft_id != r.raft_id && zone(o.node) == zone(r.node))
+            !places(shard).any(|o| o.raft_id != r.raft_id && zone(NodeId(o.node)) == zone(r.node()))
         };
         let least = places(shard).min_by_key(|r| (fit(r), r.node == primary, alone(r), r.raft_id));
         let Some(least) = least.filter(|least| least.node != primary) else {
@@ -337,7 +351,7 @@ impl Round<'_> {
         if is_changing(shard) && !has_no_vote(shard, need.instead_of()) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
-        let Some(primary) = self.view.serving(shard.id) else {
+        let Some(primary) = self.view.serving(shard.id()) else {
             return Next::Wait("nobody serves whom another copy could be made from".to_owned());
         };
         let target = match sites::choose(self.view, shard, need.instead_of()) {
@@ -345,32 +359,32 @@ impl Round<'_> {
             Err(reason) => return Next::Wait(reason),
         };
         if !self.traffic.begin(primary.node, target) {
-            return Next::Wait(format!("node {target} gets a copy when others are done"));
+            return Next::Wait(format!("node {target:#} gets a copy when others are done"));
         }
         let (id, expected_epoch, reason) = (shard.id, shard.epoch, need.text());
-        let command = AddReserve { shard: id, expected_epoch, node: target, reason };
+        let command = AddReserve { shard: id, expected_epoch, node: target.0, reason };
         Next::Change(
             Box::new(Command::AddReserve(command)),
-            format!("a copy is begun on node {target}"),
+            format!("a copy is begun on node {target:#}"),
         )
     }
 
     fn go_on(&self, shard: &v1::ShardInfo, need: Need, reserve: &v1::ReplicaInfo) -> Next {
         let node = reserve.node;
-        let is_away = self.patience(node).is_some_and(|(copy_at, _)| self.now >= copy_at);
-        if is_away || self.is_gone(node) || self.duty(node) == NodeDuty::Drained {
+        let is_away = self.patience(NodeId(node)).is_some_and(|(copy_at, _)| self.now >= copy_at);
+        if is_away || self.is_gone(NodeId(node)) || self.duty(NodeId(node)) == NodeDuty::Drained {
             return self.let_go(shard, reserve, "its node is away");
         }
         let caught_up = self.view.has_caught_up(shard, reserve);
         if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
-            return Next::Wait(format!("a copy is made on node {node}"));
+            return Next::Wait(format!("a copy is made on node {node:#}"));
         }
         if let Need::Replace { node: old, vote_at, .. } = need
             && self.now < vote_at
         {
             let seconds = (vote_at - self.now).as_secs();
             return Next::Wait(format!(
-                "node {node} has a copy, and takes the place of node {old} in {seconds} s"
+                "node {node:#} has a copy, and takes the place of node {old:#} in {seconds} s"
             ));
         }
         let learns = || places(shard).any(|r| r.role() == ReplicaRole::Learner);
@@ -381,24 +395,24 @@ impl Round<'_> {
             shard: shard.id,
             expected_epoch: shard.epoch,
             raft_id: reserve.raft_id,
-            old_raft_id: need.instead_of().unwrap_or(0),
+            old_raft_id: need.instead_of().unwrap_or(RaftId(0)).0,
             reason: need.text(),
         };
         Next::Change(
             Box::new(Command::TakePlace(command)),
-            format!("the copy on node {node} is to vote"),
+            format!("the copy on node {node:#} is to vote"),
         )
     }
 }
 
 /// It was to vote, and its node went away before: the change that it is part of cannot end without another one.
-fn has_no_vote(shard: &v1::ShardInfo, raft_id: Option<u64>) -> bool {
-    let replica = places(shard).find(|replica| Some(replica.raft_id) == raft_id);
+fn has_no_vote(shard: &v1::ShardInfo, raft_id: Option<RaftId>) -> bool {
+    let replica = places(shard).find(|replica| Some(replica.raft_id()) == raft_id);
     replica.is_some_and(|replica| replica.role() == ReplicaRole::Learner)
 }
 
 impl Need {
-    fn instead_of(self) -> Option<u64> {
+    fn instead_of(self) -> Option<RaftId> {
         match self {
             Self::Fewer | Self::More => None,
             Self::Replace { raft_id, .. }
@@ -410,8 +424,8 @@ impl Need {
     fn text(self) -> String {
         match self {
             Self::Fewer => "it has one too many".to_owned(),
-            Self::Replace { node, .. } => format!("node {node} is away"),
-            Self::Drain { node, .. } => format!("node {node} is drained"),
+            Self::Replace { node, .. } => format!("node {node:#} is away"),
+            Self::Drain { node, .. } => format!("node {node:#} is drained"),
             Self::More => "it is to have more copies".to_owned(),
             Self::Spread { .. } => "two copies share a zone".to_owned(),
         }

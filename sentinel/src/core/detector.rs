@@ -9,6 +9,7 @@
 //! An observer that is itself starved must not blame others: a timer that fires late excuses the
 //! nodes for as long as it was late, and raises the thresholds for a while.
 
+use holdfast_proto::ids::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -48,15 +49,15 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Up {
-        node: u64,
+        node: NodeId,
     },
     SubjectivelyDown {
-        node: u64,
+        node: NodeId,
         hard: bool,
     },
     /// Another incarnation answers: the former process is gone, and so is all that it led.
     Restarted {
-        node: u64,
+        node: NodeId,
         former: u64,
     },
 }
@@ -87,14 +88,14 @@ struct Watched {
 /// All opinions of one sentinel.
 #[derive(Debug, Default)]
 pub struct Detector {
-    nodes: BTreeMap<u64, Watched>,
+    nodes: BTreeMap<NodeId, Watched>,
     impaired_until: Duration,
     impairment: u32,
 }
 
 impl Detector {
     /// Watches exactly these nodes.
-    pub fn watch(&mut self, now: Duration, nodes: impl IntoIterator<Item = u64>) {
+    pub fn watch(&mut self, now: Duration, nodes: impl IntoIterator<Item = NodeId>) {
         let mut former = std::mem::take(&mut self.nodes);
         for node in nodes {
             let watched = former.remove(&node).unwrap_or_else(|| Watched::new(now));
@@ -103,7 +104,7 @@ impl Detector {
     }
 
     /// Something happened on the connection to `node`.
-    pub fn input(&mut self, now: Duration, node: u64, input: Input, out: &mut Vec<Change>) {
+    pub fn input(&mut self, now: Duration, node: NodeId, input: Input, out: &mut Vec<Change>) {
         let Some(watched) = self.nodes.get_mut(&node) else { return };
         match input {
             Input::Replied { incarnation } => watched.replied(now, node, incarnation, out),
@@ -132,12 +133,12 @@ impl Detector {
         now < self.impaired_until
     }
 
-    pub fn opinion(&self, node: u64) -> Opinion {
+    pub fn opinion(&self, node: NodeId) -> Opinion {
         self.nodes.get(&node).map_or(Opinion::Unknown, |w| w.opinion)
     }
 
     /// When the node last replied.
-    pub fn last_reply(&self, node: u64) -> Option<Duration> {
+    pub fn last_reply(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node).and_then(|w| w.replied)
     }
 
@@ -146,7 +147,7 @@ impl Detector {
         let known = self.nodes.iter().filter(|(_, w)| w.opinion != Opinion::Unknown);
         known
             .map(|(node, w)| v1::NodeOpinion {
-                node: *node,
+                node: node.0,
                 health: match w.opinion {
                     Opinion::Down { .. } => v1::NodeHealth::SubjectivelyDown.into(),
                     _ => v1::NodeHealth::Up.into(),
@@ -171,7 +172,7 @@ impl Watched {
         }
     }
 
-    fn replied(&mut self, now: Duration, node: u64, incarnation: u64, out: &mut Vec<Change>) {
+    fn replied(&mut self, now: Duration, node: NodeId, incarnation: u64, out: &mut Vec<Change>) {
         if let (Some(replied), Opinion::Up) = (self.replied, self.opinion) {
             self.gaps.record(now.saturating_sub(replied));
         }
@@ -186,14 +187,14 @@ impl Watched {
         self.become_(Opinion::Up, node, out);
     }
 
-    fn refused(&mut self, now: Duration, node: u64, out: &mut Vec<Change>) {
+    fn refused(&mut self, now: Duration, node: NodeId, out: &mut Vec<Change>) {
         let first = *self.first_refusal.get_or_insert(now);
         if now.saturating_sub(first) >= REFUSAL_SPACING {
             self.become_(Opinion::Down { hard: true }, node, out);
         }
     }
 
-    fn check_silence(&mut self, now: Duration, factor: u32, node: u64, out: &mut Vec<Change>) {
+    fn check_silence(&mut self, now: Duration, factor: u32, node: NodeId, out: &mut Vec<Change>) {
         if matches!(self.opinion, Opinion::Down { .. }) {
             return;
         }
@@ -203,7 +204,7 @@ impl Watched {
         }
     }
 
-    fn become_(&mut self, opinion: Opinion, node: u64, out: &mut Vec<Change>) {
+    fn become_(&mut self, opinion: Opinion, node: NodeId, out: &mut Vec<Change>) {
         if self.opinion == opinion {
             return;
         }
@@ -256,7 +257,7 @@ impl Gaps {
 mod tests {
     use super::*;
 
-    const NODE: u64 = 7;
+    const NODE: NodeId = NodeId(7);
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

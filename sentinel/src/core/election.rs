@@ -6,6 +6,7 @@
 //! as a majority with the best log among it has forgotten, that replica campaigns. If it does not
 //! win, the next best does. A wrong order costs nothing: a leader that lives is heard again.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -47,7 +48,7 @@ pub enum Cause {
     /// Nobody has served for a while though a majority lives.
     Leaderless,
     /// The shard is new: this node should lead first.
-    Founding { preferred: u64 },
+    Founding { preferred: NodeId },
 }
 
 impl fmt::Display for Cause {
@@ -68,18 +69,18 @@ pub enum Input {
     /// Time has passed or the view has changed.
     Wake,
     /// Answer to [`Effect::Forget`]; `None` if there was none.
-    ForgetReply { node: u64, reply: Option<Box<v1::OrderReply>> },
+    ForgetReply { node: NodeId, reply: Option<Box<v1::OrderReply>> },
     /// Answer to [`Effect::Campaign`].
-    CampaignReply { node: u64, started: bool },
+    CampaignReply { node: NodeId, started: bool },
 }
 
 /// What a running failover wants done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Order the replica on `node` to forget this leader.
-    Forget { node: u64, term: u64, leader_raft_id: u64 },
+    Forget { node: NodeId, term: u64, leader_raft_id: RaftId },
     /// Order the replica on `node` to campaign if its term is still this.
-    Campaign { node: u64, term: u64 },
+    Campaign { node: NodeId, term: u64 },
     /// Somebody serves: over.
     Won { primary: Primary, report: v1::FailoverReport, last_alive: Duration },
     /// The old primary serves on: over, nothing happened.
@@ -98,7 +99,7 @@ enum Standing {
 
 #[derive(Debug)]
 struct Candidate {
-    raft_id: u64,
+    raft_id: RaftId,
     standing: Standing,
     vetoes: u32,
     /// How often it campaigned in vain.
@@ -116,7 +117,7 @@ enum Phase {
         majority_since: Option<Duration>,
     },
     Campaigning {
-        node: u64,
+        node: NodeId,
         until: Duration,
     },
 }
@@ -124,12 +125,12 @@ enum Phase {
 /// One failover of one shard.
 #[derive(Debug)]
 pub struct Election {
-    shard: u32,
+    shard: ShardId,
     cause: Cause,
     old: Option<Primary>,
     last_alive: Duration,
     detected: Duration,
-    candidates: BTreeMap<u64, Candidate>,
+    candidates: BTreeMap<NodeId, Candidate>,
     phase: Phase,
 }
 
@@ -137,7 +138,7 @@ impl Election {
     /// `last_alive` is when the old primary was last heard; `now` is when it was found missing.
     pub fn new(
         now: Duration,
-        shard: u32,
+        shard: ShardId,
         cause: Cause,
         old: Option<Primary>,
         last_alive: Duration,
@@ -194,7 +195,7 @@ impl Election {
         self.campaign_if_ready(now, view, shard, out);
     }
 
-    fn forget_reply(&mut self, now: Duration, node: u64, reply: Option<Box<v1::OrderReply>>) {
+    fn forget_reply(&mut self, now: Duration, node: NodeId, reply: Option<Box<v1::OrderReply>>) {
         let Some(candidate) = self.candidates.get_mut(&node) else { return };
         let Some(reply) = reply else {
             candidate.standing = Standing::AskAt(now + RETRY);
@@ -218,7 +219,7 @@ impl Election {
         };
     }
 
-    fn campaign_reply(&mut self, now: Duration, node: u64, started: bool) {
+    fn campaign_reply(&mut self, now: Duration, node: NodeId, started: bool) {
         if let Phase::Campaigning { node: candidate, .. } = self.phase
             && candidate == node
             && !started
@@ -263,9 +264,9 @@ impl Election {
         }
         let since = |at: Duration| at.saturating_sub(self.last_alive).as_secs_f64() * 1000.0;
         let report = v1::FailoverReport {
-            shard: self.shard,
-            old_node: self.old.map_or(0, |old| old.node),
-            new_node: primary.node,
+            shard: self.shard.0,
+            old_node: self.old.map_or(0, |old| old.node.0),
+            new_node: primary.node.0,
             term: primary.term,
             detected_ms: since(self.detected),
             elected_ms: since(now),
@@ -277,8 +278,10 @@ impl Election {
 
     /// Candidates are the voters on live nodes.
     fn follow_view(&mut self, now: Duration, view: &ClusterView, shard: &v1::ShardInfo) {
-        let live: BTreeMap<u64, u64> =
-            view.live_voters(shard).map(|(replica, _)| (replica.node, replica.raft_id)).collect();
+        let live: BTreeMap<NodeId, RaftId> = view
+            .live_voters(shard)
+            .map(|(replica, _)| (replica.node(), replica.raft_id()))
+            .collect();
         self.candidates.retain(|node, c| live.get(node) == Some(&c.raft_id));
         for (node, raft_id) in live {
             self.candidates.entry(node).or_insert(Candidate {
@@ -307,9 +310,13 @@ impl Election {
             candidate.standing = match status.leader_raft_id {
                 0 => Standing::Obeyed,
                 // It leads and has not served yet: it may be about to.
-                id if id == candidate.raft_id => Standing::AskAt(now + RETRY),
+                id if id == candidate.raft_id.0 => Standing::AskAt(now + RETRY),
                 leader_raft_id => {
-                    out.push(Effect::Forget { node: *node, term: status.term, leader_raft_id });
+                    out.push(Effect::Forget {
+                        node: *node,
+                        term: status.term,
+                        leader_raft_id: RaftId(leader_raft_id),
+                    });
                     Standing::Asked { since: now }
                 }
             };
@@ -331,7 +338,7 @@ impl Election {
         }
         let since = *majority_since.get_or_insert(now);
         let ranked = self.ranked(view, shard);
-        let obeys = |node: &&(u64, u64)| {
+        let obeys = |node: &&(NodeId, u64)| {
             self.candidates.get(&node.0).is_some_and(|c| c.standing == Standing::Obeyed)
         };
         let patient = now < since + self.patience();
@@ -348,9 +355,9 @@ impl Election {
     /// Candidates with their terms, the best first: those that did not fail yet, then the preferred
     /// one of a new shard, then the log, then a right clock, then what is applied, the old primary's zone, and the order
     /// of placement.
-    fn ranked(&self, view: &ClusterView, shard: &v1::ShardInfo) -> Vec<(u64, u64)> {
-        let zone = |node: u64| {
-            let info = view.topology.nodes.iter().find(|n| n.id == node);
+    fn ranked(&self, view: &ClusterView, shard: &v1::ShardInfo) -> Vec<(NodeId, u64)> {
+        let zone = |node: NodeId| {
+            let info = view.topology.nodes.iter().find(|n| n.id() == node);
             info.map(|n| n.zone.as_str())
         };
         let old_zone = self.old.and_then(|old| zone(old.node));
@@ -360,22 +367,22 @@ impl Election {
         };
         let mut ranked = Vec::new();
         for (at, replica) in shard.replicas.iter().enumerate() {
-            let Some(candidate) = self.candidates.get(&replica.node) else { continue };
-            let heard = view.status(replica.node, self.shard, replica.raft_id);
+            let Some(candidate) = self.candidates.get(&replica.node()) else { continue };
+            let heard = view.status(replica.node(), self.shard, replica.raft_id());
             let Some(status) = newer(candidate.status.as_ref(), heard) else { continue };
-            let is_preferred = preferred == Some(replica.node);
+            let is_preferred = preferred == Some(replica.node());
             let tries = if is_preferred { FOUNDING_TRIES } else { 1 };
             let key = (
                 std::cmp::Reverse(candidate.tried / tries),
                 is_preferred,
                 status.last_term,
                 status.last_index,
-                !view.has_wrong_clock(replica.node),
+                !view.has_wrong_clock(replica.node()),
                 status.applied_index,
-                old_zone.is_some() && zone(replica.node) == old_zone,
+                old_zone.is_some() && zone(replica.node()) == old_zone,
                 std::cmp::Reverse(at),
             );
-            ranked.push((key, (replica.node, status.term)));
+            ranked.push((key, (replica.node(), status.term)));
         }
         // A founding preference that is not there yet keeps its place so that it is waited for.
         if let Some(node) = preferred

@@ -4,7 +4,7 @@ use super::super::quorum::Verdict;
 use super::super::view::testing::*;
 use super::*;
 
-const OLD: Primary = Primary { term: 5, node: 1 };
+const OLD: Primary = Primary { term: 5, node: NodeId(1) };
 
 fn primary_dead() -> ClusterView {
     let mut view = three_nodes();
@@ -14,7 +14,7 @@ fn primary_dead() -> ClusterView {
 
 fn started(view: &ClusterView) -> (Election, Vec<Effect>) {
     let cause = Cause::NodeDown { hard: true };
-    let mut election = Election::new(ms(1030), SHARD, cause, Some(OLD), ms(1000));
+    let mut election = Election::new(ms(1030), ShardId(SHARD), cause, Some(OLD), ms(1000));
     let effects = step(&mut election, 1030, view, Input::Wake);
     (election, effects)
 }
@@ -26,19 +26,19 @@ fn step(election: &mut Election, at: u64, view: &ClusterView, input: Input) -> V
 }
 
 fn done(view: &ClusterView, node: u64) -> Input {
-    let mut status = view.nodes[&node].replicas[0].clone();
+    let mut status = view.nodes[&NodeId(node)].replicas[0].clone();
     status.leader_raft_id = 0;
     let reply = v1::OrderReply { done: true, status: Some(status), ..Default::default() };
-    Input::ForgetReply { node, reply: Some(Box::new(reply)) }
+    Input::ForgetReply { node: NodeId(node), reply: Some(Box::new(reply)) }
 }
 
 fn vetoed(node: u64, retry_after_ms: u64) -> Input {
     let reply = v1::OrderReply { retry_after_us: retry_after_ms * 1000, ..Default::default() };
-    Input::ForgetReply { node, reply: Some(Box::new(reply)) }
+    Input::ForgetReply { node: NodeId(node), reply: Some(Box::new(reply)) }
 }
 
 fn forget(node: u64) -> Effect {
-    Effect::Forget { node, term: 5, leader_raft_id: 11 }
+    Effect::Forget { node: NodeId(node), term: 5, leader_raft_id: RaftId(11) }
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn the_best_log_campaigns_when_a_majority_has_forgotten() {
     let two = done(&view, 2);
     assert_eq!(step(&mut election, 1031, &view, two), []);
     let three = done(&view, 3);
-    let campaign = Effect::Campaign { node: 3, term: 5 };
+    let campaign = Effect::Campaign { node: NodeId(3), term: 5 };
     assert_eq!(step(&mut election, 1032, &view, three), [campaign]);
 }
 
@@ -79,7 +79,7 @@ fn a_greater_last_term_beats_a_longer_log() {
     let (mut election, _) = started(&view);
     let (two, three) = (done(&view, 2), done(&view, 3));
     step(&mut election, 1031, &view, two);
-    let campaign = Effect::Campaign { node: 3, term: 5 };
+    let campaign = Effect::Campaign { node: NodeId(3), term: 5 };
     assert_eq!(step(&mut election, 1032, &view, three), [campaign]);
 }
 
@@ -103,12 +103,12 @@ fn a_candidate_that_does_not_win_makes_room_for_the_next() {
     let (two, three) = (done(&view, 2), done(&view, 3));
     step(&mut election, 1031, &view, two.clone());
     let first = step(&mut election, 1031, &view, three.clone());
-    assert_eq!(first, [Effect::Campaign { node: 2, term: 5 }]);
+    assert_eq!(first, [Effect::Campaign { node: NodeId(2), term: 5 }]);
     assert_eq!(step(&mut election, 1330, &view, Input::Wake), []);
     assert_eq!(step(&mut election, 1331, &view, Input::Wake), [forget(2), forget(3)]);
     step(&mut election, 1332, &view, two);
     let second = step(&mut election, 1332, &view, three);
-    assert_eq!(second, [Effect::Campaign { node: 3, term: 5 }]);
+    assert_eq!(second, [Effect::Campaign { node: NodeId(3), term: 5 }]);
 }
 
 #[test]
@@ -118,11 +118,11 @@ fn a_refused_campaign_is_ordered_again_soon() {
     let (two, three) = (done(&view, 2), done(&view, 3));
     step(&mut election, 1031, &view, two.clone());
     step(&mut election, 1031, &view, three.clone());
-    let refused = Input::CampaignReply { node: 2, started: false };
+    let refused = Input::CampaignReply { node: NodeId(2), started: false };
     assert_eq!(step(&mut election, 1033, &view, refused), [forget(3)]);
     step(&mut election, 1034, &view, three);
     assert_eq!(step(&mut election, 1053, &view, Input::Wake), [forget(2)]);
-    let campaign = Effect::Campaign { node: 2, term: 5 };
+    let campaign = Effect::Campaign { node: NodeId(2), term: 5 };
     assert_eq!(step(&mut election, 1054, &view, two), [campaign]);
 }
 
@@ -134,8 +134,8 @@ fn the_preferred_primary_of_a_new_shard_may_try_more_than_once() {
         status.role = v1::RaftRole::Follower.into();
         (status.term, status.leader_raft_id, status.serving) = (1, 0, false);
     }
-    let cause = Cause::Founding { preferred: 3 };
-    let mut election = Election::new(ms(1000), SHARD, cause, None, ms(1000));
+    let cause = Cause::Founding { preferred: NodeId(3) };
+    let mut election = Election::new(ms(1000), ShardId(SHARD), cause, None, ms(1000));
     let mut campaigns = Vec::new();
     for at in (1000..=1000 + 300 * 4).step_by(300) {
         for effect in step(&mut election, at, &view, Input::Wake) {
@@ -144,15 +144,15 @@ fn the_preferred_primary_of_a_new_shard_may_try_more_than_once() {
             }
         }
     }
-    assert_eq!(campaigns, [3, 3, 3, 3, 1]);
+    assert_eq!(campaigns, [3, 3, 3, 3, 1].map(NodeId));
 }
 
 #[test]
 fn the_winner_ends_it_with_a_report() {
     let mut view = primary_dead();
     let (mut election, _) = started(&view);
-    let primary = Primary { term: 6, node: 2 };
-    view.primary_reported(SHARD, primary);
+    let primary = Primary { term: 6, node: NodeId(2) };
+    view.primary_reported(ShardId(SHARD), primary);
     let effects = step(&mut election, 1290, &view, Input::Wake);
     let report = v1::FailoverReport {
         shard: SHARD,
@@ -177,8 +177,8 @@ fn an_old_primary_that_serves_on_calls_it_off() {
 #[test]
 fn a_deposed_leader_that_still_believes_in_itself_is_not_the_winner() {
     let mut view = three_nodes();
-    let old = Some(Primary { term: 7, node: 2 });
-    let mut election = Election::new(ms(1030), SHARD, Cause::Leaderless, old, ms(1000));
+    let old = Some(Primary { term: 7, node: NodeId(2) });
+    let mut election = Election::new(ms(1030), ShardId(SHARD), Cause::Leaderless, old, ms(1000));
     let effects = step(&mut election, 1030, &view, Input::Wake);
     assert!(!effects.iter().any(|e| matches!(e, Effect::Won { .. } | Effect::CalledOff)));
     status_mut(&mut view, 3).term = 8;
@@ -212,7 +212,7 @@ fn the_better_log_is_waited_for_but_not_for_long() {
     assert_eq!(election.next_wake(), Some(ms(1091)));
     assert_eq!(
         step(&mut election, 1091, &view, Input::Wake),
-        [Effect::Campaign { node: 2, term: 5 }]
+        [Effect::Campaign { node: NodeId(2), term: 5 }]
     );
 }
 
@@ -242,11 +242,11 @@ fn a_new_shard_waits_for_its_preferred_primary() {
         status.role = v1::RaftRole::Follower.into();
         (status.term, status.leader_raft_id, status.serving) = (1, 0, false);
     }
-    let preferred = view.nodes.remove(&3).unwrap();
-    let cause = Cause::Founding { preferred: 3 };
-    let mut election = Election::new(ms(1030), SHARD, cause, None, ms(1030));
+    let preferred = view.nodes.remove(&NodeId(3)).unwrap();
+    let cause = Cause::Founding { preferred: NodeId(3) };
+    let mut election = Election::new(ms(1030), ShardId(SHARD), cause, None, ms(1030));
     assert_eq!(step(&mut election, 1030, &view, Input::Wake), [], "a majority, but not node 3");
-    view.nodes.insert(3, preferred);
-    let campaign = Effect::Campaign { node: 3, term: 1 };
+    view.nodes.insert(NodeId(3), preferred);
+    let campaign = Effect::Campaign { node: NodeId(3), term: 1 };
     assert_eq!(step(&mut election, 1200, &view, Input::Wake), [campaign]);
 }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
 
@@ -34,19 +34,19 @@ pub const SENTINEL_MAX: u64 = (1 << SENTINEL_BITS) - 1;
 
 /// The raft id of a sentinel with a data folder that `folder` names; 0 is the first, with which it founded
 /// the group.
-pub fn raft_id(sentinel: u64, folder: u64) -> RaftId {
-    RaftId(folder << SENTINEL_BITS | sentinel)
+pub fn raft_id(sentinel: SentinelId, folder: u64) -> RaftId {
+    RaftId(folder << SENTINEL_BITS | sentinel.0)
 }
 
 /// Of a new member, whose data folder a random number names.
-pub fn new_raft_id(sentinel: u64, folder: u64) -> RaftId {
+pub fn new_raft_id(sentinel: SentinelId, folder: u64) -> RaftId {
     // Not 0, and not what does not fit.
     raft_id(sentinel, folder >> SENTINEL_BITS | 1)
 }
 
 /// Whose raft id this is.
-pub fn sentinel_of(raft_id: RaftId) -> u64 {
-    raft_id.0 & SENTINEL_MAX
+pub fn sentinel_of(raft_id: RaftId) -> SentinelId {
+    SentinelId(raft_id.0 & SENTINEL_MAX)
 }
 
 /// What a data folder says; durable before anybody hears of it.
@@ -76,12 +76,12 @@ pub enum Next {
 /// One per start of a process.
 #[derive(Debug)]
 pub struct Entrance {
-    own: u64,
-    others: Vec<u64>,
+    own: SentinelId,
+    others: Vec<SentinelId>,
     place: Place,
     /// The end of the log on disk.
     last_index: u64,
-    answers: BTreeMap<u64, v1::SentinelIntroduction>,
+    answers: BTreeMap<SentinelId, v1::SentinelIntroduction>,
     /// Another one has come to this one's address.
     found: bool,
     ask_at: Duration,
@@ -93,12 +93,12 @@ impl Entrance {
     /// joining is 0.
     pub fn new(
         now: Duration,
-        own: u64,
-        sentinels: impl IntoIterator<Item = u64>,
+        own: SentinelId,
+        sentinels: impl IntoIterator<Item = SentinelId>,
         place: Place,
         last_index: Option<u64>,
     ) -> Self {
-        let others: Vec<u64> = sentinels.into_iter().filter(|id| *id != own).collect();
+        let others: Vec<SentinelId> = sentinels.into_iter().filter(|id| *id != own).collect();
         let found = others.is_empty();
         let place = match place.standing {
             // It has run, and ended before that was noted.
@@ -115,7 +115,7 @@ impl Entrance {
     /// What this sentinel says of itself.
     pub fn introduction(&self) -> v1::SentinelIntroduction {
         v1::SentinelIntroduction {
-            sentinel: self.own,
+            sentinel: self.own.0,
             standing: self.place.standing.into(),
             raft_id: self.place.raft_id.0,
             last_index: self.last_index,
@@ -140,12 +140,15 @@ impl Entrance {
 
     /// Another one has answered, or asks itself.
     pub fn hear(&mut self, mut other: v1::SentinelIntroduction) {
-        if other.standing() == Standing::Unspecified || !self.others.contains(&other.sentinel) {
+        if other.standing() == Standing::Unspecified
+            || !self.others.contains(&SentinelId(other.sentinel))
+        {
             return;
         }
-        let known = self.answers.get(&other.sentinel).map_or(0, |known| known.you_stored);
+        let known =
+            self.answers.get(&SentinelId(other.sentinel)).map_or(0, |known| known.you_stored);
         other.you_stored = other.you_stored.max(known);
-        self.answers.insert(other.sentinel, other);
+        self.answers.insert(SentinelId(other.sentinel), other);
     }
 
     /// `folder` is random: it names the data folder of a new member.
@@ -204,10 +207,10 @@ impl Entrance {
     /// For people.
     pub fn waits_for(&self) -> String {
         let silent = self.others.iter().filter(|id| !self.answers.contains_key(id));
-        let silent: Vec<String> = silent.map(u64::to_string).collect();
+        let silent: Vec<String> = silent.map(|id| id.0.to_string()).collect();
         let silent = silent.join(" and ");
         if silent.is_empty() && !self.found {
-            return format!("the others, who look for sentinel {} at another address", self.own);
+            return format!("the others, who look for sentinel {:#} at another address", self.own);
         }
         match self.place.standing {
             Standing::Member => format!("another sentinel to go on with: {silent} did not answer"),

@@ -11,7 +11,8 @@ fn place(standing: Standing, raft_id: u64) -> Place {
 /// 0: there is no log.
 fn entrance(own: u64, place: Place, last_index: u64) -> Entrance {
     let last_index = Some(last_index).filter(|index| *index > 0);
-    let mut entrance = Entrance::new(NOW, own, 1..=3, place, last_index);
+    let mut entrance =
+        Entrance::new(NOW, SentinelId(own), (1..=3).map(SentinelId), place, last_index);
     entrance.found();
     entrance
 }
@@ -52,8 +53,8 @@ fn a_group_is_founded_when_all_are_there_and_nobody_knows_of_one() {
 fn an_empty_folder_beside_a_member_means_a_lost_disk() {
     let mut all = [entrance(1, Place::NEW, 0), entrance(2, place(Standing::Member, 2), 40)];
     let entered = meet(&mut all);
-    assert_eq!(entered, [Some(raft_id(1, 0x77)), Some(RaftId(2))]);
-    assert_eq!(sentinel_of(entered[0].unwrap()), 1);
+    assert_eq!(entered, [Some(raft_id(SentinelId(1), 0x77)), Some(RaftId(2))]);
+    assert_eq!(sentinel_of(entered[0].unwrap()), SentinelId(1));
 }
 
 /// It was a member: if the others have nothing either, the cluster is lost and not new.
@@ -83,19 +84,19 @@ fn a_member_needs_another_one_who_may_know_that_its_folder_is_an_old_copy() {
     old.hear(member(2, 40));
     assert_eq!(old.next(5), Next::Become(Place::LOST));
     let Next::Become(anew) = old.next(0x7700) else { panic!("it can join") };
-    assert_eq!(anew, place(Standing::Member, raft_id(1, 0x77).0));
+    assert_eq!(anew, place(Standing::Member, raft_id(SentinelId(1), 0x77).0));
     assert_eq!(old.next(5), Next::Enter(anew.raft_id));
 }
 
 #[test]
 fn who_is_not_looked_for_at_his_address_speaks_for_nobody() {
     let place = place(Standing::Member, 1);
-    let mut copy = Entrance::new(NOW, 1, 1..=3, place, Some(40));
+    let mut copy = Entrance::new(NOW, SentinelId(1), (1..=3).map(SentinelId), place, Some(40));
     copy.hear(member(2, 40));
     copy.hear(member(3, 40));
     assert_eq!(copy.next(5), Next::Wait);
     assert!(copy.waits_for().contains("another address"), "{}", copy.waits_for());
-    let mut alone = Entrance::new(NOW, 1, [1], Place::NEW, None);
+    let mut alone = Entrance::new(NOW, SentinelId(1), [SentinelId(1)], Place::NEW, None);
     assert!(matches!(alone.next(5), Next::Become(_)));
     assert_eq!(alone.next(5), Next::Enter(RaftId(1)));
 }
@@ -103,8 +104,8 @@ fn who_is_not_looked_for_at_his_address_speaks_for_nobody() {
 /// Its log is there and empty: it has lost nothing, and keeps its id.
 #[test]
 fn a_member_that_ended_while_it_joined_goes_on_joining() {
-    let place = place(Standing::Member, raft_id(1, 7).0);
-    let mut joining = Entrance::new(NOW, 1, 1..=3, place, Some(0));
+    let place = place(Standing::Member, raft_id(SentinelId(1), 7).0);
+    let mut joining = Entrance::new(NOW, SentinelId(1), (1..=3).map(SentinelId), place, Some(0));
     joining.found();
     joining.hear(member(2, 0));
     assert_eq!(joining.next(5), Next::Enter(place.raft_id));

@@ -14,7 +14,7 @@ use holdfast_consensus::{
     StepError, StoredState,
 };
 use holdfast_platform::faults;
-use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
+use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
 use holdfast_proto::v1;
 use prost::Message;
 
@@ -41,7 +41,7 @@ pub struct GroupConfig {
     /// This member.
     pub own: RaftId,
     /// All sentinels.
-    pub sentinels: Vec<u64>,
+    pub sentinels: Vec<SentinelId>,
     /// The log is cut after this many entries; default 1024: weeks of an ordinary cluster.
     pub snapshot_every: u64,
     /// Of the log in memory; default 256 KiB, a few hundred changes.
@@ -52,7 +52,7 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
-    pub fn new(own: RaftId, sentinels: Vec<u64>) -> Self {
+    pub fn new(own: RaftId, sentinels: Vec<SentinelId>) -> Self {
         let (snapshot_every, cache_bytes, log_tail_bytes) = (1024, 256 << 10, 1 << 20);
         Self { own, sentinels, snapshot_every, cache_bytes, log_tail_bytes }
     }
@@ -80,13 +80,13 @@ pub struct Published {
     /// Of the metadata; empty with version 0 until the cluster is founded.
     pub topology: Arc<v1::Topology>,
     /// The sentinel that leads the group, as far as this one knows.
-    pub leader: Option<u64>,
+    pub leader: Option<SentinelId>,
     /// This sentinel leads and has applied an entry of its own term.
     pub leads: bool,
     pub term: u64,
     pub applied_index: u64,
     /// Sentinels that vote.
-    pub voters: Vec<u64>,
+    pub voters: Vec<SentinelId>,
     /// Of the leader: how much of the log each member has stored, by raft id.
     pub stored: BTreeMap<u64, u64>,
     /// Why this sentinel takes no part yet; empty: it does.
@@ -220,7 +220,7 @@ impl<T> Group<T> {
         }
     }
 
-    pub fn unreachable(&mut self, sentinel: u64) {
+    pub fn unreachable(&mut self, sentinel: SentinelId) {
         for member in self.replica.progress() {
             if sentinel_of(member.raft_id) == sentinel {
                 self.replica.report_unreachable(member.raft_id);
@@ -253,14 +253,14 @@ impl<T> Group<T> {
     fn introduction(&self) -> v1::SentinelIntroduction {
         let own = self.replica.status();
         v1::SentinelIntroduction {
-            sentinel: sentinel_of(RaftId(own.raft_id)),
+            sentinel: sentinel_of(RaftId(own.raft_id)).0,
             standing: v1::SentinelStanding::Member.into(),
             raft_id: own.raft_id,
             term: own.term,
             last_index: own.last_index,
             last_term: own.last_term,
             last_entry_ms: self.state.metadata.time_ms(),
-            leader: self.state.leader.unwrap_or(0),
+            leader: self.state.leader.unwrap_or(SentinelId(0)).0,
             ..Default::default()
         }
     }
@@ -338,7 +338,8 @@ impl<T> Group<T> {
     /// Who votes, and what this sentinel waits for; true if that has changed.
     fn describe(&mut self) -> bool {
         let voters = self.replica.membership().voters;
-        let voters: Vec<u64> = voters.into_iter().map(|id| sentinel_of(RaftId(id))).collect();
+        let voters: Vec<SentinelId> =
+            voters.into_iter().map(|id| sentinel_of(RaftId(id))).collect();
         let waits_for = match (self.votes(), self.state.leader) {
             (true, Some(_)) => "",
             (true, None) => "a majority of the sentinels: none leads",
@@ -425,7 +426,7 @@ impl<T> Group<T> {
             self.answers.extend(lost.map(|(_, asker)| (asker, Err(ProposeError::Unknown))));
         }
         let (own, leader) = (role.role, sentinel_of(role.leader));
-        tracing::info!(role = %own, term = role.term.0, leader, "metadata group");
+        tracing::info!(role = %own, term = role.term.0, leader = leader.0, "metadata group");
         self.role = role.role;
         self.state.term = role.term.0;
         self.state.leader = (role.leader != RaftId(0)).then(|| sentinel_of(role.leader));

@@ -54,7 +54,10 @@ impl Cluster {
             snapshot_every: SNAPSHOT_EVERY,
             cache_bytes: 1000,
             log_tail_bytes: 1000,
-            ..GroupConfig::new(raft_id(id, disk.folder), vec![1, 2, 3])
+            ..GroupConfig::new(
+                raft_id(SentinelId(id), disk.folder),
+                vec![SentinelId(1), SentinelId(2), SentinelId(3)],
+            )
         };
         let stored = disk.log.load(ShardId::METADATA).unwrap();
         let metadata = stored_snapshot(stored.as_ref())
@@ -146,9 +149,9 @@ impl Cluster {
         }
         while let Some(message) = self.messages.pop_front() {
             let to = sentinel_of(RaftId(message.to));
-            if let Some(group) = self.groups.get_mut(&to) {
+            if let Some(group) = self.groups.get_mut(&to.0) {
                 group.receive(self.now, message);
-                self.settle(to);
+                self.settle(to.0);
             }
         }
     }
@@ -208,7 +211,7 @@ fn a_new_group_elects_its_first_member_soon_and_applies_everywhere() {
     assert!(matches!(cluster.propose(2, found()), Err(ProposeError::NotLeader)));
     cluster.assert_equal_states();
     let known = cluster.groups[&2].published();
-    assert_eq!((known.leader, known.topology.version), (Some(1), 1));
+    assert_eq!((known.leader, known.topology.version), (Some(SentinelId(1)), 1));
 }
 
 #[test]
@@ -311,7 +314,7 @@ fn a_second_process_for_a_sentinel_that_lives_is_not_let_in() {
     let copy = v1::SentinelIntroduction {
         sentinel: 2,
         standing: v1::SentinelStanding::Member.into(),
-        raft_id: raft_id(2, 9).0,
+        raft_id: raft_id(SentinelId(2), 9).0,
         ..Default::default()
     };
     let now = cluster.now;

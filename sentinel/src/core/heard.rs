@@ -1,5 +1,6 @@
 //! What the heartbeats have said since the last look.
 
+use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ type Essence = (u64, i32, u64, u64, bool);
 #[derive(Debug, Default)]
 pub struct Heard {
     detector: Detector,
-    fresh: BTreeMap<u64, (Duration, v1::HeartbeatReply)>,
-    last: BTreeMap<u64, Vec<Essence>>,
+    fresh: BTreeMap<NodeId, (Duration, v1::HeartbeatReply)>,
+    last: BTreeMap<NodeId, Vec<Essence>>,
     changes: Vec<Change>,
     time: ClusterTime,
 }
@@ -32,12 +33,12 @@ pub struct Seen {
 
 impl Heard {
     /// Watches exactly these nodes.
-    pub fn watch(&mut self, now: Duration, nodes: impl IntoIterator<Item = u64>) {
+    pub fn watch(&mut self, now: Duration, nodes: impl IntoIterator<Item = NodeId>) {
         self.detector.watch(now, nodes);
     }
 
     /// Something happened on the connection to a node.
-    pub fn input(&mut self, now: Duration, node: u64, input: Input) -> bool {
+    pub fn input(&mut self, now: Duration, node: NodeId, input: Input) -> bool {
         let before = self.changes.len();
         self.detector.input(now, node, input, &mut self.changes);
         self.changes.len() > before
@@ -45,15 +46,15 @@ impl Heard {
 
     pub fn reply(&mut self, now: Duration, reply: v1::HeartbeatReply) -> bool {
         let (node, incarnation) = (reply.node, reply.incarnation);
-        let changed = self.input(now, node, Input::Replied { incarnation });
-        self.time.hear_node(now, node, reply.unix_us);
+        let changed = self.input(now, NodeId(node), Input::Replied { incarnation });
+        self.time.hear_node(now, NodeId(node), reply.unix_us);
         let essence =
             |r: &v1::ReplicaStatus| (r.raft_id, r.role, r.term, r.leader_raft_id, r.serving);
         let essence: Vec<Essence> = reply.replicas.iter().map(essence).collect();
-        self.fresh.insert(node, (now, reply));
-        let same = self.last.get(&node) == Some(&essence);
+        self.fresh.insert(NodeId(node), (now, reply));
+        let same = self.last.get(&NodeId(node)) == Some(&essence);
         if !same {
-            self.last.insert(node, essence);
+            self.last.insert(NodeId(node), essence);
         }
         changed || !same
     }
@@ -67,17 +68,17 @@ impl Heard {
 
     /// Another sentinel's clock, with its opinion.
     pub fn sentinel(&mut self, now: Duration, opinion: &v1::SentinelOpinion) {
-        self.time.hear_sentinel(now, opinion.sentinel, opinion.unix_us);
+        self.time.hear_sentinel(now, SentinelId(opinion.sentinel), opinion.unix_us);
     }
 
     /// What most of the cluster's clocks show, in µs since the Unix epoch; `own` is this machine's.
     /// 0 if no majority agrees: as the heartbeats tell it.
-    pub fn time_us(&self, now: Duration, own: u64) -> u64 {
+    pub fn time_us(&self, now: Duration, own: SentinelId) -> u64 {
         self.time.unix_us(now, own).unwrap_or(0)
     }
 
     /// The process is known to be gone: no hurry to connect again.
-    pub fn is_gone(&self, node: u64) -> bool {
+    pub fn is_gone(&self, node: NodeId) -> bool {
         self.detector.opinion(node) == Opinion::Down { hard: true }
     }
 

@@ -6,6 +6,7 @@
 //! what should be, and asks for what is missing. So any sentinel can go on where another one ended,
 //! and an order or a change that got lost is asked for again.
 
+use holdfast_proto::ids::{NodeId, ProxyId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -62,18 +63,18 @@ pub struct Leader {
     levels: Levels,
     recoveries: Recoveries,
     /// When each proxy was last heard.
-    proxies: BTreeMap<u64, Duration>,
-    hand_overs: BTreeMap<u32, HandOver>,
+    proxies: BTreeMap<ProxyId, Duration>,
+    hand_overs: BTreeMap<ShardId, HandOver>,
     /// Shards whose membership is being changed or was just changed, and until when they are left alone.
-    repairs: BTreeMap<u32, Duration>,
+    repairs: BTreeMap<ShardId, Duration>,
     /// Changes that were asked for, and when.
     asked: Vec<(Command, Duration)>,
     /// Replicas that cannot be replaced without an operator, who has been told.
-    hopeless: BTreeSet<u64>,
+    hopeless: BTreeSet<RaftId>,
     /// Shards of which a replica was rebuilt because its state was wrong, and when.
-    rebuilt: BTreeMap<u32, Duration>,
+    rebuilt: BTreeMap<ShardId, Duration>,
     /// Nodes that are gone and host nothing, and since when.
-    gone: BTreeMap<u64, Duration>,
+    gone: BTreeMap<NodeId, Duration>,
     last_round: Duration,
     next_round: Duration,
 }
@@ -130,7 +131,7 @@ impl Leader {
     }
 
     /// Replicas that have lost their data and cannot be replaced without an operator.
-    pub fn hopeless(&self) -> &BTreeSet<u64> {
+    pub fn hopeless(&self) -> &BTreeSet<RaftId> {
         &self.hopeless
     }
 
@@ -139,11 +140,11 @@ impl Leader {
         self.copies.report(view)
     }
 
-    pub fn proxy_heard(&self, proxy: u64) -> Option<Duration> {
+    pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
         self.proxies.get(&proxy).copied()
     }
 
-    pub fn hear_proxy(&mut self, now: Duration, proxy: u64) {
+    pub fn hear_proxy(&mut self, now: Duration, proxy: ProxyId) {
         self.proxies.insert(proxy, now);
     }
 
@@ -208,7 +209,7 @@ impl Leader {
                     true => "done",
                     false => &reply.reason,
                 });
-                tracing::info!(shard, node, answer, "membership change answered");
+                tracing::info!(%shard, %node, answer, "membership change answered");
                 let pause = match reply {
                     _ if bugs::active(Bug::RepairedOnce) => Duration::from_secs(3600),
                     Some(reply) if reply.done => REPAIR_ROUND,
@@ -226,35 +227,40 @@ impl Leader {
     fn carry_out(&mut self, now: Now, effect: policy::Effect, out: &mut Vec<Effect>) {
         let command = match effect {
             policy::Effect::Started { shard, cause: Cause::Founding { preferred }, .. } => {
-                return tracing::info!(shard, preferred, "a new shard gets its first primary");
+                return tracing::info!(%shard, %preferred, "a new shard gets its first primary");
             }
             policy::Effect::Started { shard, cause, old } => {
-                let old = old.map_or(0, |old| old.node);
-                return tracing::warn!(shard, old, %cause, "failover begins");
+                let old = old.map_or(0, |old| old.node.0);
+                return tracing::warn!(%shard, old, %cause, "failover begins");
             }
             policy::Effect::Forget { shard, node, term, leader_raft_id } => {
-                let order = Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id });
+                let order = Order::ForgetLeader(v1::ForgetLeader {
+                    term,
+                    leader_raft_id: leader_raft_id.0,
+                });
                 return out.push(Effect::Order(NodeOrder { node, shard, order }));
             }
             policy::Effect::Campaign { shard, node, term } => {
                 let order = Order::Campaign(v1::Campaign { term });
                 return out.push(Effect::Order(NodeOrder { node, shard, order }));
             }
-            policy::Effect::RecordPrimary { shard, primary } => {
-                Command::PrimaryIs(PrimaryIs { shard, term: primary.term, node: primary.node })
-            }
+            policy::Effect::RecordPrimary { shard, primary } => Command::PrimaryIs(PrimaryIs {
+                shard: shard.0,
+                term: primary.term,
+                node: primary.node.0,
+            }),
             policy::Effect::RecordFailover { report, ago } => {
                 tracing::warn!("{}", failover_text(&report));
                 record_failover(now, report, ago)
             }
             policy::Effect::RecordHealth { node, up, incarnation, reason } => {
-                tracing::info!(node, up, reason, "node health");
+                tracing::info!(%node, up, reason, "node health");
                 let health = match up {
                     true => v1::NodeHealth::Up,
                     false => v1::NodeHealth::ObjectivelyDown,
                 };
                 let (health, reason) = (health.into(), reason.to_owned());
-                Command::SetHealth(SetHealth { node, health, incarnation, reason })
+                Command::SetHealth(SetHealth { node: node.0, health, incarnation, reason })
             }
         };
         out.push(Effect::Propose(command));
@@ -282,9 +288,9 @@ impl Leader {
             let (cluster_id, spec) = (config.cluster_id.clone(), Some(config.spec.clone()));
             return self.propose(now, Command::Found(Found { cluster_id, spec }), out);
         }
-        if topology.sentinel_leader != config.own || topology.sentinels != config.sentinels {
+        if topology.sentinel_leader != config.own.0 || topology.sentinels != config.sentinels {
             let (sentinel, sentinels) = (config.own, config.sentinels.clone());
-            self.propose(now, Command::LeaderIs(LeaderIs { sentinel, sentinels }), out);
+            self.propose(now, Command::LeaderIs(LeaderIs { sentinel: sentinel.0, sentinels }), out);
         }
         if topology.shards.is_empty() {
             let placed = place_shards(topology, config.founding_nodes);
@@ -300,7 +306,7 @@ impl Leader {
         self.forget_gone(now, topology, out);
         for (shard, lost, node) in replicas_of_gone(view) {
             let reason = format!("node {} is gone", lost.node);
-            self.replace(now, view, shard, lost.raft_id, node, reason, out);
+            self.replace(now, view, shard, RaftId(lost.raft_id), node, reason, out);
         }
         for command in self.copies.next(now, view) {
             self.propose(now, command, out);
@@ -314,7 +320,7 @@ impl Leader {
         let busy = self.policy.busy() > 0 || !self.hand_overs.is_empty();
         if let Some(transfer) = self.balancer.next(now, view, busy) {
             let Transfer { shard, from_node: from, to_node: to, reason, .. } = transfer;
-            tracing::info!(shard, from, to, %reason, "primary is moved");
+            tracing::info!(%shard, %from, %to, %reason, "primary is moved");
             self.begin_hand_over(now, transfer, None, out);
         }
     }
@@ -331,9 +337,9 @@ impl Leader {
         if slept && !bugs::active(Bug::SleeperRetires) {
             self.proxies.clear();
         }
-        self.proxies.retain(|id, _| topology.proxies.iter().any(|p| p.id == *id));
+        self.proxies.retain(|id, _| topology.proxies.iter().any(|p| p.id() == *id));
         for proxy in topology.proxies.iter().map(|p| p.id) {
-            if now > *self.proxies.entry(proxy).or_insert(now) + silence_max {
+            if now > *self.proxies.entry(ProxyId(proxy)).or_insert(now) + silence_max {
                 let reason = format!("not heard for {} s", silence_max.as_secs());
                 self.propose(now, Command::RetireProxy(RetireProxy { proxy, reason }), out);
             }
@@ -344,13 +350,14 @@ impl Leader {
     /// can take its address back.
     fn forget_gone(&mut self, now: Duration, topology: &v1::Topology, out: &mut Vec<Effect>) {
         let hosts =
-            |id: u64| topology.shards.iter().flat_map(|s| &s.replicas).any(|r| r.node == id);
-        let is_gone = |node: &&v1::NodeInfo| node.heartbeat_addr.is_empty() && !hosts(node.id);
-        let gone: Vec<u64> = topology.nodes.iter().filter(is_gone).map(|node| node.id).collect();
+            |id: NodeId| topology.shards.iter().flat_map(|s| &s.replicas).any(|r| r.node() == id);
+        let is_gone = |node: &&v1::NodeInfo| node.heartbeat_addr.is_empty() && !hosts(node.id());
+        let gone: Vec<NodeId> =
+            topology.nodes.iter().filter(is_gone).map(|node| node.id()).collect();
         self.gone.retain(|id, _| gone.contains(id));
         for node in gone {
             if now >= *self.gone.entry(node).or_insert(now) + FORGET_AFTER {
-                self.propose(now, Command::RemoveNode(RemoveNode { node }), out);
+                self.propose(now, Command::RemoveNode(RemoveNode { node: node.0 }), out);
             }
         }
     }
@@ -369,7 +376,7 @@ impl Leader {
                 }
                 recovery::Step::Recover(command) => {
                     let (shard, log_end) = (command.shard, command.floor_index);
-                    tracing::warn!(shard, log_end, "a majority lost power");
+                    tracing::warn!(%shard, log_end, "a majority lost power");
                     self.propose(now, Command::RecoverShard(command), out);
                 }
             }
@@ -381,11 +388,19 @@ impl Leader {
         for step in repair::plan(view) {
             match step {
                 Step::Promote { shard, epoch, raft_id } => {
-                    let promote = PromoteReplica { shard, expected_epoch: epoch, raft_id };
+                    let promote = PromoteReplica {
+                        shard: shard.0,
+                        expected_epoch: epoch,
+                        raft_id: raft_id.0,
+                    };
                     self.propose(now, Command::PromoteReplica(promote), out);
                 }
                 Step::Release { shard, epoch, raft_id } => {
-                    let release = ReleaseReplica { shard, expected_epoch: epoch, raft_id };
+                    let release = ReleaseReplica {
+                        shard: shard.0,
+                        expected_epoch: epoch,
+                        raft_id: raft_id.0,
+                    };
                     self.propose(now, Command::ReleaseReplica(release), out);
                 }
                 Step::Change { shard, .. }
@@ -394,7 +409,7 @@ impl Leader {
                 Step::Change { shard, node, change } => {
                     let v1::ChangeMembership { add_voters: votes, add_learners: learns, remove } =
                         &change;
-                    tracing::info!(shard, node, ?votes, ?learns, ?remove, "membership change");
+                    tracing::info!(%shard, %node, ?votes, ?learns, ?remove, "membership change");
                     let order = Order::ChangeMembership(change);
                     let order = NodeOrder { node, shard, order };
                     self.repairs.insert(shard, now + order.patience() + ROUND);
@@ -411,17 +426,17 @@ impl Leader {
         for shard in &view.topology.shards {
             let Some(difference) = view.difference(shard) else { continue };
             // One that leads hands over first.
-            let primary = view.serving(shard.id).map_or(0, |primary| primary.node);
+            let primary = view.serving(shard.id()).map_or(0, |primary| primary.node.0);
             let is_odd =
-                |r: &&v1::ReplicaInfo| r.node != primary && difference.odd.contains(&r.raft_id);
+                |r: &&v1::ReplicaInfo| r.node != primary && difference.odd.contains(&r.raft_id());
             let Some(odd) = shard.replicas.iter().find(is_odd) else { continue };
-            if self.rebuilt.contains_key(&shard.id) {
+            if self.rebuilt.contains_key(&shard.id()) {
                 continue;
             }
-            self.rebuilt.insert(shard.id, now);
+            self.rebuilt.insert(shard.id(), now);
             let right = if difference.by_majority { "the majority's" } else { "the primary's" };
             let text = format!(
-                "the state of replica {} of shard {} on node {} is not {right} after log entry {}",
+                "the state of replica {:#} of shard {:#} on node {:#} is not {right} after log entry {}",
                 odd.raft_id, shard.id, odd.node, difference.index
             );
             tracing::error!(text);
@@ -429,7 +444,7 @@ impl Leader {
                 ("replicas-differ".to_owned(), format!("its state is not {right}"));
             let event = RecordEvent { kind, shard: shard.id, node: odd.node, text };
             self.propose(now, Command::RecordEvent(event), out);
-            self.replace(now, view, shard, odd.raft_id, odd.node, reason, out);
+            self.replace(now, view, shard, RaftId(odd.raft_id), NodeId(odd.node), reason, out);
         }
     }
 
@@ -442,10 +457,11 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let is_it = |r: &v1::ReplicaInfo| r.raft_id == report.raft_id && r.node == report.node;
-        let shard = view.shard(report.shard).filter(|shard| shard.replicas.iter().any(is_it));
+        let shard =
+            view.shard(ShardId(report.shard)).filter(|shard| shard.replicas.iter().any(is_it));
         if let Some(shard) = shard.filter(|_| !bugs::active(Bug::AmnesiaIgnored)) {
             let v1::ReportAmnesiaRequest { raft_id, node, reason, .. } = report;
-            self.replace(now, view, shard, raft_id, node, reason, out);
+            self.replace(now, view, shard, RaftId(raft_id), NodeId(node), reason, out);
         }
     }
 
@@ -455,32 +471,32 @@ impl Leader {
         now: Duration,
         view: &ClusterView,
         info: &v1::ShardInfo,
-        old_raft_id: u64,
-        node: u64,
+        old_raft_id: RaftId,
+        node: NodeId,
         reason: String,
         out: &mut Vec<Effect>,
     ) {
         let (shard, expected_epoch) = (info.id, info.epoch);
-        let replica = info.replicas.iter().find(|replica| replica.raft_id == old_raft_id);
+        let replica = info.replicas.iter().find(|replica| replica.raft_id() == old_raft_id);
         if replica.is_some_and(|replica| replica.role() == v1::ReplicaRole::Leaving) {
             // Nobody takes its place but who is there for it.
             return;
         }
-        if let Some(alone) = alone::without(now, view, info, old_raft_id) {
+        if let Some(alone) = alone::without(now, view, info, old_raft_id.0) {
             return self.propose(now, Command::GoOnAlone(alone), out);
         }
-        let command = match check_intact(info, old_raft_id) {
+        let command = match check_intact(info, old_raft_id.0) {
             Ok(()) => Command::ReplaceReplica(ReplaceReplica {
                 shard,
                 expected_epoch,
-                old_raft_id,
-                node,
+                old_raft_id: old_raft_id.0,
+                node: node.0,
                 reason,
             }),
             Err(rejection) if self.hopeless.insert(old_raft_id) => {
-                tracing::error!(shard, %rejection, "an operator must decide");
+                tracing::error!(%shard, %rejection, "an operator must decide");
                 let (kind, text) = ("data-loss-possible".to_owned(), rejection.to_string());
-                Command::RecordEvent(RecordEvent { kind, shard, node, text })
+                Command::RecordEvent(RecordEvent { kind, shard, node: node.0, text })
             }
             Err(_) => return,
         };
@@ -495,12 +511,12 @@ impl Leader {
         now: Duration,
         view: &ClusterView,
         ticket: u64,
-        shard: u32,
-        to_node: u64,
+        shard: ShardId,
+        to_node: NodeId,
         out: &mut Vec<Effect>,
     ) {
         let planned = if self.policy.is_busy(shard) || self.hand_overs.contains_key(&shard) {
-            Err(format!("a failover of shard {shard} is under way"))
+            Err(format!("a failover of shard {shard:#} is under way"))
         } else {
             balance::planned(view, shard, to_node).map_err(|error| error.to_string())
         };
@@ -526,8 +542,8 @@ impl Leader {
     fn transferred(
         &mut self,
         now: Now,
-        node: u64,
-        shard: u32,
+        node: NodeId,
+        shard: ShardId,
         reply: Option<Box<v1::OrderReply>>,
         out: &mut Vec<Effect>,
     ) {
@@ -545,10 +561,10 @@ impl Leader {
             Err(reason) => Err(reason),
         };
         let hand_over = self.hand_overs.remove(&shard).expect("it was found above");
-        let result = result.map_err(|reason| format!("node {node}: {reason}")).map(|term| {
+        let result = result.map_err(|reason| format!("node {node:#}: {reason}")).map(|term| {
             let took = now.monotonic.saturating_sub(hand_over.ordered);
             let report = hand_over.report(term, took);
-            let new = PrimaryIs { shard, term, node: report.new_node };
+            let new = PrimaryIs { shard: shard.0, term, node: report.new_node };
             out.push(Effect::Propose(Command::PrimaryIs(new)));
             out.push(Effect::Propose(record_failover(now, report, took)));
             report
@@ -563,7 +579,7 @@ impl HandOver {
         if self.again_at.take_if(|at| *at <= now).is_some() {
             self.ordered = now;
             let Transfer { shard, from_node: node, to_raft_id, .. } = self.transfer;
-            let order = Order::TransferLeader(v1::TransferLeader { to_raft_id });
+            let order = Order::TransferLeader(v1::TransferLeader { to_raft_id: to_raft_id.0 });
             out.push(Effect::Order(NodeOrder { node, shard, order }));
         }
     }
@@ -571,12 +587,12 @@ impl HandOver {
     fn report(&self, term: u64, took: Duration) -> v1::FailoverReport {
         let Transfer { shard, from_node, to_node, reason, .. } = self.transfer;
         if reason == Reason::SlowDisk {
-            tracing::warn!(shard, from_node, "primary moved away from a slow disk");
+            tracing::warn!(%shard, %from_node, "primary moved away from a slow disk");
         }
         v1::FailoverReport {
-            shard,
-            old_node: from_node,
-            new_node: to_node,
+            shard: shard.0,
+            old_node: from_node.0,
+            new_node: to_node.0,
             term,
             elected_ms: took.as_secs_f64() * 1000.0,
             planned: true,
@@ -586,7 +602,7 @@ impl HandOver {
 
     fn end(self, result: Result<v1::FailoverReport, String>, out: &mut Vec<Effect>) {
         if let Err(reason) = &result {
-            tracing::info!(shard = self.transfer.shard, reason, "primary was not moved");
+            tracing::info!(shard = %self.transfer.shard, reason, "primary was not moved");
         }
         out.extend(self.ticket.map(|ticket| Effect::HandedOver { ticket, result }));
     }
@@ -602,12 +618,15 @@ fn record_failover(now: Now, report: v1::FailoverReport, ago: Duration) -> Comma
 fn place_shards(topology: &v1::Topology, founding_nodes: usize) -> Option<Command> {
     let spec = topology.spec.clone().unwrap_or_default();
     let usable = topology.nodes.iter().filter(|n| n.health() == v1::NodeHealth::Up);
-    let sites: Vec<Site> = usable.map(|n| Site { node: n.id, zone: n.zone.clone() }).collect();
+    let sites: Vec<Site> = usable.map(|n| Site { node: n.id(), zone: n.zone.clone() }).collect();
     if sites.len() < founding_nodes {
         return None;
     }
     let placed = place(&sites, spec.shards, spec.replicas)?;
-    let shards = placed.into_iter().map(|nodes| PlacedShard { nodes }).collect();
+    let shards = placed
+        .into_iter()
+        .map(|nodes| PlacedShard { nodes: nodes.iter().map(|node| node.0).collect() })
+        .collect();
     Some(Command::CreateShards(CreateShards { shards }))
 }
 
@@ -615,16 +634,17 @@ fn place_shards(topology: &v1::Topology, founding_nodes: usize) -> Option<Comman
 /// is there already, it takes the place ([`Copies`]).
 fn replicas_of_gone(
     view: &ClusterView,
-) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo, u64)> {
+) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo, NodeId)> {
     let nodes = &view.topology.nodes;
-    let gone = |id: u64| nodes.iter().any(|n| n.id == id && n.heartbeat_addr.is_empty());
+    let gone = |id: NodeId| nodes.iter().any(|n| n.id() == id && n.heartbeat_addr.is_empty());
     let mut traffic = Traffic::of(view);
     view.topology.shards.iter().filter_map(move |shard| {
-        let lost = places(shard).find(|r| gone(r.node))?;
+        let lost = places(shard).find(|r| gone(r.node()))?;
         let has_reserve = shard.replicas.iter().any(|r| r.role() == v1::ReplicaRole::Reserve);
-        let node = sites::choose(view, shard, Some(lost.raft_id)).ok().filter(|_| !has_reserve)?;
-        let primary = view.serving(shard.id).map_or(0, |primary| primary.node);
-        traffic.begin(primary, node).then_some((shard, lost, node))
+        let node =
+            sites::choose(view, shard, Some(RaftId(lost.raft_id))).ok().filter(|_| !has_reserve)?;
+        let primary = view.serving(shard.id()).map_or(0, |primary| primary.node.0);
+        traffic.begin(NodeId(primary), node).then_some((shard, lost, node))
     })
 }
 

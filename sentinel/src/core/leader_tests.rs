@@ -1,6 +1,7 @@
 //! One round or one answer in, exact effects out. The view: shard 1 on nodes 1, 2, 3, led by node 1 in
 //! term 5.
 
+use holdfast_proto::ids::SentinelId;
 use std::sync::Arc;
 
 use super::super::quorum::Verdict;
@@ -14,7 +15,7 @@ fn now(at: u64) -> Now {
 
 fn config() -> ObserverConfig {
     let spec = v1::ClusterSpec { shards: 1, replicas: 3, ..Default::default() };
-    ObserverConfig::new(1, vec![7; 16].into(), spec)
+    ObserverConfig::new(SentinelId(1), vec![7; 16].into(), spec)
 }
 
 /// As [`three_nodes`], with nothing left to do.
@@ -57,7 +58,7 @@ fn refused(reason: &str) -> Option<v1::OrderReply> {
 
 fn hand_over(leader: &mut Leader, at: u64, view: &ClusterView, to_node: u64) -> Vec<Effect> {
     let mut out = Vec::new();
-    leader.hand_over(ms(at), view, 77, SHARD, to_node, &mut out);
+    leader.hand_over(ms(at), view, 77, ShardId(SHARD), NodeId(to_node), &mut out);
     out
 }
 
@@ -149,7 +150,7 @@ fn a_silent_proxy_is_retired() {
     let mut leader = Leader::new(ms(0));
     for at in 0..=60 {
         assert_eq!(step(&mut leader, at * 1000, &view), [], "after {at} s");
-        leader.hear_proxy(ms(at * 1000), 2);
+        leader.hear_proxy(ms(at * 1000), ProxyId(2));
     }
     let effects = step(&mut leader, 61_000, &view);
     let retired = |effect: &Effect| match effect {
@@ -175,7 +176,8 @@ fn a_membership_is_changed_once_and_again_when_the_order_was_lost() {
     (replica.raft_id, replica.role) = (14, v1::ReplicaRole::Learner.into());
     let mut leader = Leader::new(ms(1000));
     let effects = step(&mut leader, 1000, &view);
-    let [Effect::Order(NodeOrder { node: 1, shard: SHARD, order })] = &effects[..] else {
+    let [Effect::Order(NodeOrder { node: NodeId(1), shard: ShardId(SHARD), order })] = &effects[..]
+    else {
         panic!("{effects:?}")
     };
     let add = v1::ChangeMembership { add_learners: vec![14], ..Default::default() };
@@ -193,7 +195,10 @@ fn a_refused_hand_over_is_ordered_again_for_a_while() {
     let mut leader = Leader::new(ms(1000));
     let order = hand_over(&mut leader, 1000, &view, 2);
     let transfer = Order::TransferLeader(v1::TransferLeader { to_raft_id: 12 });
-    assert_eq!(order, [Effect::Order(NodeOrder { node: 1, shard: SHARD, order: transfer })]);
+    assert_eq!(
+        order,
+        [Effect::Order(NodeOrder { node: NodeId(1), shard: ShardId(SHARD), order: transfer })]
+    );
     assert_eq!(answer(&mut leader, 1001, &order[0], refused("not heard recently")), []);
     assert_eq!(step(&mut leader, 1050, &view), []);
     assert_eq!(step(&mut leader, 1101, &view), order);
@@ -251,8 +256,11 @@ fn answers_of_a_failover_go_to_the_policy() {
         leader.step(now(1040), &config(), &view, news.into_iter().collect(), &mut out);
     }
     let campaign = Order::Campaign(v1::Campaign { term: 5 });
-    assert_eq!(out, [Effect::Order(NodeOrder { node: 2, shard: SHARD, order: campaign })]);
-    view.primary_reported(SHARD, Primary { term: 6, node: 2 });
+    assert_eq!(
+        out,
+        [Effect::Order(NodeOrder { node: NodeId(2), shard: ShardId(SHARD), order: campaign })]
+    );
+    view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
     let effects = step(&mut leader, 1060, &view);
     assert!(matches!(effects[0], Effect::Propose(Command::PrimaryIs(PrimaryIs { term: 6, .. }))));
 }

@@ -40,7 +40,7 @@ fn known_by_all(view: &ClusterView) -> Option<u32> {
     let nodes = view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
     nodes
         .map(|info| {
-            let node = view.nodes.get(&info.id).filter(|node| node.verdict == Verdict::Up)?;
+            let node = view.nodes.get(&info.id()).filter(|node| node.verdict == Verdict::Up)?;
             // The node may have been started with another build since it registered.
             Some(info.level.min(node.level))
         })
@@ -51,11 +51,12 @@ fn known_by_all(view: &ClusterView) -> Option<u32> {
 mod tests {
     use super::super::view::testing::*;
     use super::*;
+    use holdfast_proto::ids::NodeId;
 
     fn set(view: &mut ClusterView, node: u64, level: u32) {
         let info = &mut topology_mut(view).nodes[node as usize - 1];
         (info.level, info.heartbeat_addr) = (level, "127.0.0.1:1".to_owned());
-        view.nodes.get_mut(&node).unwrap().level = level;
+        view.nodes.get_mut(&NodeId(node)).unwrap().level = level;
     }
 
     #[test]
@@ -83,7 +84,7 @@ mod tests {
         assert_eq!(levels.next(PATIENCE, &view), None);
         verdict(&mut view, 3, Verdict::Up);
         // It began anew with another build, and has not registered yet.
-        view.nodes.get_mut(&3).unwrap().level = 1;
+        view.nodes.get_mut(&NodeId(3)).unwrap().level = 1;
         assert_eq!(levels.next(2 * PATIENCE, &view), None);
         set(&mut view, 3, 2);
         assert_eq!(levels.next(2 * PATIENCE, &view), None, "it counts from now");

@@ -1,6 +1,7 @@
 //! What every sentinel does: it keeps a view of the nodes, tells the others its opinion and judges by
 //! all of them. The one that leads the group also acts ([`Leader`]).
 
+use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ const PROXY_SILENCE_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct ObserverConfig {
     /// Which of the sentinels this one is.
-    pub own: u64,
+    pub own: SentinelId,
     pub sentinels: Vec<v1::SentinelInfo>,
     pub cluster_id: Bytes,
     /// What a new cluster is founded with.
@@ -40,7 +41,7 @@ pub struct ObserverConfig {
 }
 
 impl ObserverConfig {
-    pub fn new(own: u64, cluster_id: Bytes, spec: v1::ClusterSpec) -> Self {
+    pub fn new(own: SentinelId, cluster_id: Bytes, spec: v1::ClusterSpec) -> Self {
         let founding_nodes = spec.replicas as usize;
         let (sentinels, proxy_silence_max) = (Vec::new(), PROXY_SILENCE_MAX);
         Self { own, sentinels, cluster_id, spec, founding_nodes, proxy_silence_max }
@@ -57,13 +58,13 @@ pub enum Input {
     /// Of another sentinel.
     Opinion(v1::SentinelOpinion),
     /// A node's replica serves now.
-    Primary { shard: u32, primary: Primary },
+    Primary { shard: ShardId, primary: Primary },
     /// A replica may have lost acknowledged entries and does not run.
     Amnesia(v1::ReportAmnesiaRequest),
     /// A heartbeat of a proxy.
-    Proxy(u64),
+    Proxy(ProxyId),
     /// An operator wants another primary; `to_node` 0 is the best. Ends in [`Effect::HandedOver`].
-    HandOver { ticket: u64, shard: u32, to_node: u64 },
+    HandOver { ticket: u64, shard: ShardId, to_node: NodeId },
     /// The answer to an order; `None`: there was none in time.
     Answered(NodeOrder, Option<Box<v1::OrderReply>>),
 }
@@ -74,7 +75,7 @@ pub enum Effect {
     /// Tell these sentinels; each answers with its own opinion.
     Share {
         opinion: v1::SentinelOpinion,
-        with: Vec<u64>,
+        with: Vec<SentinelId>,
     },
     /// Put it into the log. Nobody waits for the outcome: it shows in the metadata.
     Propose(Command),
@@ -89,8 +90,8 @@ pub enum Effect {
 /// An order for the replica of a shard on a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeOrder {
-    pub node: u64,
-    pub shard: u32,
+    pub node: NodeId,
+    pub shard: ShardId,
     pub order: Order,
 }
 
@@ -120,9 +121,9 @@ pub struct Observer {
     seen_at: Duration,
     shared_at: Duration,
     /// Who leads the sentinels.
-    known_leader: Option<u64>,
+    known_leader: Option<SentinelId>,
     /// The sentinels that vote in the group.
-    voters: Vec<u64>,
+    voters: Vec<SentinelId>,
     /// Of this sentinel's leadership, with its term.
     leader: Option<(u64, Leader)>,
 }
@@ -132,7 +133,8 @@ impl Observer {
         // A restarted sentinel's opinions have greater numbers than its former ones, unless its clock
         // was set back; then they count when the old ones have aged.
         let sequence = now.unix_ms * 1000;
-        let opinion = v1::SentinelOpinion { sentinel: config.own, sequence, ..Default::default() };
+        let opinion =
+            v1::SentinelOpinion { sentinel: config.own.0, sequence, ..Default::default() };
         Self {
             view: ClusterView::default(),
             opinions: Opinions::new(config.sentinels.len()),
@@ -154,7 +156,7 @@ impl Observer {
     pub fn has_looked_around(&self) -> bool {
         let is_watched = |node: &&v1::NodeInfo| !node.heartbeat_addr.is_empty();
         let mut watched = self.view.topology.nodes.iter().filter(is_watched).peekable();
-        watched.peek().is_some() && watched.all(|n| self.view.verdict(n.id) != Verdict::Unknown)
+        watched.peek().is_some() && watched.all(|n| self.view.verdict(n.id()) != Verdict::Unknown)
     }
 
     /// What this sentinel itself sees.
@@ -163,7 +165,7 @@ impl Observer {
     }
 
     /// What is left of a shard, for an operator; `None`: there is no such shard.
-    pub fn remains(&self, shard: u32) -> Option<v1::RecoverShardReply> {
+    pub fn remains(&self, shard: ShardId) -> Option<v1::RecoverShardReply> {
         let hopeless = self.leader.as_ref().map(|(_, leader)| leader.hopeless().clone());
         let info = self.view.shard(shard)?;
         Some(refounding::examine(&self.view, info, &hopeless.unwrap_or_default()))
@@ -175,14 +177,14 @@ impl Observer {
     }
 
     /// When a proxy was last heard, by the leader.
-    pub fn proxy_heard(&self, proxy: u64) -> Option<Duration> {
+    pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
         self.leader.as_ref()?.1.proxy_heard(proxy)
     }
 
     /// How much of the group's log this member is known to have stored: one who has less has lost
     /// something.
-    pub fn stored(&self, raft_id: u64) -> u64 {
-        self.opinion.stored.get(&raft_id).copied().unwrap_or(0)
+    pub fn stored(&self, raft_id: RaftId) -> u64 {
+        self.opinion.stored.get(&raft_id.0).copied().unwrap_or(0)
     }
 
     /// What the leader knows of the present members. A new leader does not know yet what a former one did.
@@ -195,10 +197,10 @@ impl Observer {
     /// The sentinels as this one sees them.
     pub fn sentinels(&self, now: Duration) -> Vec<v1::SentinelStatus> {
         let status = |info: &v1::SentinelInfo| {
-            let waits_for = self.opinions.waits_for(now, info.id);
+            let waits_for = self.opinions.waits_for(now, info.id());
             v1::SentinelStatus {
                 sentinel: info.id,
-                votes: self.voters.contains(&info.id),
+                votes: self.voters.contains(&info.id()),
                 seen: waits_for.is_some(),
                 waits_for: waits_for.unwrap_or_default().to_owned(),
             }
@@ -218,7 +220,9 @@ impl Observer {
             Input::Seen(seen) => self.see(now.monotonic, seen, &mut news, out),
             Input::Group(published) => self.follow(now.monotonic, &published, out),
             Input::Opinion(opinion) => {
-                if Some(opinion.sentinel) == self.known_leader && !opinion.stored.is_empty() {
+                if Some(SentinelId(opinion.sentinel)) == self.known_leader
+                    && !opinion.stored.is_empty()
+                {
                     self.note_stored(&opinion.stored);
                 }
                 self.opinions.hear(now.monotonic, &opinion);
@@ -276,10 +280,11 @@ impl Observer {
 
     /// The others are told at once when the opinion changed, and the leader every second anyway.
     fn share(&self, with_all: bool, out: &mut Vec<Effect>) {
-        let others = self.config.sentinels.iter().map(|s| s.id).filter(|id| *id != self.config.own);
+        let others =
+            self.config.sentinels.iter().map(|s| s.id()).filter(|id| *id != self.config.own);
         let leader = self.known_leader;
         let with = others.filter(|id| with_all || leader.is_none_or(|leader| leader == *id));
-        let with: Vec<u64> = with.collect();
+        let with: Vec<SentinelId> = with.collect();
         if !with.is_empty() {
             out.push(Effect::Share { opinion: self.opinion.clone(), with });
         }
@@ -317,10 +322,10 @@ fn refuse(input: Input, out: &mut Vec<Effect>) {
 fn log_changes(changes: &[Change]) {
     for change in changes {
         match change {
-            Change::Up { node } => tracing::info!(node, "node answers"),
-            Change::Restarted { node, .. } => tracing::info!(node, "node runs a new process"),
+            Change::Up { node } => tracing::info!(%node, "node answers"),
+            Change::Restarted { node, .. } => tracing::info!(%node, "node runs a new process"),
             Change::SubjectivelyDown { node, hard } => {
-                tracing::warn!(node, hard, "node is subjectively down");
+                tracing::warn!(%node, hard, "node is subjectively down");
             }
         }
     }
@@ -337,7 +342,7 @@ mod tests {
 
     fn observer() -> Observer {
         let sentinels = (1..=3).map(|id| v1::SentinelInfo { id, ..Default::default() }).collect();
-        let config = ObserverConfig::new(1, Bytes::new(), v1::ClusterSpec::default());
+        let config = ObserverConfig::new(SentinelId(1), Bytes::new(), v1::ClusterSpec::default());
         Observer::new(now(0), ObserverConfig { sentinels, ..config })
     }
 
@@ -350,7 +355,13 @@ mod tests {
     fn group(leader: u64, term: u64) -> Input {
         let topology = three_nodes().topology;
         let (leads, leader) = (leader == 1, Some(leader));
-        Input::Group(Published { topology, leader, leads, term, ..Default::default() })
+        Input::Group(Published {
+            topology,
+            leader: leader.map(SentinelId),
+            leads,
+            term,
+            ..Default::default()
+        })
     }
 
     fn down(node: u64) -> Vec<v1::NodeOpinion> {
@@ -371,10 +382,10 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(told(2000, down(2)), [2, 3]);
+        assert_eq!(told(2000, down(2)), [2, 3].map(SentinelId));
         assert!(told(2500, down(2)).is_empty());
-        assert_eq!(told(3000, down(2)), [3]);
-        assert_eq!(told(3100, vec![]), [2, 3]);
+        assert_eq!(told(3000, down(2)), [3].map(SentinelId));
+        assert_eq!(told(3100, vec![]), [2, 3].map(SentinelId));
         assert_eq!(observer.next_wake(), ms(3600));
     }
 
@@ -409,7 +420,7 @@ mod tests {
     #[test]
     fn a_hand_over_ends_with_the_leadership_of_its_sentinel() {
         let mut observer = observer();
-        let hand_over = || Input::HandOver { ticket: 5, shard: SHARD, to_node: 2 };
+        let hand_over = || Input::HandOver { ticket: 5, shard: ShardId(SHARD), to_node: NodeId(2) };
         let refused = |effects: Vec<Effect>| {
             let end = effects.into_iter().find(|e| matches!(e, Effect::HandedOver { .. }));
             assert!(matches!(end, Some(Effect::HandedOver { ticket: 5, result: Err(_) })));

@@ -4,17 +4,18 @@
 //! both replicas and first choices for primary are spread evenly. Greedy and deterministic: the same
 //! nodes give the same placement.
 
+use holdfast_proto::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node that can take replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    pub node: u64,
+    pub node: NodeId,
     pub zone: String,
 }
 
 /// Nodes of each shard, the preferred primary first. `None` while there are too few sites.
-pub fn place(sites: &[Site], shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>> {
+pub fn place(sites: &[Site], shards: u32, replicas: u32) -> Option<Vec<Vec<NodeId>>> {
     if replicas == 0 || sites.len() < replicas as usize {
         return None;
     }
@@ -23,9 +24,9 @@ pub fn place(sites: &[Site], shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>
 }
 
 struct Load<'a> {
-    sites: BTreeMap<u64, &'a str>,
-    primaries: BTreeMap<u64, u32>,
-    replicas: BTreeMap<u64, u32>,
+    sites: BTreeMap<NodeId, &'a str>,
+    primaries: BTreeMap<NodeId, u32>,
+    replicas: BTreeMap<NodeId, u32>,
     zone_replicas: BTreeMap<&'a str, u32>,
 }
 
@@ -39,7 +40,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    fn place_shard(&mut self, replicas: u32) -> Vec<u64> {
+    fn place_shard(&mut self, replicas: u32) -> Vec<NodeId> {
         let mut nodes = Vec::with_capacity(replicas as usize);
         let mut zones = BTreeSet::new();
         while nodes.len() < replicas as usize {
@@ -58,7 +59,7 @@ impl<'a> Load<'a> {
 
     /// The best node for the next replica: a new zone first, then (for the first replica) few
     /// primaries, then few replicas on the node, in its zone, and as primary.
-    fn pick(&self, taken: &[u64], zones: &BTreeSet<&str>) -> u64 {
+    fn pick(&self, taken: &[NodeId], zones: &BTreeSet<&str>) -> NodeId {
         let free = self.sites.iter().filter(|(node, _)| !taken.contains(node));
         free.min_by_key(|(node, zone)| {
             let first = if taken.is_empty() { self.primaries[*node] } else { 0 };
@@ -76,10 +77,10 @@ mod tests {
 
     fn sites(zones: &[&str]) -> Vec<Site> {
         let number = (1..).zip(zones);
-        number.map(|(node, zone)| Site { node, zone: (*zone).to_owned() }).collect()
+        number.map(|(node, zone)| Site { node: NodeId(node), zone: (*zone).to_owned() }).collect()
     }
 
-    fn counts(nodes: impl Iterator<Item = u64>) -> BTreeMap<u64, u32> {
+    fn counts(nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u32> {
         let mut counts = BTreeMap::new();
         for node in nodes {
             *counts.entry(node).or_default() += 1;
@@ -109,7 +110,7 @@ mod tests {
         let placed = place(&sites, 6, 3).unwrap();
         let zone = |node: u64| sites[node as usize - 1].zone.clone();
         for nodes in &placed {
-            let zones: BTreeSet<String> = nodes.iter().map(|n| zone(*n)).collect();
+            let zones: BTreeSet<String> = nodes.iter().map(|n| zone(n.0)).collect();
             assert_eq!(zones.len(), 3, "{nodes:?} are in three zones");
         }
         let load = counts(placed.iter().flatten().copied());

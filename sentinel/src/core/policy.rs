@@ -3,6 +3,7 @@
 //! Only the leader of the sentinels runs a policy; a new leader starts with an empty one. Nothing
 //! here waits for the metadata log: a failover is Raft's business and is recorded afterwards.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -34,39 +35,39 @@ pub enum Input {
     /// A process was replaced by a new one: what it led is gone.
     Restarted(Restarted),
     /// For the running election of this shard.
-    Election { shard: u32, input: election::Input },
+    Election { shard: ShardId, input: election::Input },
 }
 
 /// What the policy wants done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// An order to the replica of `shard` on `node`; the answer comes back as an input.
-    Forget { shard: u32, node: u64, term: u64, leader_raft_id: u64 },
+    Forget { shard: ShardId, node: NodeId, term: u64, leader_raft_id: RaftId },
     /// Likewise.
-    Campaign { shard: u32, node: u64, term: u64 },
+    Campaign { shard: ShardId, node: NodeId, term: u64 },
     /// Propose `PrimaryIs`.
-    RecordPrimary { shard: u32, primary: Primary },
+    RecordPrimary { shard: ShardId, primary: Primary },
     /// Propose `RecordFailover`; `ago` is the time since the old primary was last alive.
     RecordFailover { report: v1::FailoverReport, ago: Duration },
     /// Propose `SetHealth`.
-    RecordHealth { node: u64, up: bool, incarnation: u64, reason: &'static str },
+    RecordHealth { node: NodeId, up: bool, incarnation: u64, reason: &'static str },
     /// A failover begins (for the log).
-    Started { shard: u32, cause: Cause, old: Option<Primary> },
+    Started { shard: ShardId, cause: Cause, old: Option<Primary> },
 }
 
 /// All running failovers and what is being recorded.
 #[derive(Debug, Default)]
 pub struct Policy {
-    elections: BTreeMap<u32, Election>,
+    elections: BTreeMap<ShardId, Election>,
     /// Since when a shard has nobody who serves.
-    leaderless: BTreeMap<u32, Duration>,
+    leaderless: BTreeMap<ShardId, Duration>,
     /// Shards that somebody has served since this policy began. When a whole cluster starts, its
     /// shards need primaries too, but that is no failover.
-    served: BTreeSet<u32>,
-    last_served: BTreeMap<u32, Primary>,
-    last_failover: BTreeMap<u32, Duration>,
-    primaries_asked: BTreeMap<u32, (Primary, Duration)>,
-    health_asked: BTreeMap<u64, ((bool, u64), Duration)>,
+    served: BTreeSet<ShardId>,
+    last_served: BTreeMap<ShardId, Primary>,
+    last_failover: BTreeMap<ShardId, Duration>,
+    primaries_asked: BTreeMap<ShardId, (Primary, Duration)>,
+    health_asked: BTreeMap<NodeId, ((bool, u64), Duration)>,
     scratch: Vec<election::Effect>,
 }
 
@@ -76,7 +77,7 @@ impl Policy {
         self.elections.len()
     }
 
-    pub fn is_busy(&self, shard: u32) -> bool {
+    pub fn is_busy(&self, shard: ShardId) -> bool {
         self.elections.contains_key(&shard)
     }
 
@@ -107,9 +108,9 @@ impl Policy {
         out: &mut Vec<Effect>,
     ) {
         for shard in &view.topology.shards {
-            let old = view.last_primary(shard.id).filter(|p| p.node == restarted.node);
-            if old.is_some() && view.serving(shard.id).is_none() && shard.term > 0 {
-                self.start(now, view, shard.id, Cause::Restarted, old, restarted.last_alive, out);
+            let old = view.last_primary(shard.id()).filter(|p| p.node == restarted.node);
+            if old.is_some() && view.serving(shard.id()).is_none() && shard.term > 0 {
+                self.start(now, view, shard.id(), Cause::Restarted, old, restarted.last_alive, out);
             }
         }
     }
@@ -121,38 +122,38 @@ impl Policy {
         shard: &v1::ShardInfo,
         out: &mut Vec<Effect>,
     ) {
-        let serving = view.serving(shard.id);
+        let serving = view.serving(shard.id());
         if let Some(primary) = serving {
             self.record_primary(now, shard, primary, out);
-            self.leaderless.remove(&shard.id);
-            if !self.is_busy(shard.id) {
-                self.served.insert(shard.id);
-                self.note_own_election(now, view, shard.id, primary, out);
+            self.leaderless.remove(&shard.id());
+            if !self.is_busy(shard.id()) {
+                self.served.insert(shard.id());
+                self.note_own_election(now, view, shard.id(), primary, out);
             }
         }
-        if self.is_busy(shard.id) {
-            return self.run(now, view, shard.id, election::Input::Wake, out);
+        if self.is_busy(shard.id()) {
+            return self.run(now, view, shard.id(), election::Input::Wake, out);
         }
         if serving.is_some() {
             return;
         }
-        let since = *self.leaderless.entry(shard.id).or_insert(now);
-        let old = view.last_primary(shard.id);
+        let since = *self.leaderless.entry(shard.id()).or_insert(now);
+        let old = view.last_primary(shard.id());
         let last_alive = old.and_then(|p| view.nodes.get(&p.node)).map_or(since, |n| n.last_reply);
         let old_verdict = old.map_or(Verdict::Unknown, |p| view.verdict(p.node));
         let majority_lives = view.live_voters(shard).count() >= quorum(shard);
-        let damped = self.last_failover.get(&shard.id).is_some_and(|at| now < *at + FLAP_DAMPING);
+        let damped = self.last_failover.get(&shard.id()).is_some_and(|at| now < *at + FLAP_DAMPING);
         let cause = match old_verdict {
             _ if !majority_lives => return,
             Verdict::ObjectivelyDown { hard } if hard || !damped => Cause::NodeDown { hard },
             _ if shard.term == 0 && old.is_none() => {
                 let preferred = shard.replicas.first().map_or(0, |r| r.node);
-                Cause::Founding { preferred }
+                Cause::Founding { preferred: NodeId(preferred) }
             }
             _ if now.saturating_sub(since) >= LEADERLESS_MAX => Cause::Leaderless,
             _ => return,
         };
-        self.start(now, view, shard.id, cause, old, last_alive, out);
+        self.start(now, view, shard.id(), cause, old, last_alive, out);
     }
 
     /// The replicas may have elected a primary by themselves.
@@ -160,7 +161,7 @@ impl Policy {
         &mut self,
         now: Duration,
         view: &ClusterView,
-        shard: u32,
+        shard: ShardId,
         primary: Primary,
         out: &mut Vec<Effect>,
     ) {
@@ -175,9 +176,9 @@ impl Policy {
         }
         let elected_ms = ago.as_secs_f64() * 1000.0;
         let report = v1::FailoverReport {
-            shard,
-            old_node: old.node,
-            new_node: primary.node,
+            shard: shard.0,
+            old_node: old.node.0,
+            new_node: primary.node.0,
             term: primary.term,
             detected_ms: elected_ms,
             elected_ms,
@@ -192,7 +193,7 @@ impl Policy {
         &mut self,
         now: Duration,
         view: &ClusterView,
-        shard: u32,
+        shard: ShardId,
         cause: Cause,
         old: Option<Primary>,
         last_alive: Duration,
@@ -210,7 +211,7 @@ impl Policy {
         &mut self,
         now: Duration,
         view: &ClusterView,
-        shard: u32,
+        shard: ShardId,
         input: election::Input,
         out: &mut Vec<Effect>,
     ) {
@@ -247,18 +248,18 @@ impl Policy {
         last_alive: Duration,
         out: &mut Vec<Effect>,
     ) {
-        self.leaderless.remove(&report.shard);
-        self.last_served.insert(report.shard, primary);
-        if let Some(shard) = view.shard(report.shard) {
+        self.leaderless.remove(&ShardId(report.shard));
+        self.last_served.insert(ShardId(report.shard), primary);
+        if let Some(shard) = view.shard(ShardId(report.shard)) {
             self.record_primary(now, shard, primary, out);
         }
         let is_failover = match cause {
             Cause::Founding { .. } => false,
-            Cause::Leaderless => self.served.contains(&report.shard),
+            Cause::Leaderless => self.served.contains(&ShardId(report.shard)),
             Cause::NodeDown { .. } | Cause::Restarted => true,
         };
         if is_failover {
-            self.last_failover.insert(report.shard, now);
+            self.last_failover.insert(ShardId(report.shard), now);
             out.push(Effect::RecordFailover { report, ago: now.saturating_sub(last_alive) });
         }
     }
@@ -273,17 +274,17 @@ impl Policy {
         if primary.term <= shard.term {
             return;
         }
-        let asked = self.primaries_asked.get(&shard.id);
+        let asked = self.primaries_asked.get(&shard.id());
         if asked.is_some_and(|(p, at)| *p == primary && now < *at + RECORD_RETRY) {
             return;
         }
-        self.primaries_asked.insert(shard.id, (primary, now));
-        out.push(Effect::RecordPrimary { shard: shard.id, primary });
+        self.primaries_asked.insert(shard.id(), (primary, now));
+        out.push(Effect::RecordPrimary { shard: shard.id(), primary });
     }
 
     fn record_health(&mut self, now: Duration, view: &ClusterView, out: &mut Vec<Effect>) {
         for info in &view.topology.nodes {
-            let Some(node) = view.nodes.get(&info.id) else { continue };
+            let Some(node) = view.nodes.get(&info.id()) else { continue };
             let (up, reason) = match node.verdict {
                 Verdict::ObjectivelyDown { hard: true } => (false, "its process is gone"),
                 Verdict::ObjectivelyDown { hard: false } => (false, "it does not answer"),
@@ -298,13 +299,13 @@ impl Policy {
             if recorded_up == up && info.incarnation == incarnation {
                 continue;
             }
-            let asked = self.health_asked.get(&info.id);
+            let asked = self.health_asked.get(&info.id());
             let this = (up, incarnation);
             if asked.is_some_and(|(a, at)| *a == this && now < *at + RECORD_RETRY) {
                 continue;
             }
-            self.health_asked.insert(info.id, (this, now));
-            out.push(Effect::RecordHealth { node: info.id, up, incarnation, reason });
+            self.health_asked.insert(info.id(), (this, now));
+            out.push(Effect::RecordHealth { node: info.id(), up, incarnation, reason });
         }
     }
 }
@@ -325,15 +326,24 @@ mod tests {
     }
 
     fn forget(node: u64) -> Effect {
-        Effect::Forget { shard: SHARD, node, term: 5, leader_raft_id: 11 }
+        Effect::Forget {
+            shard: ShardId(SHARD),
+            node: NodeId(node),
+            term: 5,
+            leader_raft_id: RaftId(11),
+        }
     }
 
     fn started(cause: Cause) -> Effect {
-        Effect::Started { shard: SHARD, cause, old: Some(Primary { term: 5, node: 1 }) }
+        Effect::Started {
+            shard: ShardId(SHARD),
+            cause,
+            old: Some(Primary { term: 5, node: NodeId(1) }),
+        }
     }
 
     fn won_by_2(view: &mut ClusterView) {
-        view.primary_reported(SHARD, Primary { term: 6, node: 2 });
+        view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
         let shard = &mut topology_mut(view).shards[0];
         (shard.term, shard.primary_node) = (6, 2);
     }
@@ -352,7 +362,7 @@ mod tests {
         let mut policy = Policy::default();
         let effects = step(&mut policy, 1030, &view, Input::Wake);
         let down = Effect::RecordHealth {
-            node: 1,
+            node: NodeId(1),
             up: false,
             incarnation: 100,
             reason: "its process is gone",
@@ -360,10 +370,10 @@ mod tests {
         let cause = Cause::NodeDown { hard: true };
         assert_eq!(effects, [down, started(cause), forget(2), forget(3)]);
 
-        view.primary_reported(SHARD, Primary { term: 6, node: 2 });
+        view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
         let effects = step(&mut policy, 1300, &view, Input::Wake);
-        let primary = Primary { term: 6, node: 2 };
-        assert_eq!(effects[0], Effect::RecordPrimary { shard: SHARD, primary });
+        let primary = Primary { term: 6, node: NodeId(2) };
+        assert_eq!(effects[0], Effect::RecordPrimary { shard: ShardId(SHARD), primary });
         let Effect::RecordFailover { report, ago } = &effects[1] else { panic!("{effects:?}") };
         assert_eq!((report.old_node, report.new_node, report.term), (1, 2, 6));
         assert_eq!(*ago, ms(300));
@@ -401,7 +411,7 @@ mod tests {
         let mut view = three_nodes();
         dead(&mut view, 2, true);
         let effects = step(&mut Policy::default(), 1030, &view, Input::Wake);
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: 2, up: false, .. }]));
+        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]));
     }
 
     #[test]
@@ -418,12 +428,12 @@ mod tests {
     fn a_node_that_was_never_heard_gets_time_to_start() {
         let mut view = three_nodes();
         dead(&mut view, 2, true);
-        view.nodes.get_mut(&2).unwrap().incarnation = 0;
+        view.nodes.get_mut(&NodeId(2)).unwrap().incarnation = 0;
         let mut policy = Policy::default();
         assert_eq!(step(&mut policy, 1030, &view, Input::Wake), []);
         assert_eq!(step(&mut policy, 10_999, &view, Input::Wake), []);
         let effects = step(&mut policy, 11_000, &view, Input::Wake);
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: 2, up: false, .. }]));
+        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]));
     }
 
     #[test]
@@ -447,7 +457,7 @@ mod tests {
         again.incarnation = 101;
         let restarted = view.heartbeat(ms(1100), again).unwrap();
         let effects = step(&mut Policy::default(), 1100, &view, Input::Restarted(restarted));
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: 2, up: true, .. }]));
+        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: true, .. }]));
     }
 
     #[test]
@@ -462,7 +472,7 @@ mod tests {
         assert_eq!(step(&mut policy, 1030, &view, Input::Wake), []);
         assert_eq!(policy.next_wake(), Some(ms(2030)));
         let effects = step(&mut policy, 2030, &view, Input::Wake);
-        let campaign = Effect::Campaign { shard: SHARD, node: 1, term: 5 };
+        let campaign = Effect::Campaign { shard: ShardId(SHARD), node: NodeId(1), term: 5 };
         assert_eq!(effects, [started(Cause::Leaderless), campaign]);
     }
 
@@ -475,10 +485,10 @@ mod tests {
         step(&mut policy, 1000, &view, Input::Wake);
         step(&mut policy, 2000, &view, Input::Wake);
         assert_eq!(policy.busy(), 1);
-        let primary = Primary { term: 6, node: 1 };
-        view.primary_reported(SHARD, primary);
+        let primary = Primary { term: 6, node: NodeId(1) };
+        view.primary_reported(ShardId(SHARD), primary);
         let effects = step(&mut policy, 2100, &view, Input::Wake);
-        assert_eq!(effects, [Effect::RecordPrimary { shard: SHARD, primary }]);
+        assert_eq!(effects, [Effect::RecordPrimary { shard: ShardId(SHARD), primary }]);
     }
 
     #[test]
@@ -522,10 +532,14 @@ mod tests {
         }
         let mut policy = Policy::default();
         let effects = step(&mut policy, 1030, &view, Input::Wake);
-        assert!(effects.contains(&Effect::Campaign { shard: SHARD, node: 1, term: 1 }));
-        let primary = Primary { term: 2, node: 1 };
-        view.primary_reported(SHARD, primary);
+        assert!(effects.contains(&Effect::Campaign {
+            shard: ShardId(SHARD),
+            node: NodeId(1),
+            term: 1
+        }));
+        let primary = Primary { term: 2, node: NodeId(1) };
+        view.primary_reported(ShardId(SHARD), primary);
         let effects = step(&mut policy, 1100, &view, Input::Wake);
-        assert_eq!(effects, [Effect::RecordPrimary { shard: SHARD, primary }]);
+        assert_eq!(effects, [Effect::RecordPrimary { shard: ShardId(SHARD), primary }]);
     }
 }

@@ -1,5 +1,6 @@
 //! Counts the sentinels' opinions: subjectively down becomes objectively down with a majority.
 
+use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ struct Heard {
     sequence: u64,
     at: Duration,
     impaired: bool,
-    nodes: BTreeMap<u64, v1::NodeOpinion>,
+    nodes: BTreeMap<NodeId, v1::NodeOpinion>,
     waits_for: String,
 }
 
@@ -49,7 +50,7 @@ impl Heard {
 #[derive(Debug)]
 pub struct Opinions {
     sentinels: usize,
-    by_sentinel: BTreeMap<u64, Heard>,
+    by_sentinel: BTreeMap<SentinelId, Heard>,
 }
 
 impl Opinions {
@@ -61,7 +62,7 @@ impl Opinions {
     /// Takes an opinion; one that was overtaken on the way is dropped. The numbers of a restarted
     /// sentinel may be smaller than before: then it is heard again once its former opinion has aged.
     pub fn hear(&mut self, now: Duration, opinion: &v1::SentinelOpinion) {
-        let known = self.by_sentinel.get(&opinion.sentinel);
+        let known = self.by_sentinel.get(&SentinelId(opinion.sentinel));
         if known.is_some_and(|k| k.sequence > opinion.sequence && !k.is_old(now)) {
             return;
         }
@@ -69,21 +70,21 @@ impl Opinions {
             sequence: opinion.sequence,
             at: now,
             impaired: opinion.impaired,
-            nodes: opinion.nodes.iter().map(|n| (n.node, *n)).collect(),
+            nodes: opinion.nodes.iter().map(|n| (NodeId(n.node), *n)).collect(),
             waits_for: opinion.waits_for.clone(),
         };
-        self.by_sentinel.insert(opinion.sentinel, heard);
+        self.by_sentinel.insert(SentinelId(opinion.sentinel), heard);
     }
 
     /// Why a sentinel takes no part in the group, as it says; `None`: it was not heard lately.
-    pub fn waits_for(&self, now: Duration, sentinel: u64) -> Option<&str> {
+    pub fn waits_for(&self, now: Duration, sentinel: SentinelId) -> Option<&str> {
         let heard = self.by_sentinel.get(&sentinel).filter(|heard| !heard.is_old(now));
         heard.map(|heard| heard.waits_for.as_str())
     }
 
     /// Judges a node whose current incarnation (as far as the judge knows) is given: hard evidence
     /// against an earlier process says nothing about this one.
-    pub fn judge(&self, now: Duration, node: u64, incarnation: u64) -> Verdict {
+    pub fn judge(&self, now: Duration, node: NodeId, incarnation: u64) -> Verdict {
         let (mut up, mut down, mut hard) = (0, 0, 0);
         for heard in self.by_sentinel.values() {
             if heard.is_old(now) {
@@ -145,19 +146,19 @@ mod tests {
 
     #[test]
     fn one_of_three_is_not_enough_and_two_are() {
-        assert_eq!(group(&[]).judge(NOW, 7, 5), Verdict::Unknown);
-        assert_eq!(group(&[down(1, true)]).judge(NOW, 7, 5), Verdict::SubjectivelyDown);
+        assert_eq!(group(&[]).judge(NOW, NodeId(7), 5), Verdict::Unknown);
+        assert_eq!(group(&[down(1, true)]).judge(NOW, NodeId(7), 5), Verdict::SubjectivelyDown);
         let both = group(&[down(1, true), down(2, true)]);
-        assert_eq!(both.judge(NOW, 7, 5), Verdict::ObjectivelyDown { hard: true });
+        assert_eq!(both.judge(NOW, NodeId(7), 5), Verdict::ObjectivelyDown { hard: true });
         let mixed = group(&[down(1, true), down(2, false)]);
-        assert_eq!(mixed.judge(NOW, 7, 5), Verdict::ObjectivelyDown { hard: false });
+        assert_eq!(mixed.judge(NOW, NodeId(7), 5), Verdict::ObjectivelyDown { hard: false });
     }
 
     #[test]
     fn old_opinions_do_not_count() {
         let group = group(&[down(1, true), down(2, true)]);
         let later = NOW + OPINION_AGE_MAX + Duration::from_millis(1);
-        assert_eq!(group.judge(later, 7, 5), Verdict::Unknown);
+        assert_eq!(group.judge(later, NodeId(7), 5), Verdict::Unknown);
     }
 
     #[test]
@@ -167,7 +168,7 @@ mod tests {
         up.sequence = 2;
         group.hear(NOW, &up);
         group.hear(NOW, &down(2, true));
-        assert_eq!(group.judge(NOW, 7, 5), Verdict::SubjectivelyDown);
+        assert_eq!(group.judge(NOW, NodeId(7), 5), Verdict::SubjectivelyDown);
     }
 
     #[test]
@@ -178,13 +179,13 @@ mod tests {
         group.hear(NOW, &opinion);
         let later = NOW + OPINION_AGE_MAX + Duration::from_millis(1);
         group.hear(later, &down(1, true));
-        assert_eq!(group.judge(later, 7, 5), Verdict::SubjectivelyDown);
+        assert_eq!(group.judge(later, NodeId(7), 5), Verdict::SubjectivelyDown);
     }
 
     #[test]
     fn evidence_against_a_former_process_does_not_hurt_the_new_one() {
         let group = group(&[down(1, true), down(2, true), opinion(3, v1::NodeHealth::Up, false)]);
-        assert_eq!(group.judge(NOW, 7, 6), Verdict::Up);
+        assert_eq!(group.judge(NOW, NodeId(7), 6), Verdict::Up);
     }
 
     #[test]
@@ -192,13 +193,13 @@ mod tests {
         let mut starved = down(2, false);
         starved.impaired = true;
         let group = group(&[down(1, false), starved]);
-        assert_eq!(group.judge(NOW, 7, 5), Verdict::SubjectivelyDown);
+        assert_eq!(group.judge(NOW, NodeId(7), 5), Verdict::SubjectivelyDown);
     }
 
     #[test]
     fn a_single_sentinel_decides_alone() {
         let mut group = Opinions::new(1);
         group.hear(NOW, &down(1, false));
-        assert_eq!(group.judge(NOW, 7, 5), Verdict::ObjectivelyDown { hard: false });
+        assert_eq!(group.judge(NOW, NodeId(7), 5), Verdict::ObjectivelyDown { hard: false });
     }
 }

@@ -6,6 +6,7 @@
 //! the shard recovers: from the best log among those that come back, all of them if they come within
 //! [`PATIENCE`], a majority otherwise. Whoever comes later is replaced as soon as the shard serves.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,9 +26,9 @@ const SETTLED: Duration = Duration::from_secs(3);
 pub enum Step {
     /// The others do without this replica: put a new one in its place.
     Replace {
-        shard: u32,
-        raft_id: u64,
-        node: u64,
+        shard: ShardId,
+        raft_id: RaftId,
+        node: NodeId,
     },
     Recover(RecoverShard),
 }
@@ -36,14 +37,14 @@ pub enum Step {
 #[derive(Debug, Default)]
 pub struct Recoveries {
     /// With the number of the recovery that the shard was in.
-    since: BTreeMap<u32, (u64, Duration)>,
+    since: BTreeMap<ShardId, (u64, Duration)>,
 }
 
 impl Recoveries {
     /// The next step of every shard that needs one.
     pub fn plan(&mut self, now: Duration, view: &ClusterView) -> Vec<Step> {
         let shards = &view.topology.shards;
-        self.since.retain(|id, _| shards.iter().any(|shard| shard.id == *id));
+        self.since.retain(|id, _| shards.iter().any(|shard| shard.id() == *id));
         shards.iter().filter_map(|shard| self.next_step(now, view, shard)).collect()
     }
 
@@ -58,14 +59,14 @@ impl Recoveries {
         let idle =
             |status: &&v1::ReplicaStatus| status.held || group.is_late(status) || still(status);
         // Who leaves anyway is not replaced.
-        let idle = group.present().filter(|status| !group.leaves(status.raft_id)).find(idle);
+        let idle = group.present().filter(|status| !group.leaves(status.raft_id())).find(idle);
         let serving = group.is_served();
         if idle.is_none() && (serving || !group.present().any(|status| status.recovering)) {
-            self.since.remove(&shard.id);
+            self.since.remove(&shard.id());
             return None;
         }
         let number = group.last.number;
-        let since = self.since.entry(shard.id).or_insert((number, now));
+        let since = self.since.entry(shard.id()).or_insert((number, now));
         if since.0 != number {
             *since = (number, now);
         }
@@ -75,7 +76,7 @@ impl Recoveries {
         }
         let raft_id = idle.filter(|_| waited >= SETTLED)?.raft_id;
         let node = shard.replicas.iter().find(|replica| replica.raft_id == raft_id)?.node;
-        Some(Step::Replace { shard: shard.id, raft_id, node })
+        Some(Step::Replace { shard: shard.id(), raft_id: RaftId(raft_id), node: NodeId(node) })
     }
 }
 
@@ -93,10 +94,10 @@ fn end(status: &v1::ReplicaStatus) -> (u64, u64) {
 impl<'a> Group<'a> {
     /// Of a replica that runs and can be reached. One that is still being opened says nothing of its log
     /// yet, not even a membership.
-    fn status(&self, raft_id: u64) -> Option<&'a v1::ReplicaStatus> {
-        let replica = self.shard.replicas.iter().find(|r| r.raft_id == raft_id)?;
-        let live = self.view.is_live(replica.node);
-        let status = self.view.status(replica.node, self.shard.id, raft_id);
+    fn status(&self, raft_id: RaftId) -> Option<&'a v1::ReplicaStatus> {
+        let replica = self.shard.replicas.iter().find(|r| r.raft_id() == raft_id)?;
+        let live = self.view.is_live(replica.node());
+        let status = self.view.status(replica.node(), self.shard.id(), raft_id);
         status.filter(|status| live && status.membership.is_some())
     }
 
@@ -105,22 +106,22 @@ impl<'a> Group<'a> {
         self.shard.replicas.iter().all(|replica| replica.role() == v1::ReplicaRole::Voter)
     }
 
-    fn leaves(&self, raft_id: u64) -> bool {
-        let replica = self.shard.replicas.iter().find(|replica| replica.raft_id == raft_id);
+    fn leaves(&self, raft_id: RaftId) -> bool {
+        let replica = self.shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
         replica.is_some_and(|replica| replica.role() == v1::ReplicaRole::Leaving)
     }
 
     fn present(&self) -> impl Iterator<Item = &'a v1::ReplicaStatus> {
-        self.shard.replicas.iter().filter_map(|replica| self.status(replica.raft_id))
+        self.shard.replicas.iter().filter_map(|replica| self.status(replica.raft_id()))
     }
 
     /// By a primary that is part of the last recovery.
     fn is_served(&self) -> bool {
-        let primary = self.view.serving(self.shard.id);
+        let primary = self.view.serving(self.shard.id());
         let served_by =
-            |replica: &&v1::ReplicaInfo| primary.is_some_and(|p| p.node == replica.node);
+            |replica: &&v1::ReplicaInfo| primary.is_some_and(|p| p.node == replica.node());
         let replica = self.shard.replicas.iter().find(served_by);
-        let status = replica.and_then(|replica| self.status(replica.raft_id));
+        let status = replica.and_then(|replica| self.status(replica.raft_id()));
         status.is_some_and(|status| !self.is_late(status))
     }
 
@@ -130,16 +131,16 @@ impl<'a> Group<'a> {
     }
 
     /// There, or may still come, and would vote then.
-    fn may_vote(&self, raft_id: u64) -> bool {
-        let listed = self.shard.replicas.iter().any(|replica| replica.raft_id == raft_id);
-        let takes_part = listed && !self.last.left_out.contains(&raft_id);
+    fn may_vote(&self, raft_id: RaftId) -> bool {
+        let listed = self.shard.replicas.iter().any(|replica| replica.raft_id() == raft_id);
+        let takes_part = listed && !self.last.left_out.contains(&raft_id.0);
         // One that has not heard of the last recovery will, and is held no more then.
         let votes = |status: &v1::ReplicaStatus| !status.held || self.is_late(status);
         takes_part && self.status(raft_id).is_none_or(votes)
     }
 
     /// The same, and its log is not below the floor of a recovery that is not over.
-    fn may_lead(&self, raft_id: u64, patient: bool) -> bool {
+    fn may_lead(&self, raft_id: RaftId, patient: bool) -> bool {
         let floor = (self.last.floor_term, self.last.floor_index);
         self.may_vote(raft_id)
             && self.status(raft_id).map_or(!patient, |status| {
@@ -168,16 +169,17 @@ impl<'a> Group<'a> {
         let fit = || self.present().filter(|status| self.is_fit(status));
         let best = fit().filter(|status| votes(status)).max_by_key(|status| end(status))?;
         let members = best.membership.as_ref()?;
-        let is_there = |raft_id: u64| fit().any(|status| status.raft_id == raft_id);
+        let is_there = |raft_id: RaftId| fit().any(|status| status.raft_id() == raft_id);
         let elect = is_majority(members, |raft_id| self.may_vote(raft_id))
-            && members.voters.iter().any(|raft_id| self.may_lead(*raft_id, patient));
+            && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
         let mut listed = self.shard.replicas.iter().map(|replica| replica.raft_id);
-        let complete = listed.all(|id| !members.voters.contains(&id) || self.status(id).is_some());
+        let complete =
+            listed.all(|id| !members.voters.contains(&id) || self.status(RaftId(id)).is_some());
         if elect || !is_majority(members, is_there) || !(complete || patient) {
             return None;
         }
         let all = members.voters.iter().chain(&members.voters_outgoing);
-        let mut participants: Vec<u64> = all.copied().filter(|id| is_there(*id)).collect();
+        let mut participants: Vec<u64> = all.copied().filter(|id| is_there(RaftId(*id))).collect();
         participants.sort_unstable();
         participants.dedup();
         let (floor_term, floor_index) = end(best);
@@ -203,9 +205,10 @@ fn votes(status: &v1::ReplicaStatus) -> bool {
 }
 
 /// Of both sets in a joint state.
-fn is_majority(members: &v1::Membership, is_in: impl Fn(u64) -> bool) -> bool {
+fn is_majority(members: &v1::Membership, is_in: impl Fn(RaftId) -> bool) -> bool {
     let majority = |voters: &[u64]| {
-        voters.is_empty() || voters.iter().filter(|id| is_in(**id)).count() > voters.len() / 2
+        voters.is_empty()
+            || voters.iter().filter(|id| is_in(RaftId(**id))).count() > voters.len() / 2
     };
     majority(&members.voters) && majority(&members.voters_outgoing)
 }
@@ -273,7 +276,7 @@ mod tests {
         status_mut(&mut view, 2).held = true;
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(ms(2_999), &view), []);
-        let replace = Step::Replace { shard: SHARD, raft_id: 12, node: 2 };
+        let replace = Step::Replace { shard: ShardId(SHARD), raft_id: RaftId(12), node: NodeId(2) };
         assert_eq!(recoveries.plan(ms(3_000), &view), [replace]);
     }
 
@@ -284,14 +287,14 @@ mod tests {
             status_mut(&mut view, node).stands_still = true;
         }
         assert_eq!(recoveries.plan(ms(0), &view), []);
-        let replace = |raft_id, node| Step::Replace { shard: SHARD, raft_id, node };
-        assert_eq!(recoveries.plan(ms(3_000), &view), [replace(12, 2)]);
+        let replace = |raft_id, node| Step::Replace { shard: ShardId(SHARD), raft_id, node };
+        assert_eq!(recoveries.plan(ms(3_000), &view), [replace(RaftId(12), NodeId(2))]);
         let shard = &mut topology_mut(&mut view).shards[0];
         (shard.replicas[1].raft_id, shard.replicas[1].role) = (14, v1::ReplicaRole::Learner.into());
         assert_eq!(recoveries.plan(ms(3_100), &view), []);
         topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Voter.into();
         assert_eq!(recoveries.plan(ms(9_000), &view), []);
-        assert_eq!(recoveries.plan(ms(12_000), &view), [replace(13, 3)]);
+        assert_eq!(recoveries.plan(ms(12_000), &view), [replace(RaftId(13), NodeId(3))]);
     }
 
     #[test]
@@ -383,7 +386,7 @@ mod tests {
         let primary = status_mut(&mut view, 2);
         (primary.role, primary.serving) = (v1::RaftRole::Leader.into(), true);
         assert_eq!(recoveries.plan(ms(0), &view), []);
-        let replace = Step::Replace { shard: SHARD, raft_id: 11, node: 1 };
+        let replace = Step::Replace { shard: ShardId(SHARD), raft_id: RaftId(11), node: NodeId(1) };
         assert_eq!(recoveries.plan(ms(3_000), &view), [replace]);
     }
 }

@@ -2,6 +2,7 @@
 //! from that. Everything that can heal by itself, or by starting a node, must not end here: it loses what only
 //! the others had.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -16,30 +17,36 @@ use super::view::{ClusterView, quorum};
 pub fn examine(
     view: &ClusterView,
     shard: &v1::ShardInfo,
-    lost: &BTreeSet<u64>,
+    lost: &BTreeSet<RaftId>,
 ) -> v1::RecoverShardReply {
     let nodes = &view.topology.nodes;
-    let is_there = |node: u64| nodes.iter().any(|n| n.id == node && !n.heartbeat_addr.is_empty());
-    let gone = |r: &&v1::ReplicaInfo| lost.contains(&r.raft_id) || !is_there(r.node);
+    let is_there =
+        |node: NodeId| nodes.iter().any(|n| n.id() == node && !n.heartbeat_addr.is_empty());
+    let gone = |r: &&v1::ReplicaInfo| lost.contains(&r.raft_id()) || !is_there(r.node());
     // What a node that is gone said last is no copy.
     let present = shard.replicas.iter().filter(|replica| !gone(replica));
     let mut copies: Vec<v1::ShardCopy> =
-        present.filter_map(|replica| copy(view, shard.id, replica)).collect();
+        present.filter_map(|replica| copy(view, shard.id(), replica)).collect();
     copies.sort_by_key(|copy| Reverse((copy.last_term, copy.last_index)));
     // A learner took the place of one that is gone, and never had its vote.
     let voter = |replica: &&v1::ReplicaInfo| replica.role() == v1::ReplicaRole::Voter;
-    let left: Vec<u64> =
-        shard.replicas.iter().filter(|r| voter(r) && !gone(r)).map(|r| r.node).collect();
-    let gone = shard.replicas.iter().map(|r| r.node).filter(|node| !left.contains(node)).collect();
+    let left: Vec<NodeId> =
+        shard.replicas.iter().filter(|r| voter(r) && !gone(r)).map(|r| r.node()).collect();
+    let gone = shard
+        .replicas
+        .iter()
+        .map(|r| r.node)
+        .filter(|node| !left.contains(&NodeId(*node)))
+        .collect();
     let (undecided_index, mut refusal) =
-        (undecided_index(view, shard.id), refusal(view, shard, &left, copies.is_empty()));
+        (undecided_index(view, shard.id()), refusal(view, shard, &left, copies.is_empty()));
     if undecided_index > 0 {
         refusal = format!("shard {} stands still before log entry {undecided_index}", shard.id);
     }
     v1::RecoverShardReply {
         copies,
         gone,
-        newest_index: newest_index(view, shard.id),
+        newest_index: newest_index(view, shard.id()),
         refusal,
         done: false,
         undecided_index,
@@ -47,18 +54,18 @@ pub fn examine(
 }
 
 /// The log entry that only an operator can decide about; 0: there is none.
-fn undecided_index(view: &ClusterView, shard: u32) -> u64 {
+fn undecided_index(view: &ClusterView, shard: ShardId) -> u64 {
     let live = view.nodes.iter().filter(|(node, _)| view.is_live(**node));
-    let statuses = live.flat_map(|(_, node)| &node.replicas).filter(|r| r.shard == shard);
+    let statuses = live.flat_map(|(_, node)| &node.replicas).filter(|r| r.shard() == shard);
     statuses.map(|status| status.undecided_index).max().unwrap_or(0)
 }
 
 /// The order to set a record aside; `None`: no live replica stands still there.
-pub fn set_aside(view: &ClusterView, shard: u32, index: u64) -> Option<NodeOrder> {
-    let says_so = |node: &&u64| {
+pub fn set_aside(view: &ClusterView, shard: ShardId, index: u64) -> Option<NodeOrder> {
+    let says_so = |node: &&NodeId| {
         let replicas = view.nodes.get(node).map_or(&[][..], |node| &node.replicas);
         view.is_live(**node)
-            && replicas.iter().any(|r| r.shard == shard && r.undecided_index == index)
+            && replicas.iter().any(|r| r.shard() == shard && r.undecided_index == index)
     };
     let node = *view.nodes.keys().find(says_so).filter(|_| index > 0)?;
     Some(NodeOrder { node, shard, order: Order::SetAside(v1::SetAsideRecord { index }) })
@@ -67,25 +74,28 @@ pub fn set_aside(view: &ClusterView, shard: u32, index: u64) -> Option<NodeOrder
 /// The order to go on from this copy.
 pub fn command(view: &ClusterView, shard: &v1::ShardInfo, from: v1::ShardCopy) -> RefoundShard {
     let (id, expected_epoch) = (shard.id, shard.epoch);
-    let term = statuses(view, id).map(|status| status.term).fold(shard.term, u64::max);
+    let term = statuses(view, ShardId(id)).map(|status| status.term).fold(shard.term, u64::max);
     RefoundShard { shard: id, expected_epoch, from: Some(from), term }
 }
 
 /// The order was carried out already: whoever gives it has lost the answer, and asks again.
-pub fn is_done(shard: &v1::ShardInfo, from: u64) -> bool {
+pub fn is_done(shard: &v1::ShardInfo, from: RaftId) -> bool {
     let origins = shard.replicas.iter().filter_map(|replica| replica.origin);
-    from != 0 && origins.into_iter().any(|origin| origin.raft_id == from)
+    from != RaftId(0) && origins.into_iter().any(|origin| origin.raft_id == from.0)
 }
 
 /// Empty if the shard may be founded anew.
-fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[u64], none: bool) -> String {
+fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[NodeId], none: bool) -> String {
     let (id, needed) = (shard.id, quorum(shard));
-    if view.serving(id).is_some() {
+    if view.serving(ShardId(id)).is_some() {
         return format!("shard {id} serves");
     }
     if left.len() >= needed {
-        let down: Vec<String> =
-            left.iter().filter(|node| !view.is_live(**node)).map(u64::to_string).collect();
+        let down: Vec<String> = left
+            .iter()
+            .filter(|node| !view.is_live(**node))
+            .map(|node| node.0.to_string())
+            .collect();
         if down.is_empty() {
             return format!("a majority of shard {id} is there: it will serve by itself");
         }
@@ -98,9 +108,9 @@ fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[u64], none: bool) 
     if none { format!("no copy of shard {id} can be reached") } else { String::new() }
 }
 
-fn copy(view: &ClusterView, shard: u32, replica: &v1::ReplicaInfo) -> Option<v1::ShardCopy> {
-    let status = view.status(replica.node, shard, replica.raft_id)?;
-    let has_data = view.is_live(replica.node) && status.last_index > 0;
+fn copy(view: &ClusterView, shard: ShardId, replica: &v1::ReplicaInfo) -> Option<v1::ShardCopy> {
+    let status = view.status(replica.node(), shard, replica.raft_id())?;
+    let has_data = view.is_live(replica.node()) && status.last_index > 0;
     has_data.then_some(v1::ShardCopy {
         raft_id: replica.raft_id,
         node: replica.node,
@@ -111,11 +121,14 @@ fn copy(view: &ClusterView, shard: u32, replica: &v1::ReplicaInfo) -> Option<v1:
 }
 
 /// Also those of nodes that are gone, as they were last heard.
-fn statuses(view: &ClusterView, shard: u32) -> impl Iterator<Item = &v1::ReplicaStatus> {
-    view.nodes.values().flat_map(|node| &node.replicas).filter(move |status| status.shard == shard)
+fn statuses(view: &ClusterView, shard: ShardId) -> impl Iterator<Item = &v1::ReplicaStatus> {
+    view.nodes
+        .values()
+        .flat_map(|node| &node.replicas)
+        .filter(move |status| status.shard() == shard)
 }
 
-fn newest_index(view: &ClusterView, shard: u32) -> u64 {
+fn newest_index(view: &ClusterView, shard: ShardId) -> u64 {
     statuses(view, shard).map(|status| status.last_index).max().unwrap_or(0)
 }
 
@@ -154,7 +167,11 @@ mod tests {
     }
 
     fn look(view: &ClusterView, lost: &[u64]) -> v1::RecoverShardReply {
-        examine(view, view.shard(SHARD).unwrap(), &lost.iter().copied().collect())
+        examine(
+            view,
+            view.shard(ShardId(SHARD)).unwrap(),
+            &lost.iter().copied().map(RaftId).collect(),
+        )
     }
 
     #[test]
@@ -172,9 +189,11 @@ mod tests {
     fn who_orders_it_twice_hears_that_it_is_done() {
         let mut view = broken(&[1, 2]);
         let shard = &mut topology_mut(&mut view).shards[0];
-        assert!(!is_done(shard, 13));
+        assert!(!is_done(shard, RaftId(13)));
         shard.replicas[2].origin = Some(v1::ReplicaOrigin { raft_id: 13, ..Default::default() });
-        assert!(is_done(shard, 13) && !is_done(shard, 12) && !is_done(shard, 0));
+        assert!(
+            is_done(shard, RaftId(13)) && !is_done(shard, RaftId(12)) && !is_done(shard, RaftId(0))
+        );
     }
 
     #[test]
@@ -185,9 +204,12 @@ mod tests {
         let found = look(&view, &[]);
         assert_eq!(found.undecided_index, 47);
         assert!(!found.refusal.is_empty(), "it is not founded anew");
-        let order = set_aside(&view, SHARD, 47).map(|order| (order.node, order.shard));
-        assert_eq!((order, set_aside(&view, SHARD, 46)), (Some((1, SHARD)), None));
-        assert_eq!(set_aside(&view, SHARD, 0), None);
+        let order = set_aside(&view, ShardId(SHARD), 47).map(|order| (order.node, order.shard));
+        assert_eq!(
+            (order, set_aside(&view, ShardId(SHARD), 46)),
+            (Some((NodeId(1), ShardId(SHARD))), None)
+        );
+        assert_eq!(set_aside(&view, ShardId(SHARD), 0), None);
     }
 
     #[test]
@@ -196,7 +218,7 @@ mod tests {
         let found = look(&view, &[]);
         assert_eq!((found.copies.len(), found.newest_index), (1, 45));
         assert_eq!((found.copies[0].node, found.copies[0].last_index), (3, 42));
-        let command = command(&view, view.shard(SHARD).unwrap(), found.copies[0]);
+        let command = command(&view, view.shard(ShardId(SHARD)).unwrap(), found.copies[0]);
         assert_eq!((command.term, command.from.unwrap().raft_id), (5, 13));
     }
 }

@@ -6,6 +6,7 @@
 //! whichever sentinel leads looks at both sides and takes the next step, so any of them may die.
 
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
@@ -15,11 +16,11 @@ use super::view::ClusterView;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Order the primary on `node` to change the group's membership.
-    Change { shard: u32, node: u64, change: v1::ChangeMembership },
+    Change { shard: ShardId, node: NodeId, change: v1::ChangeMembership },
     /// The learner votes already: record it.
-    Promote { shard: u32, epoch: u64, raft_id: u64 },
+    Promote { shard: ShardId, epoch: u64, raft_id: RaftId },
     /// The group has let it go: record that.
-    Release { shard: u32, epoch: u64, raft_id: u64 },
+    Release { shard: ShardId, epoch: u64, raft_id: RaftId },
 }
 
 /// The next step of every shard that needs one.
@@ -28,16 +29,16 @@ pub fn plan(view: &ClusterView) -> Vec<Step> {
 }
 
 fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
-    let primary = view.serving(shard.id)?.node;
-    let primary_raft_id = shard.replicas.iter().find(|r| r.node == primary)?.raft_id;
-    let leader = view.status(primary, shard.id, primary_raft_id)?;
+    let primary = view.serving(shard.id())?.node;
+    let primary_raft_id = shard.replicas.iter().find(|r| r.node() == primary)?.raft_id;
+    let leader = view.status(primary, shard.id(), RaftId(primary_raft_id))?;
     let membership = leader.membership.as_ref()?;
     // A joint configuration is left by the group itself; until then nothing may change.
     if !membership.voters_outgoing.is_empty() || membership.voters.is_empty() {
         return None;
     }
     let change = |add_learners, add_voters, remove| Step::Change {
-        shard: shard.id,
+        shard: shard.id(),
         node: primary,
         change: v1::ChangeMembership { add_voters, add_learners, remove },
     };
@@ -56,7 +57,11 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
         let raft_id = replica.raft_id;
         if membership.voters.contains(&raft_id) {
             if replica.role() == ReplicaRole::Learner {
-                return Some(Step::Promote { shard: shard.id, epoch: shard.epoch, raft_id });
+                return Some(Step::Promote {
+                    shard: shard.id(),
+                    epoch: shard.epoch,
+                    raft_id: RaftId(raft_id),
+                });
             }
             continue;
         }
@@ -81,12 +86,14 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     }
     let members = || membership.voters.iter().chain(&membership.learners);
     let stray = members().copied().find(goes);
-    if let Some(stray) = stray.filter(|stray| can_do_without(view, shard, membership, *stray)) {
+    if let Some(stray) =
+        stray.filter(|stray| can_do_without(view, shard, membership, RaftId(*stray)))
+    {
         return Some(change(vec![], vec![], vec![stray]));
     }
     let released = |r: &&v1::ReplicaInfo| !stays(r) && !members().any(|id| *id == r.raft_id);
     let released = shard.replicas.iter().find(released)?.raft_id;
-    Some(Step::Release { shard: shard.id, epoch: shard.epoch, raft_id: released })
+    Some(Step::Release { shard: shard.id(), epoch: shard.epoch, raft_id: RaftId(released) })
 }
 
 /// Those who are left are a majority among themselves.
@@ -94,9 +101,9 @@ fn can_do_without(
     view: &ClusterView,
     shard: &v1::ShardInfo,
     membership: &v1::Membership,
-    stray: u64,
+    stray: RaftId,
 ) -> bool {
-    let left = || membership.voters.iter().filter(|id| **id != stray);
+    let left = || membership.voters.iter().filter(|id| **id != stray.0);
     let lives = |id: &&u64| view.live_voters(shard).any(|(replica, _)| replica.raft_id == **id);
     left().filter(lives).count() > left().count() / 2
 }
@@ -130,7 +137,7 @@ mod tests {
             add_voters: add_voters.to_vec(),
             remove: remove.to_vec(),
         };
-        Step::Change { shard: SHARD, node: 1, change }
+        Step::Change { shard: ShardId(SHARD), node: NodeId(1), change }
     }
 
     #[test]
@@ -153,7 +160,7 @@ mod tests {
         assert_eq!(plan(&view), [change(&[], &[14], &[12])]);
 
         membership(&mut view, &[11, 14, 13], &[]);
-        let promote = Step::Promote { shard: SHARD, epoch: 2, raft_id: 14 };
+        let promote = Step::Promote { shard: ShardId(SHARD), epoch: 2, raft_id: RaftId(14) };
         assert_eq!(plan(&view), [promote]);
         topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Voter.into();
         assert_eq!(plan(&view), []);
@@ -195,10 +202,10 @@ mod tests {
         membership(&mut view, &[11, 12, 13], &[14]);
         assert_eq!(plan(&view), [change(&[], &[14], &[12])]);
         membership(&mut view, &[11, 14, 13], &[]);
-        let promote = Step::Promote { shard: SHARD, epoch: 1, raft_id: 14 };
+        let promote = Step::Promote { shard: ShardId(SHARD), epoch: 1, raft_id: RaftId(14) };
         assert_eq!(plan(&view), [promote]);
         topology_mut(&mut view).shards[0].replicas[3].role = ReplicaRole::Voter.into();
-        let release = Step::Release { shard: SHARD, epoch: 1, raft_id: 12 };
+        let release = Step::Release { shard: ShardId(SHARD), epoch: 1, raft_id: RaftId(12) };
         assert_eq!(plan(&view), [release]);
     }
 
@@ -215,7 +222,9 @@ mod tests {
         status_mut(&mut view, 2).role = v1::RaftRole::Leader.into();
         status_mut(&mut view, 2).term = 6;
         status_mut(&mut view, 2).membership = members;
-        let Some(Step::Change { node: 2, change, .. }) = plan(&view).pop() else { panic!() };
+        let Some(Step::Change { node: NodeId(2), change, .. }) = plan(&view).pop() else {
+            panic!()
+        };
         assert_eq!(change.remove, [11]);
     }
 

@@ -4,6 +4,7 @@
 //! The best place is chosen as if nobody were busy; if that node is, it is waited for. The second best would
 //! mean to move twice.
 
+use holdfast_proto::ids::{NodeId, RaftId};
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::v1;
@@ -24,35 +25,35 @@ const DISK_PER_DATA: u64 = 2;
 /// Copies under way, by node.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    from: BTreeMap<u64, usize>,
-    on: BTreeMap<u64, usize>,
+    from: BTreeMap<NodeId, usize>,
+    on: BTreeMap<NodeId, usize>,
 }
 
 impl Traffic {
     pub fn of(view: &ClusterView) -> Self {
         let mut traffic = Self::default();
         for shard in &view.topology.shards {
-            let Some(primary) = view.serving(shard.id) else { continue };
+            let Some(primary) = view.serving(shard.id()) else { continue };
             let learns = |r: &&v1::ReplicaInfo| {
                 [ReplicaRole::Reserve, ReplicaRole::Learner].contains(&r.role())
-                    && view.is_live(r.node)
+                    && view.is_live(r.node())
                     && !view.has_caught_up(shard, r)
             };
             for replica in shard.replicas.iter().filter(learns) {
-                traffic.count(primary.node, replica.node);
+                traffic.count(primary.node, replica.node());
             }
         }
         traffic
     }
 
-    fn count(&mut self, from: u64, on: u64) {
+    fn count(&mut self, from: NodeId, on: NodeId) {
         *self.from.entry(from).or_default() += 1;
         *self.on.entry(on).or_default() += 1;
     }
 
     /// False if one of them is busy.
-    pub fn begin(&mut self, from: u64, on: u64) -> bool {
-        let is_free = |known: &BTreeMap<u64, usize>, node, most| {
+    pub fn begin(&mut self, from: NodeId, on: NodeId) -> bool {
+        let is_free = |known: &BTreeMap<NodeId, usize>, node, most| {
             known.get(&node).copied().unwrap_or(0) < most
         };
         let free = is_free(&self.from, from, FROM_ONE_MAX) && is_free(&self.on, on, ON_ONE_MAX);
@@ -67,8 +68,8 @@ impl Traffic {
 pub fn choose(
     view: &ClusterView,
     shard: &v1::ShardInfo,
-    instead_of: Option<u64>,
-) -> Result<u64, String> {
+    instead_of: Option<RaftId>,
+) -> Result<NodeId, String> {
     let taken = zones(view, shard, instead_of);
     let free: Vec<&v1::NodeInfo> =
         view.topology.nodes.iter().filter(|node| is_free(view, shard, node)).collect();
@@ -79,9 +80,9 @@ pub fn choose(
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
     // Of equal ones the latest: it may have the address, and the machine, of the one that is lost.
     let best = able.min_by_key(|node| {
-        (taken.contains(node.zone.as_str()), load(view, node.id), std::cmp::Reverse(node.id))
+        (taken.contains(node.zone.as_str()), load(view, node.id()), std::cmp::Reverse(node.id))
     });
-    best.map(|node| node.id).ok_or_else(|| {
+    best.map(|node| node.id()).ok_or_else(|| {
         let lacks = free.iter().filter_map(|node| {
             Some(format!("node {} has not enough {}", node.id, lacks_room(view, node, needed)?))
         });
@@ -97,61 +98,61 @@ pub fn better_zone<'a>(
     shard: &'a v1::ShardInfo,
     reserve: Option<&v1::ReplicaInfo>,
 ) -> Option<&'a v1::ReplicaInfo> {
-    let primary = view.serving(shard.id)?.node;
+    let primary = view.serving(shard.id())?.node;
     let shares = |r: &&v1::ReplicaInfo| {
-        r.node != primary && zones(view, shard, Some(r.raft_id)).contains(zone(view, r.node))
+        r.node() != primary && zones(view, shard, Some(r.raft_id())).contains(zone(view, r.node()))
     };
     let replica = places(shard).find(shares)?;
-    let others = zones(view, shard, Some(replica.raft_id));
+    let others = zones(view, shard, Some(replica.raft_id()));
     let target = match reserve {
         Some(reserve) => reserve.node,
-        None => choose(view, shard, Some(replica.raft_id)).ok()?,
+        None => choose(view, shard, Some(replica.raft_id())).ok()?.0,
     };
-    (!others.contains(zone(view, target))).then_some(replica)
+    (!others.contains(zone(view, NodeId(target)))).then_some(replica)
 }
 
 /// Of the places of a shard but one.
 pub fn zones<'a>(
     view: &'a ClusterView,
     shard: &v1::ShardInfo,
-    besides: Option<u64>,
+    besides: Option<RaftId>,
 ) -> BTreeSet<&'a str> {
-    let others = places(shard).filter(|replica| Some(replica.raft_id) != besides);
-    others.map(|replica| zone(view, replica.node)).collect()
+    let others = places(shard).filter(|replica| Some(replica.raft_id()) != besides);
+    others.map(|replica| zone(view, replica.node())).collect()
 }
 
-pub fn zone(view: &ClusterView, node: u64) -> &str {
-    let info = view.topology.nodes.iter().find(|info| info.id == node);
+pub fn zone(view: &ClusterView, node: NodeId) -> &str {
+    let info = view.topology.nodes.iter().find(|info| info.id() == node);
     info.map_or("", |info| info.zone.as_str())
 }
 
 fn is_free(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bool {
     !node.heartbeat_addr.is_empty()
         && node.duty() == NodeDuty::Serves
-        && view.verdict(node.id) == Verdict::Up
+        && view.verdict(node.id()) == Verdict::Up
         && shard.replicas.iter().all(|replica| replica.node != node.id)
 }
 
 /// How many copies a node has.
-fn load(view: &ClusterView, node: u64) -> usize {
+fn load(view: &ClusterView, node: NodeId) -> usize {
     let replicas = view.topology.shards.iter().flat_map(|shard| &shard.replicas);
-    replicas.filter(|replica| replica.node == node).count()
+    replicas.filter(|replica| replica.node() == node).count()
 }
 
 /// Bytes of a shard's data.
 pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
-    let status = |r: &v1::ReplicaInfo| view.status(r.node, shard.id, r.raft_id);
+    let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
     shard.replicas.iter().filter_map(status).map(|status| status.used_memory).max().unwrap_or(0)
 }
 
 /// What a node has too little of for so many bytes more.
 fn lacks_room(view: &ClusterView, node: &v1::NodeInfo, needed: u64) -> Option<&'static str> {
-    let known = view.nodes.get(&node.id)?;
+    let known = view.nodes.get(&node.id())?;
     if known.short_of_room || known.disk_left_bytes < DISK_PER_DATA * needed {
         return Some("disk");
     }
-    let shares = |id: u64| {
-        let info = view.topology.nodes.iter().find(|info| info.id == id);
+    let shares = |id: NodeId| {
+        let info = view.topology.nodes.iter().find(|info| info.id() == id);
         info.is_some_and(|info| info.memory_pool == node.memory_pool)
     };
     // Also what is on its way there.
@@ -160,7 +161,8 @@ fn lacks_room(view: &ClusterView, node: &v1::NodeInfo, needed: u64) -> Option<&'
         .shards
         .iter()
         .map(|shard| {
-            let there = shard.replicas.iter().filter(|replica| shares(replica.node)).count() as u64;
+            let there =
+                shard.replicas.iter().filter(|replica| shares(replica.node())).count() as u64;
             there * size(view, shard)
         })
         .sum();
@@ -202,7 +204,7 @@ mod tests {
     }
 
     fn instead_of(view: &ClusterView, raft_id: u64) -> Result<u64, String> {
-        choose(view, &view.topology.shards[0], Some(raft_id))
+        choose(view, &view.topology.shards[0], Some(RaftId(raft_id))).map(|node| node.0)
     }
 
     #[test]
@@ -215,7 +217,7 @@ mod tests {
     #[test]
     fn a_node_without_room_gets_nothing() {
         let mut view = with_spares(&["c", "c"]);
-        view.nodes.get_mut(&5).unwrap().disk_left_bytes = 199 * MIB;
+        view.nodes.get_mut(&NodeId(5)).unwrap().disk_left_bytes = 199 * MIB;
         assert_eq!(instead_of(&view, 13), Ok(4));
         topology_mut(&mut view).nodes[3].memory_bytes = 120 * MIB;
         let refused = instead_of(&view, 13).unwrap_err();
@@ -246,7 +248,11 @@ mod tests {
     #[test]
     fn one_copy_at_a_time_leaves_a_node_and_two_come() {
         let mut traffic = Traffic::default();
-        assert!(traffic.begin(1, 4) && !traffic.begin(1, 5));
-        assert!(traffic.begin(2, 4) && !traffic.begin(3, 4) && traffic.begin(3, 5));
+        assert!(traffic.begin(NodeId(1), NodeId(4)) && !traffic.begin(NodeId(1), NodeId(5)));
+        assert!(
+            traffic.begin(NodeId(2), NodeId(4))
+                && !traffic.begin(NodeId(3), NodeId(4))
+                && traffic.begin(NodeId(3), NodeId(5))
+        );
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub struct NodeView {
 /// A process was replaced by a new one of the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restarted {
-    pub node: u64,
+    pub node: NodeId,
     /// When the former process was last heard.
     pub last_alive: Duration,
 }
@@ -55,14 +56,14 @@ pub struct Restarted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Primary {
     pub term: u64,
-    pub node: u64,
+    pub node: NodeId,
 }
 
 /// The whole picture.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
     pub topology: Arc<v1::Topology>,
-    pub nodes: BTreeMap<u64, NodeView>,
+    pub nodes: BTreeMap<NodeId, NodeView>,
     pub audits: Audits,
 }
 
@@ -98,17 +99,18 @@ impl ClusterView {
             return;
         }
         self.topology = Arc::clone(topology);
-        self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id == *id));
+        self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id() == *id));
         for node in &topology.nodes {
-            self.nodes.entry(node.id).or_insert_with(|| NodeView::unheard(now));
+            self.nodes.entry(node.id()).or_insert_with(|| NodeView::unheard(now));
         }
     }
 
     /// Takes a heartbeat's answer.
     pub fn heartbeat(&mut self, now: Duration, reply: v1::HeartbeatReply) -> Option<Restarted> {
-        let former = self.nodes.get(&reply.node);
+        let former = self.nodes.get(&NodeId(reply.node));
         let restarted = former.filter(|n| n.incarnation != 0 && n.incarnation != reply.incarnation);
-        let restarted = restarted.map(|n| Restarted { node: reply.node, last_alive: n.last_reply });
+        let restarted =
+            restarted.map(|n| Restarted { node: NodeId(reply.node), last_alive: n.last_reply });
         let verdict = former.map_or(Verdict::Unknown, |n| n.verdict);
         reply.replicas.iter().for_each(|status| self.audits.hear(status));
         let view = NodeView {
@@ -125,14 +127,14 @@ impl ClusterView {
             level: reply.level,
             replicas: reply.replicas,
         };
-        self.nodes.insert(reply.node, view);
+        self.nodes.insert(NodeId(reply.node), view);
         restarted
     }
 
     /// A node says that its replica serves; the next heartbeat would say so too.
-    pub fn primary_reported(&mut self, shard: u32, primary: Primary) {
+    pub fn primary_reported(&mut self, shard: ShardId, primary: Primary) {
         let Some(node) = self.nodes.get_mut(&primary.node) else { return };
-        let Some(status) = node.replicas.iter_mut().find(|r| r.shard == shard) else { return };
+        let Some(status) = node.replicas.iter_mut().find(|r| r.shard() == shard) else { return };
         if status.term <= primary.term {
             status.term = primary.term;
             status.role = v1::RaftRole::Leader.into();
@@ -141,16 +143,16 @@ impl ClusterView {
         }
     }
 
-    pub fn shard(&self, id: u32) -> Option<&v1::ShardInfo> {
-        self.topology.shards.iter().find(|s| s.id == id)
+    pub fn shard(&self, id: ShardId) -> Option<&v1::ShardInfo> {
+        self.topology.shards.iter().find(|s| s.id() == id)
     }
 
     /// How many voters have nearly all that the primary has; 0 without a primary.
     pub fn copies(&self, shard: &v1::ShardInfo) -> usize {
         /// Some hundred milliseconds of a busy shard.
         const LAG_ENTRIES_MAX: u64 = 10_000;
-        let Some(primary) = self.serving(shard.id) else { return 0 };
-        let committed = self.live_voters(shard).find(|(replica, _)| replica.node == primary.node);
+        let Some(primary) = self.serving(shard.id()) else { return 0 };
+        let committed = self.live_voters(shard).find(|(replica, _)| replica.node() == primary.node);
         let wanted = committed.map_or(0, |(_, status)| status.commit_index);
         let has_it = |status: &v1::ReplicaStatus| status.applied_index + LAG_ENTRIES_MAX >= wanted;
         self.live_voters(shard).filter(|(_, status)| has_it(status)).count()
@@ -163,7 +165,7 @@ impl ClusterView {
         };
         let answers = |owner: &&v1::NodeInfo| {
             let same_folder = owner.instance == newcomer.instance;
-            let seen = self.nodes.get(&owner.id).filter(|seen| seen.incarnation != 0);
+            let seen = self.nodes.get(&NodeId(owner.id)).filter(|seen| seen.incarnation != 0);
             seen.is_some_and(|seen| {
                 !(same_folder && seen.incarnation == newcomer.incarnation)
                     && now < seen.last_reply + ANSWERS_WITHIN
@@ -177,7 +179,7 @@ impl ClusterView {
     }
 
     /// Whether a node was heard within the last seconds, or has only just come, and is not known to have ended.
-    pub fn answers(&self, now: Duration, node: u64) -> bool {
+    pub fn answers(&self, now: Duration, node: NodeId) -> bool {
         let ended = Verdict::ObjectivelyDown { hard: true };
         let seen = self.nodes.get(&node).filter(|seen| seen.verdict != ended);
         seen.is_some_and(|seen| now < seen.last_reply + SILENT_AFTER)
@@ -185,71 +187,79 @@ impl ClusterView {
 
     /// Heard of, and not known to be down or gone for good. (Nobody watches a node that is gone, so nobody finds it
     /// down.)
-    pub fn is_live(&self, node: u64) -> bool {
-        let is_gone = |n: &v1::NodeInfo| n.id == node && n.heartbeat_addr.is_empty();
+    pub fn is_live(&self, node: NodeId) -> bool {
+        let is_gone = |n: &v1::NodeInfo| n.id() == node && n.heartbeat_addr.is_empty();
         self.nodes.get(&node).is_some_and(|n| !n.verdict.is_down())
             && !self.topology.nodes.iter().any(is_gone)
     }
 
-    pub fn has_wrong_clock(&self, node: u64) -> bool {
+    pub fn has_wrong_clock(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(NodeView::has_wrong_clock)
     }
 
-    pub fn verdict(&self, node: u64) -> Verdict {
+    pub fn verdict(&self, node: NodeId) -> Verdict {
         self.nodes.get(&node).map_or(Verdict::Unknown, |n| n.verdict)
     }
 
     /// The last status of a replica, of a live node or a dead one.
-    pub fn status(&self, node: u64, shard: u32, raft_id: u64) -> Option<&v1::ReplicaStatus> {
+    pub fn status(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        raft_id: RaftId,
+    ) -> Option<&v1::ReplicaStatus> {
         let replicas = &self.nodes.get(&node)?.replicas;
-        replicas.iter().find(|r| r.shard == shard && r.raft_id == raft_id)
+        replicas.iter().find(|r| r.shard() == shard && r.raft_id() == raft_id)
     }
 
     /// The primary that serves as far as live nodes say: the greatest term.
-    pub fn serving(&self, shard: u32) -> Option<Primary> {
+    pub fn serving(&self, shard: ShardId) -> Option<Primary> {
         self.leaders(shard).filter(|(p, s)| s.serving && self.is_live(p.node)).map(|(p, _)| p).max()
     }
 
     /// Who leads or last led the shard: heartbeats first, the record second.
-    pub fn last_primary(&self, shard: u32) -> Option<Primary> {
+    pub fn last_primary(&self, shard: ShardId) -> Option<Primary> {
         let recorded = self.shard(shard).filter(|s| s.primary_node != 0);
-        let recorded = recorded.map(|s| Primary { term: s.term, node: s.primary_node });
+        let recorded = recorded.map(|s| Primary { term: s.term, node: s.primary_node() });
         self.leaders(shard).map(|(p, _)| p).chain(recorded).max()
     }
 
     /// Replicas whose state is not what it should be, as far as live nodes say.
     pub fn difference(&self, shard: &v1::ShardInfo) -> Option<Difference> {
-        let primary = self.serving(shard.id)?.node;
-        let live: Vec<u64> = self.live_voters(shard).map(|(replica, _)| replica.raft_id).collect();
-        let primary = shard.replicas.iter().find(|r| r.node == primary)?.raft_id;
-        let known = live.contains(&primary);
-        known.then(|| self.audits.difference(shard.id, &live, primary)).flatten()
+        let primary = self.serving(shard.id())?.node;
+        let live: Vec<RaftId> =
+            self.live_voters(shard).map(|(replica, _)| replica.raft_id()).collect();
+        let primary = shard.replicas.iter().find(|r| r.node() == primary)?.raft_id;
+        let known = live.contains(&RaftId(primary));
+        known.then(|| self.audits.difference(shard.id(), &live, RaftId(primary))).flatten()
     }
 
-    fn leaders(&self, shard: u32) -> impl Iterator<Item = (Primary, &v1::ReplicaStatus)> {
+    fn leaders(&self, shard: ShardId) -> impl Iterator<Item = (Primary, &v1::ReplicaStatus)> {
         let members = self.shard(shard).map_or(&[][..], |s| &s.replicas);
         members.iter().filter_map(move |member| {
-            let status = self.status(member.node, shard, member.raft_id)?;
+            let status = self.status(NodeId(member.node), shard, RaftId(member.raft_id))?;
             let leads = status.role() == v1::RaftRole::Leader;
-            leads.then_some((Primary { term: status.term, node: member.node }, status))
+            leads.then_some((Primary { term: status.term, node: NodeId(member.node) }, status))
         })
     }
 
     /// Whether a replica of any shard is placed there, or still leaves it.
-    pub fn hosts(&self, node: u64) -> bool {
-        self.topology.shards.iter().flat_map(|shard| &shard.replicas).any(|r| r.node == node)
+    pub fn hosts(&self, node: NodeId) -> bool {
+        self.topology.shards.iter().flat_map(|shard| &shard.replicas).any(|r| r.node() == node)
     }
 
     /// A replica that lives and lacks little of what its primary has committed.
     pub fn has_caught_up(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-        let Some(primary) = self.serving(shard.id) else { return false };
-        let leader = shard.replicas.iter().find(|r| r.node == primary.node);
-        let leader = leader.and_then(|r| self.status(r.node, shard.id, r.raft_id));
-        let status = self.status(replica.node, shard.id, replica.raft_id);
-        status.filter(|_| self.is_live(replica.node)).zip(leader).is_some_and(|(status, leader)| {
-            status.applied_index > 0
-                && status.applied_index + LAG_ENTRIES_MAX >= leader.commit_index
-        })
+        let Some(primary) = self.serving(shard.id()) else { return false };
+        let leader = shard.replicas.iter().find(|r| r.node() == primary.node);
+        let leader = leader.and_then(|r| self.status(r.node(), shard.id(), r.raft_id()));
+        let status = self.status(replica.node(), shard.id(), replica.raft_id());
+        status.filter(|_| self.is_live(replica.node())).zip(leader).is_some_and(
+            |(status, leader)| {
+                status.applied_index > 0
+                    && status.applied_index + LAG_ENTRIES_MAX >= leader.commit_index
+            },
+        )
     }
 
     /// The shard's recorded voters and the statuses of those on live nodes, but for those that take part
@@ -261,8 +271,10 @@ impl ClusterView {
         let votes = [v1::ReplicaRole::Voter, v1::ReplicaRole::Leaving];
         let voters = shard.replicas.iter().filter(move |r| votes.contains(&r.role()));
         voters
-            .filter(|r| self.is_live(r.node))
-            .filter_map(|r| self.status(r.node, shard.id, r.raft_id).map(|status| (r, status)))
+            .filter(|r| self.is_live(r.node()))
+            .filter_map(|r| {
+                self.status(r.node(), shard.id(), r.raft_id()).map(|status| (r, status))
+            })
             .filter(|(_, status)| !status.held)
     }
 }
@@ -343,11 +355,11 @@ pub(crate) mod testing {
     }
 
     pub(crate) fn verdict(view: &mut ClusterView, node: u64, verdict: Verdict) {
-        view.nodes.get_mut(&node).unwrap().verdict = verdict;
+        view.nodes.get_mut(&NodeId(node)).unwrap().verdict = verdict;
     }
 
     pub(crate) fn status_mut(view: &mut ClusterView, node: u64) -> &mut v1::ReplicaStatus {
-        &mut view.nodes.get_mut(&node).unwrap().replicas[0]
+        &mut view.nodes.get_mut(&NodeId(node)).unwrap().replicas[0]
     }
 
     pub(crate) fn topology_mut(view: &mut ClusterView) -> &mut v1::Topology {
@@ -367,38 +379,42 @@ mod tests {
         topology.version += 1;
         topology.nodes[0].heartbeat_addr.clear();
         verdict(&mut view, 1, Verdict::Unknown);
-        assert!(view.serving(SHARD).is_some());
+        assert!(view.serving(ShardId(SHARD)).is_some());
         view.adopt(ms(1100), &Arc::new(topology));
-        assert!(view.serving(SHARD).is_none());
+        assert!(view.serving(ShardId(SHARD)).is_none());
         view.heartbeat(ms(1100), reply(1));
-        assert!(view.serving(SHARD).is_none(), "an answer that comes late");
+        assert!(view.serving(ShardId(SHARD)).is_none(), "an answer that comes late");
     }
 
     #[test]
     fn a_node_that_has_ended_may_be_removed_at_once() {
         let mut view = three_nodes();
         verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: false });
-        assert!(view.answers(ms(1100), 1), "a pause");
+        assert!(view.answers(ms(1100), NodeId(1)), "a pause");
         verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
-        assert!(!view.answers(ms(1100), 1));
+        assert!(!view.answers(ms(1100), NodeId(1)));
     }
 
     #[test]
     fn heartbeats_are_believed_before_the_record() {
         let mut view = three_nodes();
-        assert_eq!(view.last_primary(SHARD), Some(Primary { term: 5, node: 1 }));
+        assert_eq!(view.last_primary(ShardId(SHARD)), Some(Primary { term: 5, node: NodeId(1) }));
         status_mut(&mut view, 2).role = v1::RaftRole::Leader.into();
         status_mut(&mut view, 2).term = 6;
-        assert_eq!(view.last_primary(SHARD), Some(Primary { term: 6, node: 2 }));
-        assert_eq!(view.serving(SHARD), Some(Primary { term: 5, node: 1 }), "2 does not serve yet");
+        assert_eq!(view.last_primary(ShardId(SHARD)), Some(Primary { term: 6, node: NodeId(2) }));
+        assert_eq!(
+            view.serving(ShardId(SHARD)),
+            Some(Primary { term: 5, node: NodeId(1) }),
+            "2 does not serve yet"
+        );
     }
 
     #[test]
     fn a_dead_node_serves_nothing_but_was_the_last_primary() {
         let mut view = three_nodes();
         verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
-        assert_eq!(view.serving(SHARD), None);
-        assert_eq!(view.last_primary(SHARD), Some(Primary { term: 5, node: 1 }));
+        assert_eq!(view.serving(ShardId(SHARD)), None);
+        assert_eq!(view.last_primary(ShardId(SHARD)), Some(Primary { term: 5, node: NodeId(1) }));
     }
 
     #[test]
@@ -423,7 +439,7 @@ mod tests {
         let mut view = three_nodes();
         let mut again = reply(1);
         again.incarnation = 101;
-        let restarted = Restarted { node: 1, last_alive: ms(1000) };
+        let restarted = Restarted { node: NodeId(1), last_alive: ms(1000) };
         assert_eq!(view.heartbeat(ms(1200), again), Some(restarted));
         assert_eq!(view.heartbeat(ms(1300), reply(2)), None);
     }
