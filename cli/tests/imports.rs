@@ -62,18 +62,6 @@ impl Import {
     }
 }
 
-/// `compare` finds no difference, at the latest when what is still on its way has come.
-async fn equal(cluster: &Cluster, redis: &Redis) {
-    let begun = Instant::now();
-    loop {
-        let compared = run(&cluster.folder, &["compare", &redis.uri, "--full"]).await;
-        if compared.status.success() {
-            return;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{compared:?}");
-    }
-}
-
 /// Where the source's stream ends now.
 async fn end_of(source: &mut Connection) -> u64 {
     let info = texts(&call(source, &["INFO", "replication"]).await).remove(0);
@@ -121,7 +109,7 @@ async fn write(source: &mut Connection, round: usize) {
         call(source, &["RPOPLPUSH", &a, &b]).await;
         call(source, &["SMOVE", &set, "set:9", &value]).await;
     }
-    call(source, &["SET", "session", &value, "EX", "100"]).await;
+    call(source, &["SET", "session", &value, "EX", "10000"]).await;
     call(source, &["MULTI"]).await;
     call(source, &["APPEND", "text", &value]).await;
     call(source, &["HINCRBY", "hash", &counter, "2"]).await;
@@ -161,7 +149,7 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
         write(&mut source, round).await;
     }
     catch_up(&cluster, &mut import, &mut source).await;
-    equal(&cluster, &redis).await;
+    json(&cluster.folder, &["compare", &redis.uri, "--full"]).await;
 
     let finished = json(&cluster.folder, &["import", "finish"]).await;
     assert_eq!(finished["finished"], true);

@@ -2,8 +2,8 @@
 //! moments at which they expire.
 
 use super::control::Control;
-use super::lanes::OWN;
 use super::live::Live;
+use super::marks::OWN;
 use super::route::LATER_MS;
 use super::source::Source;
 use super::state::{self, Phase, State};

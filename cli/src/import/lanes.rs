@@ -1,43 +1,18 @@
 //! In which order the source's commands go to the cluster, and how far everything is done.
 //!
 //! Commands of one slot go one transaction after the other, each with its place in the source's stream: the key
-//! [`mark`] of the slot holds it afterwards. So when a connection breaks and it is not known what became of a
+//! [`mark`](super::marks::mark) of the slot holds it afterwards. So when a connection breaks and it is not known what became of a
 //! transaction, the mark tells; and what is begun again after a restart skips what is done. Transactions of
 //! different slots run at the same time.
 
+use super::marks::Marks;
 use super::stream::Command;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::LazyLock;
 
 /// Of one transaction. Larger ones hold up others of their shard for longer.
 const COMMANDS_MAX: usize = 500;
 const BYTES_MAX: usize = 256 * 1024;
-
-/// Words that put a key into each slot, as its tag.
-static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    let mut tags = vec![None; usize::from(SLOT_COUNT)];
-    let mut missing = tags.len();
-    for word in 0.. {
-        let tag = &mut tags[Slot::of_key(word.to_string().as_bytes()).index()];
-        if tag.is_none() {
-            *tag = Some(word);
-            missing -= 1;
-            if missing == 0 {
-                break;
-            }
-        }
-    }
-    tags.into_iter().flatten().collect()
-});
-
-/// How keys of the import itself begin.
-pub(super) const OWN: &str = "holdfast:import";
-
-/// The key that says how far a slot is.
-pub(super) fn mark(slot: Slot) -> String {
-    format!("{OWN}:{{{}}}", TAGS[slot.index()])
-}
 
 /// Commands that are executed together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +47,8 @@ pub(super) struct Lanes {
     open: BTreeMap<u64, (Place, usize)>,
     /// Where everything taken ends.
     taken: Place,
+    /// What an earlier process has executed: a slot may be any number of transactions ahead of the saved place.
+    executed: Marks,
     bytes: usize,
 }
 
@@ -87,7 +64,12 @@ impl Lanes {
     pub(super) fn new(from: Place) -> Self {
         let lanes = (0..SLOT_COUNT).map(|_| Lane::default()).collect();
         let (ready, open) = (VecDeque::new(), BTreeMap::new());
-        Self { lanes, ready, open, taken: from, bytes: 0 }
+        Self { lanes, ready, open, taken: from, executed: Marks::new(), bytes: 0 }
+    }
+
+    /// The same where an earlier process has left these marks.
+    pub(super) fn resumed(from: Place, executed: Marks) -> Self {
+        Self { executed, ..Self::new(from) }
     }
 
     /// Takes a unit that ends at `end`, as far as its commands have slots.
@@ -95,6 +77,9 @@ impl Lanes {
         let begin = std::mem::replace(&mut self.taken, end);
         let mut parts: BTreeMap<(Slot, u32), Vec<Command>> = BTreeMap::new();
         for (slot, database, command) in commands {
+            if self.executed.get(&(slot, database)).is_some_and(|mark| end.offset <= *mark) {
+                continue;
+            }
             self.bytes += size(&command);
             parts.entry((slot, database)).or_default().push(command);
         }
@@ -177,13 +162,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    #[test]
-    fn every_slot_has_a_mark() {
-        for slot in (0..SLOT_COUNT).filter_map(Slot::new) {
-            assert_eq!(Slot::of_key(mark(slot).as_bytes()), slot);
-        }
-    }
-
     fn slot(number: u16) -> Slot {
         Slot::new(number).unwrap()
     }
@@ -214,6 +192,22 @@ mod tests {
         lanes.done(slot(1));
         assert!(lanes.is_idle() && lanes.bytes() == 0);
         assert_eq!(lanes.place(), place(50));
+    }
+
+    #[test]
+    fn a_restart_skips_all_that_a_slot_has_executed() {
+        let place = |offset| Place { offset, database: 0 };
+        let mut lanes = Lanes::resumed(place(0), [((slot(1), 0), 6), ((slot(1), 3), 5)].into());
+        // Databases take turns, so each unit is a transaction of its own.
+        for (end, database) in (1..=8).zip([3, 0].into_iter().cycle()) {
+            lanes.add(place(end), vec![(slot(1), database, command("INCR a"))]);
+        }
+        let mut sent = Vec::new();
+        while let Some(transaction) = lanes.next_transaction() {
+            sent.extend(ends(&transaction));
+            lanes.done(slot(1));
+        }
+        assert_eq!((sent, lanes.place()), (vec![7, 8], place(8)));
     }
 
     proptest! {

@@ -6,7 +6,8 @@
 
 use super::control::Control;
 use super::file::{self, Options};
-use super::lanes::{Lanes, OWN, Place};
+use super::lanes::{Lanes, Place};
+use super::marks::{self, OWN};
 use super::route::{LATER_MS, Refused, Step, route};
 use super::scratch::{self, Scratch};
 use super::sender::{FENCE, Sender};
@@ -22,7 +23,7 @@ use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
 use holdfast_proto::slot::Slot;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,9 +66,8 @@ pub(super) struct Live {
     lanes: Lanes,
     idle: Vec<Sender>,
     busy: JoinSet<anyhow::Result<(Sender, Vec<Slot>)>>,
-    /// It was begun by an earlier process: a slot's mark must be looked at before its first transaction.
+    /// It was begun by an earlier process: the journal may have the first unit.
     resumed: bool,
-    seen: HashSet<(Slot, u32)>,
     /// Waits until the lanes are empty.
     alone: Option<Unit>,
     saved: Instant,
@@ -86,6 +86,7 @@ impl Live {
         let epoch = spool.begin()?;
         let shared = Shared::new(spool);
         let resumed = state.phase == Phase::Following;
+        let executed = marks::read(&mut control, plan.databases).await?;
         let known = resumed.then(|| state.known());
         shared.done.store(state.place.offset, Ordering::Relaxed);
         shared.received.store(state.place.offset, Ordering::Relaxed);
@@ -106,11 +107,10 @@ impl Live {
             link: tokio::spawn(link.run()),
             stream: StreamReader::new(state.place.offset, state.place.database),
             epoch,
-            lanes: Lanes::new(state.place),
+            lanes: Lanes::resumed(state.place, executed),
             idle: idle.collect(),
             busy: JoinSet::new(),
             resumed,
-            seen: HashSet::new(),
             alone: None,
             saved: Instant::now(),
             level: Instant::now(),
@@ -219,11 +219,7 @@ impl Live {
             if group.is_empty() {
                 return self.idle.push(sender);
             }
-            let mut check = false;
-            for transaction in &group {
-                check |= self.resumed && self.seen.insert((transaction.slot, transaction.database));
-            }
-            self.busy.spawn(sender.send(group, check));
+            self.busy.spawn(sender.send(group));
         }
     }
 

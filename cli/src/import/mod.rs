@@ -6,6 +6,7 @@ mod file;
 mod finish;
 mod lanes;
 mod live;
+mod marks;
 mod route;
 mod scratch;
 mod sender;
@@ -222,7 +223,7 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
             _ => tokio::time::sleep(LOOK_EVERY).await,
         }
     };
-    control.call(0, &["DEL", lanes::OWN]).await?;
+    control.call(0, &["DEL", marks::OWN]).await?;
     if cluster.json {
         say!("{}", serde_json::json!({ "finished": true, "note": state.note }));
     } else {

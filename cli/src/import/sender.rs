@@ -1,6 +1,7 @@
 //! Transactions on their way to the cluster: each is executed once, whatever breaks.
 
-use super::lanes::{Part, Transaction, mark};
+use super::lanes::{Part, Transaction};
+use super::marks::mark;
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, anyhow};
@@ -34,14 +35,13 @@ impl Sender {
         Self { target, number, connection: None }
     }
 
-    /// Has everything executed, and returns the slots. `check`: some of it may have been executed before.
+    /// Has everything executed, and returns the slots.
     pub(super) async fn send(
         mut self,
         transactions: Vec<Transaction>,
-        mut check: bool,
     ) -> anyhow::Result<(Self, Vec<Slot>)> {
         let slots = transactions.iter().map(|transaction| transaction.slot).collect();
-        let mut left = transactions;
+        let (mut left, mut check) = (transactions, false);
         loop {
             if check {
                 match self.drop_executed(&mut left).await {

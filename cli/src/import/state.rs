@@ -1,7 +1,8 @@
 //! What an import keeps in the cluster that it fills: whose it is, how far it is, and what others want of it.
 
 use super::control::Control;
-use super::lanes::{OWN, Place};
+use super::lanes::Place;
+use super::marks::OWN;
 use super::source::Known;
 use anyhow::Context;
 use std::collections::BTreeMap;
