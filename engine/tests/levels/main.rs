@@ -148,8 +148,13 @@ fn recorded_logs_give_the_same_states_and_answers() {
         if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LEVEL.to_string()) {
             record::write(&folder());
         }
-        // Until the first level is recorded there is nothing to keep.
-        let Ok(files) = fs::read_dir(folder()) else { return };
+        for earlier in 1..LEVEL {
+            assert!(
+                folder().join(format!("level-{earlier}-1.log")).exists(),
+                "level {earlier} is not recorded"
+            );
+        }
+        let files = fs::read_dir(folder()).unwrap();
         let logs = files.map(|file| file.unwrap().path());
         for path in logs.filter(|path| path.extension().is_some_and(|kind| kind == "log")) {
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
