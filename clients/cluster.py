@@ -29,6 +29,7 @@ uris = None
 ca = None
 host = None
 port = None
+plain_port = None
 password = None
 
 
@@ -58,13 +59,15 @@ def free_range(count, among=None):
 
 @contextlib.contextmanager
 def running(program, data):
-    global binary, folder, uri, uris, ca, host, port, password
+    global binary, folder, uri, uris, ca, host, port, plain_port, password
     binary, folder = program, data
     log = data / "up.log"
+    port = free_range(2 * PROXIES)
+    plain_port = port + PROXIES
     with open(log, "wb") as out:
         process = subprocess.Popen(
             [binary, "up", "--data-dir", data, "--shards", str(SHARDS), "--no-status",
-             "--proxies", str(PROXIES), "--port", str(free_range(PROXIES)),
+             "--proxies", str(PROXIES), "--port", str(port), "--plain-port", str(plain_port),
              "--internal-port", str(free_range(INTERNAL_PORTS, range(20000, 32000, INTERNAL_PORTS)))],
             stdout=out, stderr=subprocess.STDOUT)
     try:

@@ -4,7 +4,8 @@ import contextlib
 import time
 import unittest
 
-from resp import Error, Holdfast, reference
+import cluster
+from resp import Connection, Error, Holdfast, reference
 
 
 def until(check, seconds=10):
@@ -420,6 +421,32 @@ class Small(Servers):
                 ]
 
         self.same(program)
+
+
+class BeyondTheReference(unittest.TestCase):
+    """Where Debian's Redis 7.0, which is no cluster, cannot be the judge."""
+
+    def test_cluster_clients_are_told_the_port_of_their_kind(self):
+        plain = Connection((cluster.host, cluster.plain_port), password=cluster.password)
+        for client, port in (plain, cluster.plain_port), (Holdfast().connect(0), cluster.port):
+            with client:
+                self.assertEqual(client("CLUSTER SLOTS")[0][2][1], port)
+                self.assertIn(f":{port}@", client("CLUSTER NODES"))
+                self.assertIn(port, client("CLUSTER SHARDS")[0][3][0])
+
+    def test_blocking_commands_in_scripts_do_not_wait(self):
+        with Holdfast().connect() as client:
+            client("DEL jobs")
+            client("RPUSH jobs one")
+            pop = ["EVAL", "return redis.call('BLPOP', KEYS[1], 0)", 1, "jobs"]
+            self.assertEqual([client(*pop), client(*pop)], [["jobs", "one"], None])
+
+    def test_who_publishes_to_itself_hears_it_after_the_reply(self):
+        with Holdfast().connect(resp3=True) as client:
+            client.send("SUBSCRIBE own")
+            client.pushes(1)
+            client.send("PUBLISH own m")
+            self.assertEqual([client.read(), client.read()], [1, ["message", "own", "m"]])
 
 
 if __name__ == "__main__":
