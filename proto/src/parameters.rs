@@ -171,6 +171,8 @@ settings! {
     /// From how many milliseconds on the latency monitor notes a command; 0: none.
     latency_monitor_threshold: u64 =
         cluster("latency-monitor-threshold", Integer(0, LONG_MAX), "0");
+    /// Whether primaries count time and traffic by slot, for `CLUSTER SLOT-STATS`.
+    cluster_slot_stats_enabled: bool = cluster("cluster-slot-stats-enabled", Kind::Bool, "no");
     /// Whether INFO shows how long commands take.
     latency_tracking: bool = cluster("latency-tracking", Kind::Bool, "yes");
     latency_tracking_info_percentiles: Vec<f64> =

@@ -5,7 +5,8 @@
 //! * `PUBSUB …`: of all workers, as far as they are linked to this node;
 //! * `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: of database 0, as in a Redis
 //!   cluster; keys whose time has come count until they are deleted;
-//! * `CLUSTER SLOT-STATS`: the slots that have keys in database 0, each followed by how many;
+//! * `CLUSTER SLOT-STATS`: the slots that have keys in database 0, each followed by how many; then an array for
+//!   each of [`super::SlotUsage::rows`];
 //! * `MEMORY STATS`: a map (RESP2: flat array) of names and integers of this replica.
 //!
 //! They are sent as reads and answered by the primary.
@@ -144,10 +145,14 @@ impl Executor {
             }
             NodeCommand::SlotSizes => {
                 let sizes: Vec<_> = self.engine.slot_sizes(0).collect();
-                encode::array(&mut reply, sizes.len() * 2);
+                encode::array(&mut reply, sizes.len() * 2 + self.slot_usage.rows().count());
                 for (slot, keys) in sizes {
                     encode::integer(&mut reply, slot as i64);
                     encode::integer(&mut reply, keys as i64);
+                }
+                for row in self.slot_usage.rows() {
+                    encode::array(&mut reply, row.len());
+                    row.iter().for_each(|number| encode::integer(&mut reply, *number as i64));
                 }
             }
             NodeCommand::Wrong(text) => encode::error(&mut reply, text),

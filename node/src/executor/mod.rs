@@ -12,6 +12,7 @@ mod info;
 mod memory;
 mod publish;
 mod reads;
+mod slot_usage;
 mod slowlog;
 mod tracking;
 mod trials;
@@ -42,6 +43,7 @@ use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use memory::MemoryLimit;
 use reads::Reads;
+use slot_usage::SlotUsage;
 use slowlog::Slowlog;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -92,6 +94,7 @@ pub(crate) struct Executor {
     audits: Audits,
     memory: MemoryLimit,
     slowlog: Slowlog,
+    slot_usage: SlotUsage,
     checkpoint: CheckpointJob,
     settings: ClusterSettings,
     /// `notify-keyspace-events`, as far as anybody can hear of them.
@@ -131,6 +134,7 @@ impl Executor {
             audits: Audits::default(),
             memory: MemoryLimit::default(),
             slowlog: Slowlog::default(),
+            slot_usage: SlotUsage::default(),
             settings: ClusterSettings::default(),
             events: EventClasses::default(),
             limits: EncodingLimits::default(),
@@ -352,6 +356,7 @@ impl Executor {
             };
             at = end;
             let answer = self.outcomes.completions.len();
+            let (begun, replied) = (clock, self.outcomes.buf.len());
             self.mark.record(position);
             if treatment.refuses(position) {
                 let place = Place { index: entry.index, record: position };
@@ -377,6 +382,12 @@ impl Executor {
                 let answer = self.outcomes.completions.get(answer);
                 let request = (header.worker, header.tag);
                 clock = self.slowlog.observe_write(clock, body, request, answer);
+            } else {
+                clock = clock::instant();
+            }
+            if header.worker != WorkerId::SHARD {
+                self.slot_usage.command(header.slot, body.len(), || clock - begun);
+                self.slot_usage.reply(header.slot, self.outcomes.buf.len() - replied);
             }
         }
         // What ends the process from here on is no record's fault alone; and some may be answered.
@@ -478,6 +489,7 @@ impl Executor {
             );
         }
         self.slowlog.configure(&self.settings);
+        self.slot_usage.enable(self.settings.cluster_slot_stats_enabled);
         self.checkpoint.configure(spec);
         self.configure_memory(spec.shards);
         self.limits = EncodingLimits::of_settings(&self.settings);

@@ -664,8 +664,15 @@ impl WorkerCore {
         self.stats.clients_cut = self.clients.budget.cut;
         self.stats.slow_clients_cut = self.clients.output_limits.cut;
         self.tracking.count(&mut self.stats);
-        self.stats.clients_blocked =
-            self.clients.iter().filter(|(_, client)| client.is_blocked()).count();
+        let stats = &mut self.stats;
+        (stats.clients_blocked, stats.clients_subscribed) = (0, 0);
+        (stats.clients_watching, stats.watched_keys) = (0, 0);
+        for (_, client) in self.clients.iter() {
+            stats.clients_blocked += usize::from(client.is_blocked());
+            stats.clients_subscribed += usize::from(client.is_subscriber());
+            stats.clients_watching += usize::from(client.watched_keys() > 0);
+            stats.watched_keys += client.watched_keys();
+        }
         &self.stats
     }
 

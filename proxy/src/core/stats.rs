@@ -56,6 +56,10 @@ pub struct Stats {
     /// Most clients of the whole proxy.
     pub clients_max: usize,
     pub clients_blocked: usize,
+    pub clients_subscribed: usize,
+    /// Clients that WATCH, and their keys: one that two clients watch counts twice.
+    pub clients_watching: usize,
+    pub watched_keys: usize,
     /// Cut off because all clients together held too much, and they most.
     pub clients_cut: u64,
     /// Clients with CLIENT TRACKING on, keys and pairs of key and client remembered for them, and
@@ -190,6 +194,9 @@ impl Stats {
         self.clients += other.clients;
         self.clients_max = self.clients_max.max(other.clients_max);
         self.clients_blocked += other.clients_blocked;
+        self.clients_subscribed += other.clients_subscribed;
+        self.clients_watching += other.clients_watching;
+        self.watched_keys += other.watched_keys;
         self.clients_cut += other.clients_cut;
         self.tracking_clients += other.tracking_clients;
         self.tracking_keys += other.tracking_keys;

@@ -215,6 +215,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn watched_keys(&self) -> usize {
+        self.watches.as_ref().map_or(0, |watches| watches.list.len())
+    }
+
     /// The last write to a shard, if it is remembered.
     pub(crate) fn last_write(&self, shard: ShardIndex) -> Handle {
         self.last_writes

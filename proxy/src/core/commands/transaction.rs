@@ -16,7 +16,7 @@ use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holdfast_proto::command::{self, flag};
+use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{ReadOp, RecordOp, Watch, flags};
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::slot::Slot;
@@ -99,10 +99,19 @@ enum Part {
 }
 
 impl WorkerCore {
+    /// Redis lets the transaction go on, Valkey aborts it.
+    fn refuse_nested(&mut self, index: ClientIndex, name: &str, text: &str) {
+        if self.settings.compatibility != Edition::Valkey {
+            return self.reply_error(index, text);
+        }
+        let text = format!("ERR Command '{name}' not allowed inside a transaction");
+        self.reject(index, stats::NO_COMMAND, &text);
+    }
+
     pub(crate) fn handle_multi(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.transaction.is_some() {
-            return self.reply_error(index, respond::NESTED_MULTI);
+            return self.refuse_nested(index, "multi", respond::NESTED_MULTI);
         }
         let users_version = self.users.version;
         client.transaction =
@@ -516,7 +525,7 @@ impl WorkerCore {
     ) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.transaction.is_some() {
-            return self.reply_error(index, respond::WATCH_INSIDE_MULTI);
+            return self.refuse_nested(index, "watch", respond::WATCH_INSIDE_MULTI);
         }
         let db = self.db_of(index);
         let (shard, slot) = match self.route(db, resolved.spec, &request) {

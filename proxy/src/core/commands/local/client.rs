@@ -7,6 +7,7 @@ use crate::core::commands::tracking;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
+use holdfast_proto::command::Edition;
 use holdfast_proto::frame::UnblockReason;
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -346,13 +347,17 @@ impl WorkerCore {
         let mut line = String::new();
         let command = client.last_command.map_or("NULL", |spec| spec.name);
         let multi = client.transaction.as_ref().map_or(-1, |t| t.len() as i64);
+        let watch = match self.settings.compatibility {
+            Edition::Redis72 => String::new(),
+            _ => format!(" watch={}", client.watched_keys()),
+        };
         let buffers = client.buffers();
         let multi_mem = client.transaction.as_ref().map_or(0, |t| t.len_bytes());
         // Writing to a String cannot fail.
         let _ = writeln!(
             line,
             "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
-             multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={multi_mem} rbs={} rbp={} obl={} \
+             multi={}{watch} qbuf={} qbuf-free={} argv-mem={} multi-mem={multi_mem} rbs={} rbp={} obl={} \
              oll={} omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
             client.id,
             client.addr,

@@ -32,7 +32,9 @@ impl WorkerCore {
     ) {
         let answer_here = match gather {
             Gather::Slowlog => wrong_slowlog(request),
-            Gather::SlotStats => slot_stats::wrong(request),
+            Gather::SlotStats => {
+                slot_stats::wrong(request, self.settings.cluster_slot_stats_enabled)
+            }
             Gather::Info | Gather::MemoryStats => None,
         };
         if let Some(answer) = answer_here {
@@ -70,7 +72,13 @@ impl WorkerCore {
             }
             Gather::SlotStats => {
                 let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
-                slot_stats::merge(request, parts, resp3, &mut out);
+                slot_stats::merge(
+                    request,
+                    parts,
+                    self.settings.cluster_slot_stats_enabled,
+                    resp3,
+                    &mut out,
+                );
             }
             Gather::Slowlog => merge_slowlog(request, parts, &mut out),
         }
@@ -162,6 +170,9 @@ impl WorkerCore {
             ("client_recent_max_output_buffer", "0".to_owned()),
             ("blocked_clients", blocked.to_string()),
             ("tracking_clients", stats.tracking_clients.to_string()),
+            ("pubsub_clients", stats.clients_subscribed.to_string()),
+            ("watching_clients", stats.clients_watching.to_string()),
+            ("total_watched_keys", stats.watched_keys.to_string()),
             ("clients_in_timeout_table", blocked.to_string()),
             ("total_blocking_keys", shards.sum("blocking_keys").to_string()),
             ("total_blocking_keys_on_nokey", "0".to_owned()),

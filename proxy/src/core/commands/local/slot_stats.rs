@@ -1,5 +1,4 @@
-//! CLUSTER SLOT-STATS: how many keys each slot has, asked of every shard. Other figures are not kept by slot, as in
-//! a Redis whose `cluster-slot-stats-enabled` is `no`.
+//! CLUSTER SLOT-STATS: what each slot holds and costs, asked of every shard.
 
 use super::{is_word, number};
 use bytes::{Bytes, BytesMut};
@@ -8,23 +7,31 @@ use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::SLOT_COUNT;
 use std::cmp::Reverse;
 
+const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
+
+/// Only keys are counted unless `cluster-slot-stats-enabled` is set.
+fn metrics(enabled: bool) -> &'static [&'static str] {
+    if enabled { &METRICS } else { &METRICS[..1] }
+}
+
 /// What a client wants to see.
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted {
     Range(u16, u16),
-    /// By the number of keys.
+    /// By one of [`METRICS`].
     Ordered {
+        metric: usize,
         descending: bool,
         limit: usize,
     },
 }
 
 impl Wanted {
-    fn parse(request: &RawRequest) -> Result<Self, String> {
+    fn parse(request: &RawRequest, enabled: bool) -> Result<Self, String> {
         let word = |at: usize, word: &str| is_word(request.arg(at), word);
         match request.len() {
             5 if word(2, "slotsrange") => Self::range(request),
-            4.. if word(2, "orderby") => Self::order(request),
+            4.. if word(2, "orderby") => Self::order(request, enabled),
             _ => Err("ERR unknown subcommand or wrong number of arguments for 'SLOT-STATS'. Try \
                       CLUSTER HELP."
                 .to_owned()),
@@ -45,10 +52,9 @@ impl Wanted {
         Ok(Self::Range(start, end))
     }
 
-    fn order(request: &RawRequest) -> Result<Self, String> {
-        if !is_word(request.arg(3), "key-count") {
-            return Err("ERR Unrecognized sort metric for ORDERBY.".to_owned());
-        }
+    fn order(request: &RawRequest, enabled: bool) -> Result<Self, String> {
+        let metric = metrics(enabled).iter().position(|name| is_word(request.arg(3), name));
+        let metric = metric.ok_or("ERR Unrecognized sort metric for ORDERBY.")?;
         let (mut limit, mut descending) = (None, None);
         let mut at = 4;
         while at < request.len() {
@@ -71,37 +77,51 @@ impl Wanted {
             at += 1;
         }
         let limit = limit.unwrap_or_else(|| usize::from(SLOT_COUNT));
-        Ok(Self::Ordered { descending: descending.unwrap_or(true), limit })
+        Ok(Self::Ordered { metric, descending: descending.unwrap_or(true), limit })
     }
 }
 
 /// The error for a command that no shard needs to be asked for.
-pub(super) fn wrong(request: &RawRequest) -> Option<BytesMut> {
-    let error = Wanted::parse(request).err()?;
+pub(super) fn wrong(request: &RawRequest, enabled: bool) -> Option<BytesMut> {
+    let error = Wanted::parse(request, enabled).err()?;
     let mut out = BytesMut::new();
     encode::error(&mut out, &error);
     Some(out)
 }
 
-/// `parts`: of every shard its slots that have keys, each followed by their number.
-pub(super) fn merge(request: &RawRequest, parts: &[Bytes], resp3: bool, out: &mut BytesMut) {
-    let mut keys = vec![0i64; usize::from(SLOT_COUNT)];
+/// `parts`: of every shard its slots that have keys, each followed by their number; then an array for each slot
+/// that was used, of its number and the other metrics.
+pub(super) fn merge(
+    request: &RawRequest,
+    parts: &[Bytes],
+    enabled: bool,
+    resp3: bool,
+    out: &mut BytesMut,
+) {
+    let mut figures = vec![[0i64; METRICS.len()]; usize::from(SLOT_COUNT)];
     for part in parts {
         let Ok(Value::Array(numbers)) = reply::parse(part) else { continue };
+        for row in numbers.iter().filter_map(Value::as_array) {
+            let mut row = row.iter().filter_map(Value::as_integer);
+            let Some(sums) = row.next().and_then(|slot| figures.get_mut(slot as usize)) else {
+                continue;
+            };
+            sums[1..].iter_mut().zip(row).for_each(|(sum, more)| *sum += more);
+        }
         let numbers: Vec<i64> = numbers.iter().filter_map(Value::as_integer).collect();
         for [slot, count] in numbers.as_chunks::<2>().0 {
-            if let Some(keys) = usize::try_from(*slot).ok().and_then(|slot| keys.get_mut(slot)) {
+            if let Some([keys, ..]) = figures.get_mut(*slot as usize) {
                 *keys += count;
             }
         }
     }
-    let mut slots: Vec<usize> = (0..keys.len()).collect();
-    match Wanted::parse(request) {
+    let mut slots: Vec<usize> = (0..figures.len()).collect();
+    match Wanted::parse(request, enabled) {
         Ok(Wanted::Range(start, end)) => slots = (start.into()..=end.into()).collect(),
-        Ok(Wanted::Ordered { descending, limit }) => {
+        Ok(Wanted::Ordered { metric, descending, limit }) => {
             match descending {
-                true => slots.sort_by_key(|slot| Reverse(keys[*slot])),
-                false => slots.sort_by_key(|slot| keys[*slot]),
+                true => slots.sort_by_key(|slot| Reverse(figures[*slot][metric])),
+                false => slots.sort_by_key(|slot| figures[*slot][metric]),
             }
             slots.truncate(limit);
         }
@@ -111,9 +131,11 @@ pub(super) fn merge(request: &RawRequest, parts: &[Bytes], resp3: bool, out: &mu
     for slot in slots {
         encode::array(out, 2);
         encode::integer(out, slot as i64);
-        encode::map(out, 1, resp3);
-        encode::bulk(out, b"key-count");
-        encode::integer(out, keys[slot]);
+        encode::map(out, metrics(enabled).len(), resp3);
+        for (name, figure) in metrics(enabled).iter().zip(figures[slot]) {
+            encode::bulk(out, name.as_bytes());
+            encode::integer(out, figure);
+        }
     }
 }
 
@@ -136,7 +158,7 @@ mod tests {
         let parts = parts.map(Bytes::from_static);
         let shown = |words: &str| {
             let mut out = BytesMut::new();
-            merge(&request(words), &parts, false, &mut out);
+            merge(&request(words), &parts, false, false, &mut out);
             let value = reply::parse(&out.freeze()).unwrap();
             let pairs = value.as_array().unwrap().iter().map(|entry| {
                 let entry = entry.as_array().unwrap();
@@ -161,7 +183,7 @@ mod tests {
             ("ORDERBY key-count LIMIT", "ERR syntax error"),
         ] {
             let request = request(&format!("CLUSTER SLOT-STATS {words}"));
-            assert_eq!(Wanted::parse(&request), Err(error.to_owned()), "{words}");
+            assert_eq!(Wanted::parse(&request, false), Err(error.to_owned()), "{words}");
         }
     }
 }
