@@ -9,6 +9,7 @@ import unittest
 import redis
 
 import cluster
+from resp import Holdfast
 from test_applications import build, environment
 
 
@@ -96,6 +97,61 @@ class Redis8(unittest.TestCase):
         self.assertIn(ids[1], str(claimed))
         self.assertEqual(r.xnack("s", "g", "FAIL", ids[1]), 1)
 
+    def test_entries_that_are_given_back_have_no_consumer_and_keep_their_order(self):
+        with Holdfast().connect(0) as client:
+            for number in 1, 2, 3:
+                client(f"XADD s {number} f v")
+            client("XGROUP CREATE s g 0")
+            client("XREADGROUP GROUP g one STREAMS s >")
+            self.assertEqual(client("XNACK s g FATAL IDS 2 3 1"), 2)
+            self.assertEqual(client("RESTORE", "s", 0, client("DUMP s").encode("latin-1"), "REPLACE"), "OK")
+            self.assertEqual(client("XPENDING s g"), [3, "1-0", "3-0", [["one", "1"]]])
+            [[_, claimed]] = client("XREADGROUP GROUP g two CLAIM 1000000 STREAMS s >")
+            self.assertEqual([entry[0] for entry in claimed], ["3-0", "1-0"])
+            self.assertEqual(client("XPENDING s g - + 1")[0][3], 2**63 - 1)
+
+    def test_limits_over_all_streams(self):
+        r, keys = self.r, ["{s}1", "{s}2", "{s}3"]
+        for key in keys:
+            r.xgroup_create(key, "g", 0, mkstream=True)
+            for _ in range(3):
+                r.xadd(key, {"f": "v" * 1000})
+
+        def sizes(*words, start="0"):
+            with Holdfast().connect(0) as client:
+                return [len(entries) for _, entries in client(*words, "STREAMS", *keys, *[start] * 3)]
+
+        self.assertEqual(sizes("XREAD", "COUNT", 2, "MAXCOUNT", 3), [2, 1])
+        self.assertEqual(sizes("XREAD", "MAXSIZE", 1), [1])
+        self.assertEqual(sizes("XREADGROUP", "GROUP", "g", "c", "MAXSIZE", 4000, start=">"), [3, 1])
+        self.assertEqual([r.xpending(key, "g")["pending"] for key in keys], [3, 1, 0])
+        self.assertEqual(sizes("XREADGROUP", "GROUP", "g", "c", "MAXCOUNT", 2), [2])
+
+    def test_a_move_waits_until_there_are_enough(self):
+        with Holdfast().connect(0) as client:
+            client.send("BLMOVEM {l}a {l}b LEFT RIGHT 0 EXACTLY 2 BULK")
+            self.r.rpush("{l}a", 1)
+            self.assertIsNone(client.read_within(0.2))
+            self.r.rpush("{l}a", 2, 3)
+            self.assertEqual(client.reply(), ["1", "2"])
+
+    def test_slots_are_ordered_by_their_traffic(self):
+        with Holdfast().connect(0, resp3=True) as client:
+            self.assertEqual(client("CONFIG SET cluster-slot-stats-enabled yes"), "OK")
+            client("SET", "foo", "v" * 1000)
+            client("GET foo")
+            client("GET bar")
+            [[slot, figures]] = client("CLUSTER SLOT-STATS ORDERBY network-bytes-out LIMIT 1")
+            client("CONFIG SET cluster-slot-stats-enabled no")
+            self.assertGreater(figures.pop("cpu-usec"), 0)
+            self.assertEqual((slot, figures), (12182, {"key-count": 1, "network-bytes-in": 1053, "network-bytes-out": 1014}))
+
+    def test_watching_clients_are_shown(self):
+        with Holdfast().connect(0) as client:
+            client("WATCH {w}1 {w}2")
+            self.assertIn(" watch=2 ", client("CLIENT INFO"))
+            self.assertIn("watching_clients:1\r\ntotal_watched_keys:2", client("INFO clients"))
+
     def test_sets(self):
         self.r.sadd("{s}1", 1, 2, 3)
         self.r.sadd("{s}2", 3, 4)
@@ -134,6 +190,13 @@ class Valkey(unittest.TestCase):
             self.assertEqual(r.execute_command("DELIFEQ", "a", "x"), 1)
             with self.assertRaisesRegex(redis.ResponseError, "unknown command"):
                 r.delex("a")
+
+    def test_a_nested_transaction_aborts(self):
+        with Holdfast().connect(0) as client:
+            for nested in "MULTI", "WATCH a":
+                client("MULTI")
+                self.assertIn("not allowed inside a transaction", client(nested))
+                self.assertIn("EXECABORT", client("EXEC"))
 
     def test_dumps_are_in_its_format(self):
         with cluster.client() as r:

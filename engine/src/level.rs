@@ -14,9 +14,10 @@
 //! | level | what is different |
 //! | --- | --- |
 //! | 1 | the first |
+//! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM` |
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 1;
+pub const LEVEL: u16 = 2;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -22,6 +22,11 @@ impl<'a> Reply<'a> {
         Self { out, resp3, start }
     }
 
+    /// Bytes written so far.
+    pub(crate) fn len(&self) -> usize {
+        self.out.len() - self.start
+    }
+
     pub(crate) fn is_resp3(&self) -> bool {
         self.resp3
     }

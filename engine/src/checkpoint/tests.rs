@@ -267,7 +267,12 @@ fn large_stream() -> Stream {
         let id = StreamId::new(n, n % 3);
         stream.log.append(id, &[b"field", format!("{n:0600}").as_bytes()], &EncodingLimits::REDIS);
         if n % 5 == 0 {
-            group.set_pending(Pending { id, delivered_ms: n, deliveries: 2, consumer });
+            group.set_pending(Pending {
+                id,
+                delivered_ms: n,
+                deliveries: 2,
+                consumer: Some(consumer),
+            });
         }
     }
     stream.groups_mut().insert(group);

@@ -4,7 +4,7 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
 use crate::num::int_arg;
-use crate::rdb::{self, payload};
+use crate::rdb::{self, kind, payload};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] =
@@ -40,6 +40,9 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let value = payload::read(payload, ahead_ms, ctx.limits).map_err(payload_error)?;
+    if payload[0] == kind::STREAM_LISTPACKS_5 && ctx.keys.level() < 2 {
+        return Err(CommandError::Text("ERR Bad data format"));
+    }
     let now_ms = ctx.keys.now_ms();
     let expire_at = match ttl {
         0 => None,

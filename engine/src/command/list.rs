@@ -13,6 +13,7 @@ use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("blmove", blmove),
+    Command::new("blmovem", blmovem),
     Command::new("blmpop", blmpop),
     Command::new("blpop", |ctx, args| blocking_pop(ctx, args, End::Front)),
     Command::new("brpop", |ctx, args| blocking_pop(ctx, args, End::Back)),
@@ -366,6 +367,17 @@ fn lmovem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         MoveMany { source: args[1], target: args[2], from, to, how: How::parse(&args[5..])? };
     if !request.serve(ctx)? {
         ctx.reply.null_array();
+    }
+    Ok(())
+}
+
+fn blmovem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    let (from, to) = (end_arg(args[3])?, end_arg(args[4])?);
+    let deadline_ms = ctx.deadline_arg(args[5])?;
+    let request =
+        MoveMany { source: args[1], target: args[2], from, to, how: How::parse(&args[6..])? };
+    if !request.serve(ctx)? {
+        wait_for(ctx, &args[1..2], deadline_ms);
     }
     Ok(())
 }

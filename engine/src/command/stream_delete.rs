@@ -1,7 +1,8 @@
 //! XDELEX and XACKDEL: deleting entries with regard to the groups that have still to read or confirm them; and
 //! XNACK, which gives entries back to their group.
 
-use super::stream::{id_args, references_option};
+use super::collection::at_least;
+use super::stream::{id_args, quoted, references_option};
 use super::stream_group::no_group;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
@@ -129,49 +130,84 @@ enum Failure {
     Fatal,
 }
 
-/// XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]
-///
-/// The entries belong to the consumer with the empty name then, and were delivered at 0: so whoever claims gets
-/// them first.
-fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let modes = [("SILENT", Failure::Silent), ("FAIL", Failure::Fail), ("FATAL", Failure::Fatal)];
-    let mode = modes.into_iter().find(|(name, _)| is_option(args[3], name));
-    let (_, mode) = mode.filter(|_| is_option(args[4], "IDS")).ok_or(CommandError::Syntax)?;
-    let (ids, mut rest) = counted(&args[5..])?;
-    let (mut retry_count, mut force) = (None, false);
-    while let Some((option, after)) = rest.split_first() {
-        rest = after;
-        if is_option(option, "FORCE") {
-            force = true;
-            continue;
+/// `SILENT | FAIL | FATAL`, then `IDS numids id [id ...] [RETRYCOUNT count] [FORCE]` in any order.
+struct Release {
+    failure: Failure,
+    ids: Vec<StreamId>,
+    retry_count: Option<u64>,
+    force: bool,
+}
+
+impl Release {
+    fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
+        use CommandError::{Owned, Text};
+        let modes =
+            [("SILENT", Failure::Silent), ("FAIL", Failure::Fail), ("FATAL", Failure::Fatal)];
+        let mode = modes.into_iter().find(|(name, _)| is_option(args[0], name));
+        let (_, failure) = mode.ok_or(Text("ERR mode must be SILENT, FAIL, or FATAL"))?;
+        let (mut ids, mut retry_count, mut force) = (None, None, false);
+        let mut rest = &args[1..];
+        loop {
+            match rest {
+                [] => break,
+                [option, after @ ..] if is_option(option, "FORCE") => (force, rest) = (true, after),
+                [option, count, after @ ..] if is_option(option, "IDS") => {
+                    let count = at_least(1, count, "ERR numids must be a positive integer")?;
+                    let split = after.split_at_checked(count);
+                    let (given, after) =
+                        split.ok_or(Text("ERR number of IDs doesn't match numids"))?;
+                    (ids, rest) = (Some(given), after);
+                }
+                [option, count, after @ ..] if is_option(option, "RETRYCOUNT") => {
+                    let count = u64::try_from(int_arg(count)?);
+                    let count =
+                        count.map_err(|_| Text("ERR Invalid RETRYCOUNT value, must be >= 0"))?;
+                    (retry_count, rest) = (Some(count), after);
+                }
+                [option, ..] => {
+                    return Err(Owned(format!(
+                        "ERR Unrecognized XNACK option '{}'",
+                        quoted(option)
+                    )));
+                }
+            }
         }
-        let (value, after) = after.split_first().ok_or(CommandError::Syntax)?;
-        if !is_option(option, "RETRYCOUNT") {
-            return Err(CommandError::Syntax);
-        }
-        let count = u64::try_from(int_arg(value)?).map_err(|_| CommandError::NotInteger)?;
-        (retry_count, rest) = (Some(count), after);
+        let ids = id_args(ids.ok_or(Text("ERR syntax error, expected IDS keyword"))?)?;
+        Ok(Self { failure, ids, retry_count, force })
     }
-    let now_ms = ctx.keys.now_ms();
+
+    fn deliveries(&self, before: u64) -> u64 {
+        self.retry_count.unwrap_or_else(|| match self.failure {
+            Failure::Silent => before.saturating_sub(1),
+            Failure::Fail => before,
+            Failure::Fatal => i64::MAX as u64,
+        })
+    }
+}
+
+/// XNACK key group ...: the entries have no consumer afterwards, and whoever claims gets them first. At level 1
+/// they went to the consumer with the empty name, and IDS had one place.
+fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
+    if level < 2 && args.iter().rposition(|arg| is_option(arg, "IDS")) != Some(4) {
+        return Err(CommandError::Syntax);
+    }
     let stream = ctx.keys.stream_mut(args[1])?;
     let stream = stream
         .filter(|stream| stream.group(args[2]).is_some())
         .ok_or_else(|| no_group(args[1], args[2]))?;
-    let ids = id_args(ids)?;
+    let release = Release::parse(&args[3..])?;
     let (log, groups) = stream.parts();
     let mut group = groups.get_mut(args[2]).expect("just seen");
     let mut released = 0;
-    for id in ids {
+    for &id in &release.ids {
         let known = group.pending(id).map(|pending| pending.deliveries);
-        let Some(deliveries) = known.or_else(|| (force && log.contains(id)).then_some(0)) else {
+        let Some(before) = known.or_else(|| (release.force && log.contains(id)).then_some(0))
+        else {
             continue;
         };
-        let deliveries = retry_count.unwrap_or_else(|| match mode {
-            Failure::Silent => deliveries.saturating_sub(1),
-            Failure::Fail => deliveries,
-            Failure::Fatal => i64::MAX as u64,
-        });
-        let (consumer, _) = group.see_consumer(b"", now_ms);
+        let consumer = (level < 2).then(|| group.see_consumer(b"", now_ms).0);
+        let deliveries = release.deliveries(before);
         group.set_pending(Pending { id, delivered_ms: 0, deliveries, consumer });
         released += 1;
     }

@@ -236,11 +236,11 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             return false;
         }
         let idle = now_ms as i64 - pending.delivered_ms as i64;
-        if range.min_idle == 0 || idle >= range.min_idle {
+        if range.min_idle == 0 || idle >= range.min_idle || pending.consumer.is_none() {
             len += 1;
             reply.array(4);
             reply.stream_id(pending.id);
-            reply.bulk(&group.consumer(pending.consumer).name);
+            reply.bulk(group.owner(pending));
             // What was given back is with nobody.
             reply.int(if pending.delivered_ms == 0 { -1 } else { idle.max(0) });
             reply.int(pending.deliveries as i64);
@@ -301,12 +301,12 @@ struct Claim {
 
 impl Claim {
     /// Gives an entry of the stream to the consumer, if it is pending long enough; whether it did.
-    fn take(&self, group: &mut Group, consumer: u32, id: StreamId) -> bool {
+    fn take(&self, group: &mut Group, consumer: u32, id: StreamId, level: u16) -> bool {
         let old = group.pending(id);
         let deliveries = match old {
             Some(old) => {
                 let idle = self.now_ms as i64 - old.delivered_ms as i64;
-                if self.min_idle > 0 && idle < self.min_idle {
+                if self.min_idle > 0 && idle < self.min_idle && old.consumer.is_some() {
                     return false;
                 }
                 old.deliveries
@@ -318,9 +318,14 @@ impl Claim {
         let deliveries = match self.retry_count {
             Some(count) => count,
             None if self.just_id => deliveries,
-            None => deliveries.wrapping_add(1),
+            None => Pending::one_more(deliveries, level),
         };
-        group.set_pending(Pending { id, delivered_ms: self.delivered_ms, deliveries, consumer });
+        group.set_pending(Pending {
+            id,
+            delivered_ms: self.delivered_ms,
+            deliveries,
+            consumer: Some(consumer),
+        });
         group.consumer_mut(consumer).active_ms = Some(self.now_ms);
         true
     }
@@ -329,7 +334,7 @@ impl Claim {
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
 fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let now_ms = ctx.keys.now_ms();
+    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
     let clock_ahead_ms = ctx.keys.clock_ahead_ms();
     let stream = ctx.keys.stream_mut(args[1])?;
     let stream: &mut Stream = stream
@@ -350,7 +355,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             group.remove_pending(id);
             continue;
         };
-        if claim.take(&mut group, consumer, id) {
+        if claim.take(&mut group, consumer, id, level) {
             match claim.just_id {
                 true => ctx.reply.stream_id(id),
                 false => ctx.reply.stream_entry(&entry),
@@ -428,7 +433,7 @@ fn claim_options(
 fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     /// Pending entries looked at for each that may be returned.
     const ATTEMPTS_FACTOR: usize = 10;
-    let now_ms = ctx.keys.now_ms();
+    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
     let min_idle = parse_i64(args[4])
         .ok_or(CommandError::Text("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let start = start_arg(args[5])?;
@@ -472,7 +477,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         if !log.contains(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);
-        } else if claim.take(&mut group, consumer, pending.id) {
+        } else if claim.take(&mut group, consumer, pending.id, level) {
             claimed.push(pending.id);
         }
     };

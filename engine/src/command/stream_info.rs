@@ -160,12 +160,17 @@ fn full(reply: &mut Reply<'_>, stream: &Stream, count: usize, clock_ahead_ms: i6
 
 fn full_group(reply: &mut Reply<'_>, log: &Log, group: &Group, count: usize, clock_ahead_ms: i64) {
     let shown = |at_ms: u64| at_ms as i64 + clock_ahead_ms;
-    reply.map(7);
+    let released = group.released().len();
+    reply.map(7 + usize::from(released > 0));
     label(reply, "name");
     reply.bulk(&group.name);
     progress(reply, log, group);
     label(reply, "pel-count");
     reply.count(group.pending_len());
+    if released > 0 {
+        label(reply, "nacked-count");
+        reply.count(released);
+    }
     label(reply, "pending");
     reply.array(group.pending_len().min(count));
     let mut left = count;
@@ -176,7 +181,7 @@ fn full_group(reply: &mut Reply<'_>, log: &Log, group: &Group, count: usize, clo
         left -= 1;
         reply.array(4);
         reply.stream_id(pending.id);
-        reply.bulk(&group.consumer(pending.consumer).name);
+        reply.bulk(group.owner(pending));
         reply.int(shown(pending.delivered_ms));
         reply.int(pending.deliveries as i64);
         true

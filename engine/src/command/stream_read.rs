@@ -1,5 +1,6 @@
 //! XREAD and XREADGROUP, which may wait for entries.
 
+use super::collection::at_least;
 use super::stream::{id_arg, quoted};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
@@ -19,6 +20,7 @@ pub(super) const COMMANDS: &[Command] =
 struct Request<'a, 'b> {
     /// At most so many entries of each stream.
     count: usize,
+    allowance: Allowance,
     /// Waits until then, `Some(None)` for ever.
     block: Option<Option<u64>>,
     group: Option<(&'b [u8], &'b [u8])>,
@@ -29,10 +31,36 @@ struct Request<'a, 'b> {
     ids: &'a [&'b [u8]],
 }
 
+/// MAXCOUNT and MAXSIZE: what the reply may have, of all streams together.
+#[derive(Clone, Copy)]
+struct Allowance {
+    entries_max: usize,
+    bytes_max: usize,
+    taken: usize,
+}
+
+impl Allowance {
+    const ANY: Self = Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0 };
+
+    /// The first entry goes in however long it is.
+    fn is_spent(&self, reply: &Reply<'_>) -> bool {
+        self.taken >= self.entries_max || (self.taken > 0 && reply.len() >= self.bytes_max)
+    }
+
+    /// Counts an entry, if there is room for one.
+    fn take(&mut self, reply: &Reply<'_>) -> bool {
+        let has_room = !self.is_spent(reply);
+        self.taken += usize::from(has_room);
+        has_room
+    }
+}
+
 impl<'a, 'b> Request<'a, 'b> {
-    fn parse(args: &'a [&'b [u8]], now_ms: u64, in_group: bool) -> Result<Self, CommandError> {
+    fn parse(args: &'a [&'b [u8]], ctx: &Ctx<'_>, in_group: bool) -> Result<Self, CommandError> {
+        let (now_ms, has_allowance) = (ctx.keys.now_ms(), ctx.keys.level() >= 2);
         let mut request = Self {
             count: usize::MAX,
+            allowance: Allowance::ANY,
             block: None,
             group: None,
             noack: false,
@@ -51,6 +79,14 @@ impl<'a, 'b> Request<'a, 'b> {
                 at += 1;
                 let count = int_arg(args[at])?;
                 request.count = if count <= 0 { usize::MAX } else { count as usize };
+            } else if is_option(option, "MAXCOUNT") && more > 0 && has_allowance {
+                at += 1;
+                request.allowance.entries_max =
+                    at_least(1, args[at], "ERR MAXCOUNT must be a positive integer")?;
+            } else if is_option(option, "MAXSIZE") && more > 0 && has_allowance {
+                at += 1;
+                request.allowance.bytes_max =
+                    at_least(1, args[at], "ERR MAXSIZE must be a positive integer")?;
             } else if is_option(option, "CLAIM") && more > 0 {
                 if !in_group {
                     return Err(CommandError::Text(
@@ -94,6 +130,10 @@ impl<'a, 'b> Request<'a, 'b> {
         if in_group && request.group.is_none() {
             return Err(CommandError::Text("ERR Missing GROUP option for XREADGROUP"));
         }
+        if request.count != usize::MAX && request.allowance.entries_max < request.count {
+            return Err(CommandError::Text("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        request.count = request.count.min(request.allowance.entries_max);
         Ok(request)
     }
 
@@ -136,7 +176,7 @@ fn deadline(text: &[u8], now_ms: u64) -> Result<Option<u64>, CommandError> {
 // ---- XREAD ---------------------------------------------------------------------------------------
 
 fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let request = Request::parse(args, ctx.keys.now_ms(), false)?;
+    let mut request = Request::parse(args, ctx, false)?;
     let mut after = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
@@ -159,14 +199,23 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let whole = ctx.reply.deferred();
     let mut served = 0;
     for (key, &after) in request.keys.iter().zip(&after) {
+        if request.allowance.is_spent(&ctx.reply) {
+            break;
+        }
         let Some(stream) = ctx.keys.stream(key)? else { continue };
         if stream.log.last_live_id().is_none_or(|last| last <= after) {
             continue;
         }
         let start = after.next().expect("an id after it was just seen");
         stream_header(&mut ctx.reply, key);
-        let entries = stream.log.range(start, StreamId::MAX);
-        ctx.reply.stream_entries(entries.take(request.count));
+        let (array, before) = (ctx.reply.deferred(), request.allowance.taken);
+        for entry in stream.log.range(start, StreamId::MAX).take(request.count) {
+            if !request.allowance.take(&ctx.reply) {
+                break;
+            }
+            ctx.reply.stream_entry(&entry);
+        }
+        ctx.reply.finish_array(array, request.allowance.taken - before);
         served += 1;
     }
     if served > 0 {
@@ -216,7 +265,8 @@ enum Wanted {
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let now_ms = ctx.keys.now_ms();
-    let request = Request::parse(args, now_ms, true)?;
+    let request = Request::parse(args, ctx, true)?;
+    let (mut allowance, level) = (request.allowance, ctx.keys.level());
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
     let mut wanted = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
@@ -254,11 +304,15 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut served = 0;
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
+        if allowance.is_spent(&ctx.reply) {
+            break;
+        }
         let Some(stream) = ctx.keys.stream_mut(key)? else { continue };
         let (log, groups) = stream.parts();
         let mut group = groups.get_mut(group_name).expect("checked above");
         let (consumer, created) = group.see_consumer(consumer_name, now_ms);
-        let delivery = Delivery { now_ms, consumer, count: request.count };
+        let mut delivery =
+            Delivery { now_ms, level, consumer, count: request.count, allowance: &mut allowance };
         match wanted {
             Wanted::New => {
                 let (claimed, next_ms) = match request.claim_ms {
@@ -310,13 +364,15 @@ impl Reply<'_> {
 }
 
 /// Gives entries to a consumer.
-struct Delivery {
+struct Delivery<'a> {
+    level: u16,
+    allowance: &'a mut Allowance,
     now_ms: u64,
     consumer: u32,
     count: usize,
 }
 
-impl Delivery {
+impl Delivery<'_> {
     /// Entries that are pending for at least `idle_ms`, with the longest first; and when there may be others.
     fn claimable(&self, log: &Log, group: &mut Group, idle_ms: u64) -> (Vec<Pending>, Option<u64>) {
         let mut claimable = Vec::new();
@@ -339,7 +395,7 @@ impl Delivery {
 
     /// Delivers the claimed entries, then new ones.
     fn entries(
-        &self,
+        &mut self,
         reply: &mut Reply<'_>,
         log: &Log,
         group: &mut Group,
@@ -350,13 +406,19 @@ impl Delivery {
         let mut len = 0;
         for pending in claimed {
             let Some(entry) = log.get(pending.id) else { continue };
+            if !self.allowance.take(reply) {
+                break;
+            }
             reply.claimed_entry(&entry, self.now_ms - pending.delivered_ms, pending.deliveries);
-            self.set_pending(group, pending.id, pending.deliveries.wrapping_add(1));
+            self.set_pending(group, pending.id, Pending::one_more(pending.deliveries, self.level));
             len += 1;
         }
         let start = group.last_id.next();
         let new = start.into_iter().flat_map(|start| log.range(start, StreamId::MAX));
         for entry in new.take(self.count - len) {
+            if !self.allowance.take(reply) {
+                break;
+            }
             group.advance(log, entry.id);
             match request.claim_ms {
                 Some(_) => reply.claimed_entry(&entry, 0, 0),
@@ -372,23 +434,31 @@ impl Delivery {
 
     fn set_pending(&self, group: &mut Group, id: StreamId, deliveries: u64) {
         let Self { now_ms, consumer, .. } = *self;
-        group.set_pending(Pending { id, delivered_ms: now_ms, deliveries, consumer });
+        group.set_pending(Pending {
+            id,
+            delivered_ms: now_ms,
+            deliveries,
+            consumer: Some(consumer),
+        });
         group.consumer_mut(consumer).active_ms = Some(now_ms);
     }
 
     /// What the consumer was given before; of entries that are gone, the ids.
-    fn again(&self, reply: &mut Reply<'_>, log: &Log, group: &mut Group, after: StreamId) {
+    fn again(&mut self, reply: &mut Reply<'_>, log: &Log, group: &mut Group, after: StreamId) {
         let start = after.next().expect("the last id means new entries");
         let ids = group.consumer(self.consumer).pending_from(start, self.count);
-        reply.array(ids.len());
+        let (array, before) = (reply.deferred(), self.allowance.taken);
         for id in ids {
+            if !self.allowance.take(reply) {
+                break;
+            }
             match log.get(id) {
                 Some(entry) => {
                     reply.stream_entry(&entry);
                     if let Some(pending) = group.pending(id) {
                         group.set_pending(Pending {
                             delivered_ms: self.now_ms,
-                            deliveries: pending.deliveries.wrapping_add(1),
+                            deliveries: Pending::one_more(pending.deliveries, self.level),
                             ..pending
                         });
                     }
@@ -400,5 +470,6 @@ impl Delivery {
                 }
             }
         }
+        reply.finish_array(array, self.allowance.taken - before);
     }
 }

@@ -67,7 +67,6 @@ impl Keys<'_> {
     }
 
     /// See [`crate::level`].
-    #[expect(dead_code, reason = "level 1 has nothing to branch on")]
     pub(crate) fn level(&self) -> u16 {
         self.space.level
     }

@@ -3,11 +3,10 @@
 use super::decode::{Decoder, Source, Stream};
 use super::encode::StringWriter;
 use super::foreign::{self, Dialect};
-use super::{Error, kind, opcode, payload, stream, value};
+use super::{Error, kind, opcode, payload, value};
 use crate::config::EncodingLimits;
 use crate::entry::Entry;
 use crate::table::Keyed;
-use crate::value::Value;
 use std::io::Read;
 
 /// Bytes of the magic and the version together.
@@ -162,13 +161,6 @@ impl<R: Read> FileReader<R> {
             kind::MODULE_2 => {
                 let module = foreign::skip_module(&mut self.input)?;
                 return Ok(self.without_key(format!("a value of the module {module}")));
-            }
-            kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 => {
-                let (stream, lost) = stream::read(kind, &mut self.input)?;
-                if let Some(lost) = lost {
-                    return Ok(self.without_key(format!("a stream with {lost}")));
-                }
-                Value::Stream(Box::new(stream))
             }
             kind => value::read(kind, &mut self.input, &EncodingLimits::REDIS)?,
         };

@@ -1,5 +1,6 @@
 use super::super::FileWriter;
 use super::*;
+use crate::value::Value;
 use crate::value::hash::Hash;
 use crate::value::packed::Packed;
 use crate::value::stream::StreamId;
@@ -105,10 +106,10 @@ fn stream(given_back: bool, producers: u8) -> Vec<u8> {
 }
 
 #[test]
-fn streams_of_newer_servers_are_read_unless_something_would_be_lost() {
+fn streams_of_newer_servers_are_read() {
     assert_eq!(names(&file("REDIS0014", &[&stream(false, 0), AFTER])), ["s", "z"]);
     let given_back = names(&file("REDIS0014", &[&stream(true, 0), AFTER]));
-    assert!(given_back[0].contains("XNACK") && given_back[1] == "z", "{given_back:?}");
+    assert_eq!(given_back, ["s", "z"]);
     assert_eq!(names(&file("REDIS0014", &[&stream(false, 1), AFTER])), ["s", "z"]);
 }
 

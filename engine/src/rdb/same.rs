@@ -42,7 +42,7 @@ fn digest_stream(stream: &Stream, digest: &mut Digest) {
         group.visit_pending(StreamId::MIN, |pending| {
             id(digest, pending.id);
             digest.number(pending.deliveries);
-            digest.bytes(&group.consumer(pending.consumer).name);
+            digest.bytes(group.owner(pending));
             true
         });
     }

@@ -21,6 +21,9 @@ const NOT_KNOWN: u64 = u64::MAX;
 const NEVER: u64 = u64::MAX;
 
 pub(super) fn kind_of(stream: &Stream) -> u8 {
+    if stream.groups().into_iter().flat_map(Groups::iter).any(|group| group.released().len() > 0) {
+        return kind::STREAM_LISTPACKS_5;
+    }
     if stream.producers().is_some() {
         return kind::STREAM_LISTPACKS_4;
     }
@@ -55,12 +58,18 @@ pub(super) fn write_tail(stream: &Stream, strings: &mut StringWriter, out: &mut 
     write_id(log.max_deleted_id, out);
     length(log.entries_added, out);
     length(stream.groups().map_or(0, Groups::len) as u64, out);
-    let with_active = kind_of(stream) != kind::STREAM_LISTPACKS_2;
+    let kind = kind_of(stream);
     for group in stream.groups().into_iter().flat_map(Groups::iter) {
-        write_group(group, with_active, strings, out);
+        write_group(group, kind != kind::STREAM_LISTPACKS_2, strings, out);
+        if kind == kind::STREAM_LISTPACKS_5 {
+            length(group.released().len() as u64, out);
+            group.released().for_each(|id| out.extend_from_slice(&id.to_bytes()));
+        }
     }
     if let Some(producers) = stream.producers() {
         write_producers(producers, strings, out);
+    } else if kind == kind::STREAM_LISTPACKS_5 {
+        write_producers(&Producers::default(), strings, out);
     }
 }
 
@@ -110,15 +119,8 @@ fn write_id(id: StreamId, out: &mut Vec<u8>) {
     length(id.seq, out);
 }
 
-/// Entries that nobody has pending, of Redis 8.8: they would never be delivered again here.
-const GIVEN_BACK: &str = "entries that were given back with XNACK";
-
-/// Reads a stream of any of the five forms, and says what of it is not brought over from files.
-pub(super) fn read<S: Source>(
-    kind: u8,
-    input: &mut Decoder<S>,
-) -> Result<(Stream, Option<&'static str>), Error> {
-    let mut lost = None;
+/// Reads a stream of any of the five forms.
+pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream, Error> {
     let mut nodes = VecDeque::new();
     for _ in 0..input.count(2)? {
         let first =
@@ -144,7 +146,7 @@ pub(super) fn read<S: Source>(
     }
     let mut groups = Groups::default();
     for _ in 0..input.count(2)? {
-        if !groups.insert(read_group(kind, input, &log, &mut lost)?) {
+        if !groups.insert(read_group(kind, input, &log)?) {
             return Err(Error::Corrupt("a consumer group stands twice"));
         }
     }
@@ -152,7 +154,7 @@ pub(super) fn read<S: Source>(
     if kind >= kind::STREAM_LISTPACKS_4 {
         stream.producers = Some(Box::new(read_producers(input)?));
     }
-    Ok((stream, lost))
+    Ok(stream)
 }
 
 fn read_producers<S: Source>(input: &mut Decoder<S>) -> Result<Producers, Error> {
@@ -175,12 +177,7 @@ fn read_producers<S: Source>(input: &mut Decoder<S>) -> Result<Producers, Error>
     Ok(producers)
 }
 
-fn read_group<S: Source>(
-    kind: u8,
-    input: &mut Decoder<S>,
-    log: &Log,
-    lost: &mut Option<&'static str>,
-) -> Result<Group, Error> {
+fn read_group<S: Source>(kind: u8, input: &mut Decoder<S>, log: &Log) -> Result<Group, Error> {
     let name: Box<[u8]> = input.string()?.into();
     let last_id = read_id(input)?;
     let entries_read = if kind == kind::STREAM_LISTPACKS {
@@ -202,16 +199,11 @@ fn read_group<S: Source>(
     for _ in 0..input.count(2)? {
         read_consumer(kind, input, &mut group, &pending)?;
     }
-    let mut given_back = 0;
     if kind >= kind::STREAM_LISTPACKS_5 {
-        given_back = input.count(16)?;
-        (0..given_back).try_for_each(|_| input.source.array::<16>().map(drop))?;
+        read_owned(input, &mut group, &pending, None)?;
     }
-    if given_back > 0 {
-        *lost = Some(GIVEN_BACK);
-    }
-    // Each other one must belong to one consumer.
-    if group.pending_len() + given_back != pending.len() {
+    // Each must belong to one consumer, or have been given back.
+    if group.pending_len() != pending.len() {
         return Err(Error::Corrupt("pending entries of a stream"));
     }
     Ok(group)
@@ -233,6 +225,16 @@ fn read_consumer<S: Source>(
     let consumer =
         group.create_consumer(&name, seen_ms).ok_or(Error::Corrupt("a consumer stands twice"))?;
     group.consumer_mut(consumer).active_ms = active_ms;
+    read_owned(input, group, pending, Some(consumer))
+}
+
+/// Reads which of the `pending` entries a consumer has, or nobody.
+fn read_owned<S: Source>(
+    input: &mut Decoder<S>,
+    group: &mut Group,
+    pending: &[(StreamId, u64, u64)],
+    consumer: Option<u32>,
+) -> Result<(), Error> {
     for _ in 0..input.count(16)? {
         let id = StreamId::from_bytes(input.source.array()?);
         let known = pending.binary_search_by(|known| known.0.cmp(&id));

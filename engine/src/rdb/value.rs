@@ -252,8 +252,9 @@ pub(crate) fn read<S: Source>(
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
-        | kind::STREAM_LISTPACKS_4 => {
-            return Ok(Value::Stream(Box::new(stream::read(kind, input)?.0)));
+        | kind::STREAM_LISTPACKS_4
+        | kind::STREAM_LISTPACKS_5 => {
+            return Ok(Value::Stream(Box::new(stream::read(kind, input)?)));
         }
         _ => return Err(Error::Corrupt("unknown type of value")),
     };

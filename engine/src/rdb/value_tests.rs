@@ -114,7 +114,8 @@ fn stream_of(texts: &[Vec<u8>]) -> Stream {
         if text.len() % 2 == 0 {
             let (consumer, _) = group.see_consumer(&text[..text.len().min(1)], at as u64);
             group.consumer_mut(consumer).active_ms = (at % 3 > 0).then_some(at as u64);
-            let pending = Pending { id, delivered_ms: at as u64, deliveries: 1, consumer };
+            let pending =
+                Pending { id, delivered_ms: at as u64, deliveries: 1, consumer: Some(consumer) };
             group.set_pending(pending);
         }
         if text.len() % 5 == 0 {

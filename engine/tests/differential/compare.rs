@@ -8,7 +8,7 @@ pub(crate) fn same(args: &Args, ours: &Value, theirs: &Value) -> bool {
     if ours == theirs {
         return true;
     }
-    if same_error(ours, theirs) {
+    if same_error(ours, theirs) || same_for_valkey(ours, theirs) {
         return true;
     }
     let name = args[0].to_ascii_uppercase();
@@ -34,8 +34,16 @@ pub(crate) fn same(args: &Args, ours: &Value, theirs: &Value) -> bool {
         b"DUMP" => shape(ours) == shape(theirs),
         b"XINFO" | b"XGROUP" if sub == b"HELP" => shape(ours) == shape(theirs),
         b"XINFO" => same_stream_info(&as_pairs(ours), &as_pairs(theirs)),
-        b"XPENDING" => same_pending(ours, theirs),
+        b"XPENDING" | b"XREADGROUP" => same_pending(ours, theirs),
         b"SORT" | b"SORT_RO" => same_sort(args, ours, theirs),
+        // Of two mistakes, that in the options is named before that in a number.
+        b"INCREX" => {
+            theirs.is_error()
+                && matches!(
+                    ours.as_bytes(),
+                    Some(b"ERR syntax error" | b"ERR ENX flag requires an expiration")
+                )
+        }
         b"GET" => same_hyperloglog(ours, theirs),
         // 7.2 reads the arguments before it looks at the key.
         b"BITCOUNT" | b"BITPOS" => {
@@ -49,6 +57,21 @@ pub(crate) fn same(args: &Args, ours: &Value, theirs: &Value) -> bool {
         _ if name.first() == Some(&b'Z') || name.starts_with(b"BZ") => same_numbers(ours, theirs),
         _ => false,
     }
+}
+
+/// Valkey has words of its own for wrong arguments, and other encodings of strings and of hashes whose fields expire.
+fn same_for_valkey(ours: &Value, theirs: &Value) -> bool {
+    let texts = [ours, theirs].map(|reply| reply.as_bytes().unwrap_or_default());
+    let encodings = matches!(
+        texts,
+        [b"listpack" | b"listpackex", b"hashtable"]
+            | [b"hashtable", b"listpack"]
+            | [b"raw", b"embstr"]
+    );
+    // It looks at the conditions of HSETEX before it looks at the time.
+    let refused =
+        theirs.is_error() || (texts[0].starts_with(b"ERR") && *theirs == Value::Integer(0));
+    ((ours.is_error() && refused) || encodings) && super::target::is_valkey()
 }
 
 /// Errors that 7.2 words otherwise.
@@ -253,13 +276,15 @@ fn same_stream_info(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
         (Value::Map(a), Value::Map(b)) => {
             let label = |value: &Value| value.as_bytes().unwrap_or_default().to_vec();
-            let known = |label: &[u8]| !matches!(label, b"active-time" | b"inactive");
-            // What 8.6 says of producers, if there are any or not.
-            let of_producers = |label: &[u8]| {
-                [&b"idmp-"[..], b"pids-", b"iids-"].iter().any(|prefix| label.starts_with(prefix))
+            // Fields that came after 7.0 are compared where both have them.
+            let later =
+                [&b"active-time"[..], b"inactive", b"idmp-", b"pids-", b"iids-", b"nacked-"];
+            let counts = |name: &Value, other: &[(Value, Value)]| {
+                !later.iter().any(|prefix| label(name).starts_with(prefix))
+                    || other.iter().any(|(there, _)| there == name)
             };
-            let mut ours = a.iter().filter(|(name, _)| known(&label(name)));
-            let mut theirs = b.iter().filter(|(name, _)| !of_producers(&label(name)));
+            let mut ours = a.iter().filter(|(name, _)| counts(name, b));
+            let mut theirs = b.iter().filter(|(name, _)| counts(name, a));
             let equal = theirs.all(|(name, theirs)| {
                 ours.next().is_some_and(|(ours_name, ours)| {
                     ours_name == name
@@ -267,7 +292,9 @@ fn same_stream_info(ours: &Value, theirs: &Value) -> bool {
                             b"radix-tree-nodes" => both_integers(ours, theirs),
                             b"entries-read" | b"lag" => is_count(ours) && is_count(theirs),
                             b"pending" => same_pending(ours, theirs),
-                            b"idle" | b"seen-time" => near(ours, theirs, 1500),
+                            b"idle" | b"seen-time" | b"active-time" | b"inactive" => {
+                                ours == theirs || near(ours, theirs, 1500)
+                            }
                             _ => same_stream_info(ours, theirs),
                         }
                 })
@@ -281,14 +308,19 @@ fn same_stream_info(ours: &Value, theirs: &Value) -> bool {
     }
 }
 
-/// Entries whose third last number is a time or an age, up to what the two clocks differ.
+/// Entries whose last but one element is a time or an age, up to what the two clocks differ.
 fn same_pending(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
         (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_pending(a, b))
+            let same = |at: usize| {
+                same_pending(&a[at], &b[at]) || (at + 2 == a.len() && near(&a[at], &b[at], 1500))
+            };
+            a.len() == b.len() && (0..a.len()).all(same)
         }
-        (Value::Integer(a), Value::Integer(b)) if *a > 1500 || *b > 1500 => a.abs_diff(*b) <= 1500,
-        (Value::Integer(a), Value::Integer(b)) => a == b || a.abs_diff(*b) <= 1500,
+        (Value::Map(a), Value::Map(b)) => {
+            a.len() == b.len()
+                && a.iter().zip(b).all(|(a, b)| a.0 == b.0 && same_pending(&a.1, &b.1))
+        }
         _ => ours == theirs,
     }
 }

@@ -21,6 +21,8 @@ pub(crate) const FAMILIES: &[(&str, &str)] = &[
     ("geo", include_str!("templates/geo.txt")),
     ("hash_fields", include_str!("templates/hash_fields.txt")),
     ("newer", include_str!("templates/newer.txt")),
+    ("newest", include_str!("templates/newest.txt")),
+    ("valkey", include_str!("templates/valkey.txt")),
 ];
 
 pub(crate) type Args = Vec<Vec<u8>>;
@@ -37,10 +39,16 @@ pub(crate) struct Family {
     templates: Vec<Vec<Node>>,
 }
 
-/// The families that are wanted, all if none is named. `newer`: the server has what came after 7.2.
-pub(crate) fn families(wanted: &str, newer: bool) -> Vec<Family> {
-    let chosen = |name: &str| {
-        let known = newer || !matches!(name, "hash_fields" | "newer");
+/// The families that are wanted, all if none is named. `has`: whether the server knows a command.
+pub(crate) fn families(wanted: &str, mut has: impl FnMut(&str) -> bool) -> Vec<Family> {
+    let mut chosen = |name: &str| {
+        let known = match name {
+            "hash_fields" => has("HTTL"),
+            "newer" => has("DELEX"),
+            "newest" => has("INCREX"),
+            "valkey" => has("DELIFEQ"),
+            _ => true,
+        };
         known && (wanted.is_empty() || wanted.split(',').any(|w| w == name))
     };
     let families = FAMILIES.iter().filter(|(name, _)| chosen(name));

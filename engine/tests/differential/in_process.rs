@@ -255,6 +255,7 @@ impl InProcess {
             let Session { db, resp3, .. } = self.sessions[client];
             let mut reply = Vec::new();
             let now_ms = wall_clock_ms().max(self.time_ms);
+            self.engine.heed_flags(dialect());
             let outcome = self.engine.read(now_ms, db, resp3, op, body, &mut reply);
             let mut effects = Vec::new();
             self.engine.take_read_effects(&mut effects);
@@ -278,6 +279,7 @@ impl InProcess {
         let header = RecordHeader {
             op,
             flags: if session.resp3 { flags::RESP3 } else { 0 }
+                | dialect()
                 | if slot.is_none() { flags::KEYLESS } else { 0 },
             db: session.db,
             slot: slot.unwrap_or_default(),
@@ -458,4 +460,9 @@ fn commands(mut body: &[u8]) -> Vec<Args> {
 fn same(args: &Args, ours: &Value, theirs: &Value) -> bool {
     let name = args[0].to_ascii_lowercase();
     name == b"object" || name.ends_with(b"scan") || compare::same(args, ours, theirs)
+}
+
+/// The flag by which a proxy asks for the formats of the server that is compared with.
+fn dialect() -> u8 {
+    if super::target::is_valkey() { flags::VALKEY } else { 0 }
 }

@@ -6,7 +6,8 @@
 //! - `HOLDFAST_DIFF_SEQUENCES`: how many sequences (default 300).
 //! - `HOLDFAST_DIFF_LENGTH`: steps in each (default 120).
 //! - `HOLDFAST_DIFF_FAMILIES`: a comma-separated choice of strings, keys, hashes, lists, sets, zsets,
-//!   streams, bitmaps, hyperloglogs, geo, hash_fields, newer. The last two only if the server has them.
+//!   streams, bitmaps, hyperloglogs, geo, hash_fields, newer (Redis 8.4), newest (8.8), valkey. The last four only if
+//!   the server has them; `HOLDFAST_REFERENCE=PATH` names another one than `redis-server`.
 //! - `HOLDFAST_DIFF_ENDPOINT`: `host:port` of a server to compare instead of the engine. It is emptied!
 //! - `HOLDFAST_DIFF_KEY_PREFIX`: before every key, such as `{t}` to keep to one slot.
 //! - `HOLDFAST_DIFF_FAILURES`: how many distinct failures to collect before giving up (default 1).
@@ -97,8 +98,7 @@ fn random_commands_have_equal_replies() {
         Some(address) => Box::new(Endpoint::at(address)),
         None => Box::new(InProcess::new()),
     };
-    let newer = stock.clients[0].run_words("HTTL key FIELDS 1 field").as_array().is_some();
-    let families = grammar::families(&settings.families, newer);
+    let families = grammar::families(&settings.families, |name| stock.has(name));
     let settings = settings.without_missing(&mut *ours, &families);
     let settings = settings.without_missing(&mut stock, &families);
     let mut commands = 0;
@@ -178,6 +178,8 @@ fn sequence(seed: u64, settings: &Settings, families: &[Family]) -> Vec<Step> {
                 Some(n) if n > 2 && generator.rng.one_in(3) => {
                     words(if generator.rng.one_in(6) { "DISCARD" } else { "EXEC" })
                 }
+                // Valkey lets mistakes pass that Redis refuses.
+                _ if target::is_valkey() => generator.intact(&families[choice]),
                 _ => generator.command(&families[choice]),
             },
         };
@@ -189,6 +191,9 @@ fn sequence(seed: u64, settings: &Settings, families: &[Family]) -> Vec<Step> {
         // those that watch it.
         let may_be_refused = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"FAIL"));
         let left_out = match args[0].to_ascii_uppercase().as_slice() {
+            // Valkey takes times up to 2^63 for fields; and it is the proxy that aborts a nested transaction.
+            _ if target::is_valkey() && args.iter().any(|arg| arg.starts_with(b"922337")) => true,
+            b"MULTI" | b"WATCH" if target::is_valkey() && queued[client].is_some() => true,
             b"WATCH" => seed % 4 < 2,
             b"FLUSHDB" | b"FLUSHALL" | b"SWAPDB" => seed % 4 >= 2,
             b"BITFIELD" => seed % 4 >= 2 && may_be_refused(),

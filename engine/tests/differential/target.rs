@@ -55,6 +55,12 @@ impl Endpoint {
         panic!("redis-server does not listen on {address}");
     }
 
+    /// Whether the server knows a command that needs arguments.
+    pub(crate) fn has(&mut self, command: &str) -> bool {
+        let refusal = self.clients[0].run_words(command);
+        !refusal.as_bytes().unwrap_or_default().starts_with(b"ERR unknown command")
+    }
+
     pub(crate) fn at(address: &str) -> Self {
         Self::new(address.to_owned(), None)
     }
@@ -143,4 +149,9 @@ impl Connection {
 pub(crate) fn parse(bytes: &[u8]) -> Value {
     holdfast_proto::resp::reply::parse(&Bytes::copy_from_slice(bytes))
         .unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()))
+}
+
+/// Whether the server to compare with is Valkey.
+pub(crate) fn is_valkey() -> bool {
+    std::env::var("HOLDFAST_REFERENCE").is_ok_and(|path| path.ends_with("valkey-server"))
 }

@@ -47,7 +47,7 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
     let mut primary = Primary {
         replica: Replica::new(),
         rng: Rng::new(seed),
-        families: families("", true),
+        families: families("", |_| true),
         scripts: SCRIPTS.split("\n----\n").filter(|s| !s.trim().is_empty()).collect(),
         time_ms: TIME_MS,
         seqs: [0; WORKERS],

@@ -2,6 +2,7 @@
 
 use super::id::StreamId;
 use super::log::{Log, digest_id};
+use super::released::Released;
 use crate::digest::Digest;
 use crate::memory::allocated;
 use crate::value::ordered::Ordered;
@@ -14,8 +15,16 @@ pub(crate) struct Pending {
     pub(crate) delivered_ms: u64,
     /// How often it was delivered.
     pub(crate) deliveries: u64,
-    /// To whom: an index into the group's consumers.
-    pub(crate) consumer: u32,
+    /// To whom: an index into the group's consumers. `None`: it was given back.
+    pub(crate) consumer: Option<u32>,
+}
+
+impl Pending {
+    /// The count after one more delivery. It stays at the number by which XNACK marks an entry as hopeless; at
+    /// level 1 it went on.
+    pub(crate) fn one_more(deliveries: u64, level: u16) -> u64 {
+        deliveries.wrapping_add(u64::from(deliveries != i64::MAX as u64 || level < 2))
+    }
 }
 
 /// One member of a group.
@@ -37,6 +46,8 @@ pub(crate) struct Group {
     /// How many entries were delivered; `None` if that is not known.
     pub(crate) entries_read: Option<u64>,
     pending: Ordered<Pending>,
+    /// Those of them that have no consumer.
+    released: Released,
     /// Times of delivery with the entries, once somebody has asked for those that wait longest. Not part of
     /// the value.
     by_time: Option<Ordered<(u64, StreamId)>>,
@@ -76,6 +87,7 @@ impl Group {
             last_id,
             entries_read,
             pending: Ordered::new(),
+            released: Released::default(),
             by_time: None,
             consumers: Vec::new(),
             by_name: Vec::new(),
@@ -86,6 +98,7 @@ impl Group {
     pub(crate) fn memory(&self) -> usize {
         allocated(self.name.len())
             + self.pending.memory()
+            + self.released.memory()
             + self.by_time.as_ref().map_or(0, Ordered::memory)
             + allocated(self.consumers.capacity() * size_of::<Option<Consumer>>())
             + allocated(self.by_name.capacity() * size_of::<u32>())
@@ -169,6 +182,16 @@ impl Group {
         self.pending.len()
     }
 
+    /// Entries that were given back, in that order.
+    pub(crate) fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
+        self.released.iter()
+    }
+
+    /// The name of an entry's consumer; empty if it has none.
+    pub(crate) fn owner(&self, pending: Pending) -> &[u8] {
+        pending.consumer.map_or(&[], |index| &self.consumer(index).name)
+    }
+
     fn rank_of(&self, id: StreamId) -> Option<usize> {
         let rank = self.pending.partition_point(|pending| pending.id < id);
         self.pending.get(rank).filter(|pending| pending.id == id).map(|_| rank)
@@ -197,9 +220,11 @@ impl Group {
         self.pending.get(self.pending.partition_point(|pending| pending.id < start))
     }
 
-    /// The entries of a log that are pending longest, with the longest first, until `visit` says that it is
-    /// enough.
+    /// Entries that were given back, then those that are pending longest, until `visit` says that it is enough.
     pub(crate) fn visit_oldest(&mut self, mut visit: impl FnMut(Pending) -> bool) {
+        if !self.released().filter_map(|id| self.pending(id)).all(&mut visit) {
+            return;
+        }
         if self.by_time.is_none() {
             let mut times = Vec::with_capacity(self.pending.len());
             self.pending.visit(0, usize::MAX, |pending| {
@@ -210,7 +235,8 @@ impl Group {
             self.by_time = Some(Ordered::from_sorted(times.into_iter()));
         }
         let Some(by_time) = &self.by_time else { return };
-        by_time.visit(0, usize::MAX, |(_, id)| self.pending(id).is_none_or(&mut visit));
+        let owned = |id| self.pending(id).filter(|pending| pending.consumer.is_some());
+        by_time.visit(0, usize::MAX, |(_, id)| owned(id).is_none_or(&mut visit));
     }
 
     fn forget_time(&mut self, pending: Pending) {
@@ -237,14 +263,15 @@ impl Group {
             let time = (new.delivered_ms, new.id);
             by_time.insert_at(by_time.partition_point(|other| *other < time), time);
         }
-        if old.is_some_and(|old| old.consumer == new.consumer) {
+        if new.consumer.is_some() && old.is_some_and(|old| old.consumer == new.consumer) {
             return;
         }
         if let Some(old) = old {
             self.unlink(old.consumer, new.id);
         }
+        let Some(consumer) = new.consumer else { return self.released.push(new.id) };
         let consumer =
-            self.consumers[new.consumer as usize].as_mut().expect("an index names a consumer");
+            self.consumers[consumer as usize].as_mut().expect("an index names a consumer");
         self.consumers_memory -= consumer.pending.memory();
         let rank = consumer.pending.partition_point(|id| *id < new.id);
         consumer.pending.insert_at(rank, new.id);
@@ -260,7 +287,8 @@ impl Group {
         true
     }
 
-    fn unlink(&mut self, consumer: u32, id: StreamId) {
+    fn unlink(&mut self, consumer: Option<u32>, id: StreamId) {
+        let Some(consumer) = consumer else { return self.released.remove(id) };
         let consumer =
             self.consumers[consumer as usize].as_mut().expect("an index names a consumer");
         self.consumers_memory -= consumer.pending.memory();
@@ -316,9 +344,10 @@ impl Group {
             digest_id(digest, pending.id);
             digest.number(pending.delivered_ms);
             digest.number(pending.deliveries);
-            digest.bytes(&self.consumer(pending.consumer).name);
+            digest.bytes(self.owner(pending));
             true
         });
+        self.released().for_each(|id| digest_id(digest, id));
         digest.number(self.by_name.len() as u64);
         for consumer in self.consumers() {
             digest.bytes(&consumer.name);
@@ -336,11 +365,11 @@ impl Clone for Group {
             copy.consumer_mut(index).active_ms = consumer.active_ms;
         }
         self.pending.visit(0, usize::MAX, |pending| {
-            let name = &self.consumer(pending.consumer).name;
-            let consumer = copy.find_consumer(name).expect("copied above");
+            let consumer = pending.consumer.and_then(|_| copy.find_consumer(self.owner(pending)));
             copy.set_pending(Pending { consumer, ..pending });
             true
         });
+        copy.released = self.released.clone();
         copy
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod id;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod producers;
+mod released;
 
 #[cfg(test)]
 mod tests;

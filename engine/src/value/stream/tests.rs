@@ -168,7 +168,7 @@ proptest! {
                 _ => {
                     let (consumer, _) = group.see_consumer(&name, n);
                     let pending =
-                        Pending { id: id(n, 0), delivered_ms: n, deliveries: 1, consumer };
+                        Pending { id: id(n, 0), delivered_ms: n, deliveries: 1, consumer: Some(consumer) };
                     group.set_pending(pending);
                     model.insert(n, who);
                 }
@@ -177,7 +177,7 @@ proptest! {
         for group in [&group, &group.clone()] {
             let mut found = Vec::new();
             group.visit_pending(StreamId::MIN, |pending| {
-                let name = group.consumer(pending.consumer).name[0] - b'a';
+                let name = group.owner(pending)[0] - b'a';
                 found.push((pending.id.ms, name));
                 true
             });
@@ -248,7 +248,12 @@ fn groups_account_for_their_memory() {
     let mut group = stream.groups_mut().get_mut(b"one").expect("made above");
     for n in 0..10_000u64 {
         let (consumer, _) = group.see_consumer(format!("consumer:{}", n % 10).as_bytes(), n);
-        group.set_pending(Pending { id: id(n, 0), delivered_ms: n, deliveries: 1, consumer });
+        group.set_pending(Pending {
+            id: id(n, 0),
+            delivered_ms: n,
+            deliveries: 1,
+            consumer: Some(consumer),
+        });
     }
     drop(group);
     let per_entry = (stream.memory() - empty) as f64 / 10_000.0;
