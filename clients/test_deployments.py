@@ -30,6 +30,8 @@ class Kubernetes(unittest.TestCase):
                 run(folder / "configure", overlay, "redis.example.com", env=environment)
                 text = run("kubectl", "kustomize", str(folder / overlay))
                 self.assertIn(f"node-{nodes}.toml:", text)
+                for holder in (f"node-{nodes}", "sentinel-3", "proxy-1", "operator"):
+                    self.assertEqual(text.count(f"{holder}.pem:"), 1, "in one role's secret")
                 # Only who signs certificates needs the authority's key, and only nodes that of the backups.
                 self.assertNotIn("ca.key", text)
                 rendered = folder / f"{overlay}.yaml"

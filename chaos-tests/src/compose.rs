@@ -130,6 +130,7 @@ impl ComposeCluster {
                 uris: Vec::new(),
                 dashboards: Vec::new(),
                 ca_cert: PathBuf::new(),
+                internal_tls: None,
                 backup: None,
             },
             state: Mutex::default(),

@@ -46,7 +46,8 @@ impl Cluster {
         Self::start_in(folder, options, &environment).await
     }
 
-    async fn start_in(
+    /// The same with these environment variables.
+    pub async fn start_in(
         folder: &Path,
         options: &ClusterOptions,
         environment: &[(&str, &str)],

@@ -3,6 +3,7 @@
 use crate::client::{ClientTls, Connection, Uri};
 use anyhow::Context;
 use holdfast_backup::StoreConfig;
+use holdfast_platform::mtls::{Mtls, MtlsConfig, Role, grpc};
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::{internal, v1};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub struct ClusterFile {
     pub dashboards: Vec<String>,
     /// Authority of the proxies' certificates.
     pub ca_cert: PathBuf,
+    /// The operator's certificate for the sentinels. Relative paths begin at this file's folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_tls: Option<MtlsConfig>,
     /// Where the cluster's backups are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<StoreConfig>,
@@ -37,7 +41,15 @@ impl ClusterFile {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("read {} (is it a cluster's folder?)", path.display()))?;
-        toml::from_str(&text).with_context(|| format!("{}", path.display()))
+        let mut file: Self =
+            toml::from_str(&text).with_context(|| format!("{}", path.display()))?;
+        if let (Some(tls), Some(folder)) = (&mut file.internal_tls, path.parent()) {
+            for path in [&mut tls.cert_file, &mut tls.ca_file].into_iter().chain(&mut tls.key_file)
+            {
+                *path = folder.join(&path);
+            }
+        }
+        Ok(file)
     }
 }
 
@@ -54,12 +66,16 @@ pub struct ClusterArgs {
 
 impl ClusterArgs {
     pub fn file(&self) -> anyhow::Result<ClusterFile> {
-        let path = if self.cluster.is_dir() {
+        ClusterFile::load(&self.path())
+    }
+
+    /// Where the cluster file is.
+    pub(crate) fn path(&self) -> PathBuf {
+        if self.cluster.is_dir() {
             self.cluster.join(ClusterFile::NAME)
         } else {
             self.cluster.clone()
-        };
-        ClusterFile::load(&path)
+        }
     }
 
     pub fn access(&self) -> anyhow::Result<ClusterAccess> {
@@ -120,11 +136,13 @@ impl ClusterAccess {
         Self::new(ClusterFile::load(path)?)
     }
 
-    /// Fails if the file's id or secret is malformed.
+    /// Fails if the file's id or secret is malformed, or its certificate cannot be used.
     pub fn new(file: ClusterFile) -> anyhow::Result<Self> {
         let cluster_id = decode_hex(&file.cluster_id).context("the cluster file's cluster-id")?;
         let secret = decode_hex(&file.secret).context("the cluster file's secret")?;
-        let client = SentinelClient::new(cluster_id, secret, file.sentinels);
+        let mtls = Mtls::follow(file.internal_tls.as_ref(), Role::Operator)?;
+        let client = SentinelClient::new(cluster_id, secret, file.sentinels)
+            .with_connector(grpc::connector(&mtls, Role::Sentinel));
         let client = client.acting_for(&author());
         Ok(Self { client, uris: file.uris })
     }

@@ -2,12 +2,14 @@
 
 use crate::client::Uri;
 use crate::cluster::ClusterFile;
+use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, Files, SERVER_CERT, SERVER_KEY};
 use crate::deployment::configs::{self, Deployment, NodeSite, ProxySite, SentinelSite, Site};
 use crate::deployment::files;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_backup::StoreConfig;
+use holdfast_platform::mtls::Mode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -30,9 +32,10 @@ const DASHBOARD_TLS: &str = "dashboard";
 /// Write secrets, certificates and configuration files for several machines or containers.
 ///
 /// Changes nothing if the folder has them already. Copy `sentinel-N.toml`, `node-N.toml` and
-/// `proxy-N.toml` to their machines, with `secret` (and, to the proxies, `tls/`; to the sentinels, `dashboard/`).
+/// `proxy-N.toml` to their machines, each with the `.pem` of the same name, `internal-ca.crt` and `secret`
+/// (and, to the proxies, `tls/`; to the sentinels, `dashboard/`).
 /// Processes may share machines.
-/// `ca.key` signs certificates: no process needs it.
+/// `ca.key` and `internal-ca.key` sign certificates: no process needs them.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct InitArgs {
     /// Folder to write into.
@@ -105,6 +108,7 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
         uris: deployment.uris(),
         dashboards: deployment.dashboards(),
         ca_cert: deployment.tls_dir.join(CA_CERT),
+        internal_tls: deployment.internal_tls(Path::new(""), Authority::OPERATOR),
         backup: deployment.backup.clone(),
     };
     let text = toml::to_string(&file).context("write the cluster file")?;
@@ -185,7 +189,8 @@ impl InitArgs {
             replicas: self.replicas,
             databases: self.databases,
             persistence: self.persistence.clone(),
-            secret_file: config_dir.join("secret"),
+            config_dir: config_dir.to_owned(),
+            internal_tls: Mode::Require,
             backup: self
                 .backup_store
                 .as_ref()

@@ -22,6 +22,7 @@ mod shell;
 mod up;
 
 use clap::Parser;
+pub use deployment::authority::Authority;
 pub use deployment::certificates::create as create_certificates;
 
 /// A Redis-compatible, highly available, sharded in-memory store behind one TLS URI.

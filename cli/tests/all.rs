@@ -7,6 +7,7 @@ mod clusters;
 mod content;
 mod deadly;
 mod imports;
+mod internal_tls;
 mod losses;
 mod outages;
 mod power;

@@ -23,13 +23,14 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
+use holdfast_platform::mtls::{Mtls, ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::starts::Start;
-use holdfast_platform::tcp::{make_room, write_all};
+use holdfast_platform::tcp::make_room;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, PeerHello, RaftMessage};
 use prost::Message;
 use raft::eraftpb::MessageType;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
@@ -63,6 +64,10 @@ pub struct TransportConfig {
     pub cluster_id: Bytes,
     /// Shared by the processes of the cluster.
     pub secret: Bytes,
+    /// Secures the connections.
+    pub mtls: Mtls,
+    /// What the certificates of peers must say.
+    pub peer_role: Role,
     /// This process: node id, or sentinel id.
     pub own: u64,
     /// Start time in microseconds since the Unix epoch: grows with each start.
@@ -74,11 +79,13 @@ pub struct TransportConfig {
 }
 
 impl TransportConfig {
-    /// Default limits: 128 MiB and 65,536 messages for each peer.
+    /// Between nodes, without TLS. Default limits: 128 MiB and 65,536 messages for each peer.
     pub fn new(cluster_id: Bytes, secret: Bytes, own: u64, start: Start) -> Self {
         Self {
             cluster_id,
             secret,
+            mtls: Mtls::default(),
+            peer_role: Role::Node,
             own,
             start,
             queue_bytes_max: 128 << 20,
@@ -160,7 +167,7 @@ struct Queue {
     /// Encoded messages that the connection has not taken yet; they go before the others.
     encoded: BytesMut,
     /// The connection, while its dialer sleeps because nothing waits.
-    idle: Option<Arc<TcpStream>>,
+    idle: Option<Arc<WriteHalf>>,
 }
 
 impl Transport {
@@ -359,7 +366,7 @@ impl Lane {
 
     /// Everything that waits, up to what one write should hold; `encoded`, which must be empty, goes first. If
     /// there is nothing, `stream` may be written to by others until the next call.
-    fn take(&self, encoded: &mut BytesMut, out: &mut Vec<GroupMessage>, stream: &Arc<TcpStream>) {
+    fn take(&self, encoded: &mut BytesMut, out: &mut Vec<GroupMessage>, stream: &Arc<WriteHalf>) {
         let mut queue = lock(&self.queue);
         queue.idle = queue.is_empty().then(|| Arc::clone(stream));
         std::mem::swap(&mut queue.encoded, encoded);
@@ -434,9 +441,13 @@ impl Dialer {
         while !self.peer.is_closed() {
             match self.dial().await {
                 Ok(stream) => {
-                    pause = REDIAL_MIN;
+                    let began = tokio::time::Instant::now();
                     if let Err(error) = self.serve(stream).await {
                         tracing::debug!(peer = self.peer.node, urgent = self.urgent, %error, "lost a peer");
+                    }
+                    // A peer that refuses this process does so after a handshake, which costs both.
+                    if began.elapsed() > REDIAL_MAX {
+                        pause = REDIAL_MIN;
                     }
                 }
                 Err(error) => {
@@ -451,11 +462,10 @@ impl Dialer {
         }
     }
 
-    async fn dial(&self) -> io::Result<TcpStream> {
-        let dial = TcpStream::connect(self.peer.addr.as_str());
-        let mut stream = timeout(DIAL_MAX, dial).await??;
-        holdfast_platform::tcp::prepare_internal(&stream)?;
+    async fn dial(&self) -> io::Result<Stream> {
         let cfg = &self.shared.cfg;
+        let stream = cfg.mtls.connect(&self.peer.addr, cfg.peer_role, DIAL_MAX).await?;
+        holdfast_platform::tcp::prepare_internal(stream.tcp())?;
         let hello = PeerHello {
             cluster_id: cfg.cluster_id.clone(),
             secret: cfg.secret.clone(),
@@ -467,11 +477,12 @@ impl Dialer {
         };
         let mut out = BytesMut::new();
         put_frame(&mut out, &hello);
-        stream.write_all(&out).await?;
+        stream.send(&out).await?;
         Ok(stream)
     }
 
-    async fn serve(&self, stream: TcpStream) -> io::Result<()> {
+    async fn serve(&self, stream: Stream) -> io::Result<()> {
+        let (mut read, stream) = stream.into_split();
         let stream = Arc::new(stream);
         let lane = self.peer.lane(self.urgent);
         let mut messages = Vec::new();
@@ -482,7 +493,7 @@ impl Dialer {
                 // The peer never sends: whatever happens on the reading side is the end.
                 tokio::select! {
                     () = lane.wake.notified() => {}
-                    end = ended(&stream) => return Err(end),
+                    end = ended(&mut read) => return Err(end),
                 }
                 if self.peer.is_closed() {
                     return Ok(());
@@ -490,7 +501,7 @@ impl Dialer {
                 continue;
             }
             encode(messages.drain(..), &mut out);
-            if let Err(error) = write_all(&stream, &out).await {
+            if let Err(error) = stream.send(&out).await {
                 self.shared.events.unreachable(self.peer.node);
                 return Err(error);
             }
@@ -504,17 +515,8 @@ impl Dialer {
 }
 
 /// Waits for the end of a connection on which the peer never sends.
-async fn ended(stream: &TcpStream) -> io::Error {
-    loop {
-        if let Err(error) = stream.readable().await {
-            return error;
-        }
-        match stream.try_read(&mut [0]) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return error,
-            Ok(_) => return io::ErrorKind::UnexpectedEof.into(),
-        }
-    }
+async fn ended(read: &mut ReadHalf) -> io::Error {
+    read.read_u8().await.err().unwrap_or_else(|| invalid("the peer sent something"))
 }
 
 /// Frames of about [`FRAME_FILL`] each.
@@ -562,17 +564,17 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-async fn receive(
-    shared: &Arc<Shared>,
-    mut stream: TcpStream,
-    stranger: Stranger,
-) -> io::Result<()> {
+async fn receive(shared: &Arc<Shared>, stream: TcpStream, stranger: Stranger) -> io::Result<()> {
     holdfast_platform::tcp::prepare_internal(&stream)?;
     let mut buf = BytesMut::new();
-    let hello = stranger.during(read_frame(&mut stream, &mut buf, HELLO_LEN_MAX));
+    let hello = stranger.during(async {
+        let mut stream = shared.cfg.mtls.accept(stream, &[shared.cfg.peer_role]).await?;
+        let hello = read_frame(&mut stream, &mut buf, HELLO_LEN_MAX).await?;
+        io::Result::Ok((stream, hello))
+    });
     let hello = timeout(HANDSHAKE_MAX, hello).await?;
     drop(stranger);
-    let hello = hello.ok_or_else(|| invalid("others came while it was silent"))??;
+    let (stream, hello) = hello.ok_or_else(|| invalid("others came while it was silent"))??;
     let hello = PeerHello::decode(hello).map_err(invalid)?;
     let cfg = &shared.cfg;
     if hello.cluster_id != cfg.cluster_id || !same_secret(&hello.secret, &cfg.secret) {
@@ -592,16 +594,16 @@ async fn receive(
     if hello.urgent {
         return receive_messages(shared, stream, buf, place, name).await;
     }
-    let (shared, stream) = (Arc::clone(shared), stream.into_std()?);
+    let shared = Arc::clone(shared);
     let received = shared.bulk.clone().spawn(async move {
-        receive_messages(&shared, TcpStream::from_std(stream)?, buf, place, name).await
+        receive_messages(&shared, stream.move_to_current_runtime()?, buf, place, name).await
     });
     received.await.map_err(io::Error::other)?
 }
 
 async fn receive_messages(
     shared: &Shared,
-    mut stream: TcpStream,
+    mut stream: Stream,
     mut buf: BytesMut,
     place: (u64, bool),
     name: Name,
@@ -627,11 +629,7 @@ fn decode_messages(frame: Bytes, out: &mut Vec<(ShardId, RaftMessage)>) -> io::R
     Ok(())
 }
 
-async fn read_frame(
-    stream: &mut TcpStream,
-    buf: &mut BytesMut,
-    len_max: usize,
-) -> io::Result<Bytes> {
+async fn read_frame(stream: &mut Stream, buf: &mut BytesMut, len_max: usize) -> io::Result<Bytes> {
     loop {
         if let Some(frame) = take_frame(buf, len_max)? {
             return Ok(frame);

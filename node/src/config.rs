@@ -5,6 +5,7 @@
 use holdfast_backup::StoreConfig;
 use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
+use holdfast_platform::mtls::MtlsConfig;
 use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -23,6 +24,9 @@ pub struct Config {
     /// A file with the secret's hexadecimal digits, so that this file can be public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_file: Option<PathBuf>,
+    /// Mutual TLS with the other processes. Default: off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_tls: Option<MtlsConfig>,
     /// Addresses (`host:port`) of the sentinels' API; one that answers is enough.
     pub sentinels: Vec<String>,
     /// Holds the log, the checkpoints and this node's identity; made if missing. One process at a

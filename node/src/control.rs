@@ -7,6 +7,7 @@ use crate::identity::DataDir;
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shared::NodeShared;
 use holdfast_platform::config_file::{same_secret, to_hex};
+use holdfast_platform::mtls::Role;
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
@@ -30,6 +31,14 @@ const CHUNKS_AHEAD: usize = 8;
 /// Only a membership change may take longer; it may still happen then.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Who may call a method: only nodes get data, only sentinels give orders.
+pub(crate) fn callers_of(method: &str) -> &'static [Role] {
+    match method {
+        "Pull" => &[Role::Node],
+        _ => &[Role::Sentinel],
+    }
+}
 
 pub(crate) struct Control {
     pub(crate) node: Arc<NodeShared>,

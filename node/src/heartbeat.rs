@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
+use holdfast_platform::mtls::{Role, Stream};
 use holdfast_proto::v1;
 use prost::Message;
 use std::cell::Cell;
@@ -18,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
@@ -72,10 +73,11 @@ async fn watch_own_timers(health: Rc<Health>) {
 async fn answer(
     node: &NodeShared,
     health: &Health,
-    mut stream: TcpStream,
+    stream: TcpStream,
     stranger: Stranger,
 ) -> anyhow::Result<()> {
-    stream.set_nodelay(true)?;
+    let stream = stranger.during(node.mtls.accept(stream, &[Role::Sentinel])).await;
+    let mut stream = stream.context("others came while it was silent")??;
     let mut out = BytesMut::new();
     // Until the first request has proved who asks.
     let mut stranger = Some(stranger);
@@ -97,11 +99,11 @@ async fn answer(
         out.clear();
         out.extend_from_slice(&(reply.encoded_len() as u32).to_le_bytes());
         reply.encode(&mut out).expect("a BytesMut grows");
-        stream.write_all(&out).await?;
+        stream.send(&out).await?;
     }
 }
 
-async fn read_request(stream: &mut TcpStream) -> anyhow::Result<v1::HeartbeatRequest> {
+async fn read_request(stream: &mut Stream) -> anyhow::Result<v1::HeartbeatRequest> {
     let len = stream.read_u32_le().await? as usize;
     anyhow::ensure!(len <= REQUEST_LEN_MAX, "a heartbeat of {len} bytes");
     let mut bytes = vec![0; len];
@@ -115,6 +117,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
     let mode = node.persistence.load(Ordering::Relaxed);
     let mode = v1::PersistenceMode::try_from(mode).unwrap_or_default();
     let goes_by_it = node.log.stats().goes_by(sync_policy(mode));
+    let required = node.mtls.is_required();
     v1::HeartbeatReply {
         node: node.node.0,
         incarnation: node.incarnation,
@@ -129,5 +132,6 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         short_of_room: node.room.is_short(),
         disk_left_bytes: node.room.left(),
         persistence: if goes_by_it { mode.into() } else { 0 },
+        tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }
 }

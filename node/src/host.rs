@@ -305,7 +305,7 @@ impl Host {
         tokio::spawn(async move {
             let fetched = async {
                 let source = source.context("the leader's address is not known")?;
-                pull::pull(&source, &node.secret, shard.0, &folder, index, term).await
+                pull::pull(&source, &node, shard.0, &folder, index, term).await
             };
             let input = match fetched.await {
                 Ok(()) => ToConsensus::Fetched { shard, index },

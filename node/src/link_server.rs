@@ -17,7 +17,8 @@ use holdfast_engine::may_run_script;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
 use holdfast_platform::faults::{self, Point};
-use holdfast_platform::tcp::{make_room, write_all};
+use holdfast_platform::mtls::{ReadHalf, Role, WriteHalf};
+use holdfast_platform::tcp::make_room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, FrameError, LINK_VERSION, OUT_OF_ROOM, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
@@ -27,8 +28,7 @@ use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
@@ -67,7 +67,9 @@ async fn run_link(
     stranger: Stranger,
 ) -> anyhow::Result<()> {
     holdfast_platform::tcp::prepare_internal(&stream)?;
-    let (mut read, mut write) = stream.into_split();
+    let stream = stranger.during(node.mtls.accept(stream, &[Role::Proxy]));
+    let stream = tokio::time::timeout(HELLO_TIMEOUT, stream).await.context("no hello in time")?;
+    let (mut read, write) = stream.context("others came while it was silent")??.into_split();
     let mut buffer = BytesMut::new();
     let hello = stranger.during(read_hello(&node, &mut read, &mut buffer));
     let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
@@ -78,7 +80,7 @@ async fn run_link(
             let mut refusal = BytesMut::new();
             let reason = Bytes::from(error.to_string());
             Response::HelloRefused { reason }.encode(&mut refusal);
-            write.write_all(&refusal).await?;
+            write.send(&refusal).await?;
             return Err(error);
         }
     };
@@ -113,7 +115,7 @@ pub(crate) fn welcome(node: &NodeShared, worker: WorkerId) -> Arc<Link> {
 
 async fn read_hello(
     node: &NodeShared,
-    read: &mut OwnedReadHalf,
+    read: &mut ReadHalf,
     buffer: &mut BytesMut,
 ) -> anyhow::Result<WorkerId> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
@@ -141,11 +143,11 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     Ok(worker)
 }
 
-async fn write_link(link: Arc<Link>, write: OwnedWriteHalf) {
+async fn write_link(link: Arc<Link>, write: WriteHalf) {
     let mut spare = Vec::new();
     let write = Arc::new(write);
     while let Some(frames) = link.take(spare, &write).await {
-        if write_all((*write).as_ref(), &frames).await.is_err() {
+        if write.send(&frames).await.is_err() {
             return;
         }
         faults::reach(Point::AfterReply);
@@ -190,7 +192,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    async fn run(&mut self, read: &mut OwnedReadHalf, mut buffer: BytesMut) -> anyhow::Result<()> {
+    async fn run(&mut self, read: &mut ReadHalf, mut buffer: BytesMut) -> anyhow::Result<()> {
         loop {
             self.handle(&mut buffer)?;
             while self.must_pause() {

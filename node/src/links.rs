@@ -7,12 +7,12 @@
 use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
+use holdfast_platform::mtls::WriteHalf;
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, Response};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
 
 /// A link whose proxy reads so slowly that this much gathers is closed: the proxy connects again
@@ -27,7 +27,7 @@ const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
 struct Output {
     frames: Vec<u8>,
     /// The connection, while nothing waits and the writer sleeps.
-    idle: Option<Arc<OwnedWriteHalf>>,
+    idle: Option<Arc<WriteHalf>>,
 }
 
 impl Output {
@@ -38,7 +38,7 @@ impl Output {
             return;
         }
         // The writer will come upon the same error.
-        let written = (*stream).as_ref().try_write(frames).unwrap_or(0);
+        let written = stream.try_write(frames).unwrap_or(0);
         frames.drain(..written);
         if frames.is_empty() {
             self.idle = Some(stream);
@@ -122,11 +122,7 @@ impl Link {
 
     /// What has gathered, in exchange for an empty buffer; waits for something, and lends the connection
     /// meanwhile. `None`: closed.
-    pub(crate) async fn take(
-        &self,
-        spare: Vec<u8>,
-        stream: &Arc<OwnedWriteHalf>,
-    ) -> Option<Vec<u8>> {
+    pub(crate) async fn take(&self, spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Vec<u8>> {
         debug_assert!(spare.is_empty(), "a spare buffer is empty");
         loop {
             {
@@ -366,8 +362,9 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let mut proxy = tokio::net::TcpStream::connect(addr).await.unwrap();
-        let (_read, write) = listener.accept().await.unwrap().0.into_split();
-        write.writable().await.unwrap();
+        let tcp = listener.accept().await.unwrap().0;
+        tcp.writable().await.unwrap();
+        let (_read, write) = holdfast_platform::mtls::Stream::from(tcp).into_split();
         let write = Arc::new(write);
         let link = Arc::new(Link::new(1, WorkerId(1)));
         link.push(&mut b"a".to_vec());

@@ -84,6 +84,7 @@ pub(crate) fn render(node: &NodeShared) -> String {
 fn write_process(page: &mut Page, node: &NodeShared) {
     let log = node.log.stats();
     page.process();
+    node.mtls.write_expiry(&mut page.certificate_expiry());
     page.gauge("redis_up", "1.").is(1);
     page.gauge("redis_connected_clients", "Links of proxy workers.").is(node.links.count());
     page.counter("holdfast_log_writes_total", "Writes of the log.").is(log.writes());

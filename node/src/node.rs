@@ -4,7 +4,7 @@ use crate::backups::Backups;
 use crate::cluster_clock::ClusterClock;
 use crate::config::{Config, sync_policy};
 use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
-use crate::control::{Control, Services};
+use crate::control::{Control, Services, callers_of};
 use crate::core::hosting::Hosting;
 use crate::host::Host;
 use crate::identity::{DataDir, Identity};
@@ -22,7 +22,8 @@ use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
-use holdfast_platform::door::{Crowd, INTERNAL_STRANGERS_MAX};
+use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
+use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::starts::Start;
 use holdfast_platform::{faults, http};
@@ -37,8 +38,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::TcpListenerStream;
 
 /// Threads of the runtime for orders, checkpoint transfers, metrics and the host: one may be busy
 /// with a file while the other answers an order.
@@ -136,6 +135,7 @@ impl Node {
     /// Starts a node: from here on it serves what the topology places on it.
     pub fn start(config: Config, bound: Bound, source: Source) -> anyhow::Result<Self> {
         let secret = config.load_secret()?;
+        let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Node)?;
         let data = Arc::new(DataDir::open(&config.data_dir)?);
         faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
         // Ahead of everything that writes: there may be no other room.
@@ -155,6 +155,7 @@ impl Node {
         let joining = Joining {
             config: &config,
             secret: &secret,
+            mtls: &mtls,
             bound: &bound,
             data: &data,
             stop: &stop,
@@ -167,6 +168,7 @@ impl Node {
         let shared = Arc::new(NodeShared {
             cluster_id: config.cluster_id.0,
             secret,
+            mtls,
             node: cluster.node,
             incarnation: start.number,
             clock,
@@ -267,6 +269,7 @@ struct Cluster {
 struct Joining<'a> {
     config: &'a Config,
     secret: &'a [u8; 32],
+    mtls: &'a Mtls,
     bound: &'a Bound,
     data: &'a DataDir,
     stop: &'a Stop,
@@ -280,7 +283,7 @@ impl Joining<'_> {
         incarnation: u64,
         source: Source,
     ) -> anyhow::Result<Cluster> {
-        let Self { config, secret, bound, data, stop, clock } = self;
+        let Self { config, secret, mtls, bound, data, stop, clock } = self;
         if let Source::Fixed { node, topology } = source {
             return Ok(Cluster { node, topology, sentinels: None });
         }
@@ -288,7 +291,8 @@ impl Joining<'_> {
             config.cluster_id.0.to_vec(),
             secret.to_vec(),
             config.sentinels.iter().cloned(),
-        );
+        )
+        .with_connector(grpc::connector(mtls, Role::Sentinel));
         let info = v1::NodeInfo {
             id: identity.node_id,
             instance: identity.instance.clone(),
@@ -455,6 +459,7 @@ impl Starter {
             node.node.0,
             self.start,
         );
+        let config = TransportConfig { mtls: node.mtls.clone(), ..config };
         let events = FromPeers(Arc::clone(node));
         Transport::start(config, self.bound.peer.try_clone()?, events)
             .context("start the transport to the other nodes")
@@ -483,14 +488,8 @@ impl Starter {
         self.control.spawn(http::serve(listener, pages));
         self.control.spawn(watchdog::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
-        let crowd = Crowd::new(INTERNAL_STRANGERS_MAX);
-        let incoming = TcpListenerStream::new(listener).map(move |accepted| {
-            let stream = accepted?;
-            stream.set_nodelay(true)?;
-            std::io::Result::Ok(crowd.enter(stream))
-        });
-        let service = tonic::transport::Server::builder()
-            .serve_with_incoming(Services::new(control), incoming);
+        let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
+        let service = grpc::serve(listener, mtls, INTERNAL_STRANGERS_MAX, callers_of, services);
         let stop = self.shared.stop.clone();
         self.control.spawn(async move {
             if let Err(error) = service.await {

@@ -1,7 +1,9 @@
 //! Fetching a checkpoint from the leader, for a replica that is too far behind its log.
 
 use crate::checkpoint_files::Writer;
+use crate::shared::NodeShared;
 use anyhow::Context;
+use holdfast_platform::mtls::{Role, grpc};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_client::CheckpointSourceClient;
@@ -16,16 +18,21 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pulls the checkpoint at `index` into `folder`; durable and checked when this returns.
 pub(crate) async fn pull(
     source: &str,
-    secret: &[u8],
+    node: &NodeShared,
     shard: u32,
     folder: &Path,
     index: LogIndex,
     term: Term,
 ) -> anyhow::Result<()> {
     let endpoint = Endpoint::from_shared(format!("http://{source}"))?;
-    let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?;
-    let request =
-        v1::PullRequest { secret: secret.to_vec().into(), shard, index: index.0, term: term.0 };
+    let channel =
+        grpc::connector(&node.mtls, Role::Node)(endpoint.connect_timeout(CONNECT_TIMEOUT));
+    let request = v1::PullRequest {
+        secret: node.secret.to_vec().into(),
+        shard,
+        index: index.0,
+        term: term.0,
+    };
     let mut chunks = CheckpointSourceClient::new(channel).pull(request).await?.into_inner();
     let mut writer = Writer::create(folder, "pulled")?;
     let mut total = None;

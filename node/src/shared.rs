@@ -8,6 +8,7 @@ use crate::mailbox::Mailbox;
 use crate::messages::{ShardHandle, ToConsensus};
 use crate::turns::Turns;
 use holdfast_consensus::log::writer::LogWriterHandle;
+use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::sync::{Arc, Mutex};
 pub(crate) struct NodeShared {
     pub(crate) cluster_id: [u8; 16],
     pub(crate) secret: [u8; 32],
+    pub(crate) mtls: Mtls,
     pub(crate) node: NodeId,
     /// Counts the starts on this data directory.
     pub(crate) incarnation: u64,

@@ -33,6 +33,7 @@ use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, Replica, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{Engine, EngineConfig};
+use holdfast_platform::mtls::Mtls;
 use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::whole_frames_len;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
@@ -419,6 +420,7 @@ impl SimNode {
         mark::judge(&marks);
         let consensus = Mailbox::new();
         let shared = Arc::new(NodeShared {
+            mtls: Mtls::default(),
             cluster_id: start.cluster_id,
             secret: start.secret,
             node: NodeId(start.node),

@@ -1,6 +1,7 @@
 //! Who may wait at a port: connections cost memory and a file descriptor before anybody knows whose
 //! they are, so every port keeps only so many strangers.
 
+use crate::mtls::{Caller, Stream};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
@@ -8,9 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::Connected;
 
 /// At a port that only processes of the cluster and its operators use. They are a few dozen, and
 /// prove themselves within milliseconds.
@@ -77,7 +77,7 @@ struct Heard {
 
 /// A connection of a [`Crowd`].
 pub struct Guest {
-    stream: TcpStream,
+    stream: Stream,
     crowd: Arc<Crowd>,
     heard: Arc<Heard>,
     dismissal: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -88,7 +88,7 @@ impl Crowd {
         Arc::new(Self { max, clock: AtomicU64::new(0), guests: Mutex::new(Vec::new()) })
     }
 
-    pub fn enter(self: &Arc<Self>, stream: TcpStream) -> Guest {
+    pub fn enter(self: &Arc<Self>, stream: Stream) -> Guest {
         let last = AtomicU64::new(self.tick());
         let heard = Arc::new(Heard { last, dismissed: Notify::new() });
         let mut guests = lock(&self.guests);
@@ -120,6 +120,8 @@ impl AsyncRead for Guest {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.dismissal.as_mut().poll(cx).is_ready() {
+            // A future that has ended must not be polled again, but a connection may be.
+            self.dismissal = Box::pin(async {});
             return Poll::Ready(Err(io::Error::other("others came while it was silent")));
         }
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
@@ -146,25 +148,13 @@ impl AsyncWrite for Guest {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
 }
 
 impl Connected for Guest {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.stream.connect_info()
+        self.stream.caller()
     }
 }
 
@@ -177,7 +167,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     async fn stays(place: &Stranger) -> bool {
         let silence = place.during(std::future::pending::<()>());
@@ -207,12 +197,13 @@ mod tests {
         let mut guests = Vec::new();
         for _ in 0..2 {
             clients.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
-            guests.push(crowd.enter(listener.accept().await.unwrap().0));
+            guests.push(crowd.enter(listener.accept().await.unwrap().0.into()));
         }
         clients[0].write_all(b"x").await.unwrap();
         assert_eq!(guests[0].read_u8().await.unwrap(), b'x');
         clients.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
-        guests.push(crowd.enter(listener.accept().await.unwrap().0));
+        guests.push(crowd.enter(listener.accept().await.unwrap().0.into()));
+        assert!(guests[1].read_u8().await.is_err());
         assert!(guests[1].read_u8().await.is_err());
         for at in [0, 2] {
             clients[at].write_all(b"y").await.unwrap();

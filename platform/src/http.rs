@@ -2,11 +2,12 @@
 //! connection; and that for operators and their browsers ([`serve_operators`]).
 
 use crate::door::{INTERNAL_STRANGERS_MAX, Strangers};
+use crate::mtls::{Mtls, Stream};
 use crate::tls::TlsSettings;
-use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
 use axum::routing::get;
+use axum::{Extension, Router};
 use hyper::{client, server};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -57,6 +58,12 @@ where
 
 /// Answers requests until the process ends.
 pub async fn serve(listener: TcpListener, pages: Router) {
+    serve_members(listener, pages, Mtls::default()).await;
+}
+
+/// The same for a port with pages that only processes of the cluster may use. Those pages check the
+/// [`Caller`](crate::mtls::Caller) among the extensions of the request; the others need no certificate.
+pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
     let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
     let mut http = server::conn::http1::Builder::new();
     http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
@@ -65,8 +72,12 @@ pub async fn serve(listener: TcpListener, pages: Router) {
             sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let pages = TowerToHyperService::new(pages.clone());
-        let answered = http.serve_connection(TokioIo::new(stream), pages);
+        let (http, pages, mtls) = (http.clone(), pages.clone(), mtls.clone());
+        let answered = async move {
+            let stream = mtls.identify(stream).await?;
+            let pages = TowerToHyperService::new(pages.layer(Extension(stream.caller())));
+            http.serve_connection(TokioIo::new(stream), pages).await.map_err(io::Error::other)
+        };
         let stranger = strangers.enter();
         tokio::spawn(async move {
             // Who goes away before the answer is none of our business.
@@ -127,19 +138,19 @@ async fn secure(
 /// As [`ask`].
 pub async fn read(addr: &str, path: &str, len_max: usize) -> io::Result<Response<Bytes>> {
     let request = Request::get(path).body(Body::empty()).map_err(io::Error::other)?;
-    ask(addr, request, len_max).await
+    ask(TcpStream::connect(addr).await?.into(), request, len_max).await
 }
 
-/// Sends a request to `addr` and reads an answer of at most `len_max` bytes; the caller sets a time limit.
+/// Sends a request and reads an answer of at most `len_max` bytes; the caller sets a time limit.
 ///
 /// # Errors
 /// If nobody answers, or at greater length.
 pub async fn ask(
-    addr: &str,
+    stream: Stream,
     request: Request<Body>,
     len_max: usize,
 ) -> io::Result<Response<Bytes>> {
-    let stream = TokioIo::new(TcpStream::connect(addr).await?);
+    let stream = TokioIo::new(stream);
     let (mut sender, connection) =
         client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
     // Ends with the answer.

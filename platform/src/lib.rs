@@ -3,7 +3,8 @@
 //! [`clock`] is the machine's time and [`clocks`] what most machines show; [`config_file`] reads
 //! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
-//! between processes, [`tls`] keeps certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes; [`faults`] and [`power`] make all of this fail
+//! between processes, [`mtls`] secures them,
+//! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes; [`faults`] and [`power`] make all of this fail
 //! in tests.
 
 #![forbid(unsafe_code)]
@@ -16,6 +17,7 @@ pub mod durable;
 pub mod faults;
 pub mod http;
 pub mod metrics;
+pub mod mtls;
 pub mod power;
 pub mod random;
 pub mod room;

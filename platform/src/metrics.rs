@@ -47,6 +47,11 @@ impl Page {
         self.gauge("process_resident_memory_bytes", "Memory of the process.").is(resident_bytes);
     }
 
+    /// When the process's certificates expire, by their `use`.
+    pub fn certificate_expiry(&mut self) -> Metric<'_> {
+        self.gauge("holdfast_certificate_expiry_timestamp_seconds", "When a certificate expires.")
+    }
+
     /// The text.
     pub fn finish(self) -> String {
         self.0

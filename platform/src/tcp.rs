@@ -29,23 +29,6 @@ pub fn prepare_internal(stream: &tokio::net::TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes all of `bytes` to a stream that others may write to as well, at other times.
-///
-/// # Errors
-/// Those of the connection.
-pub async fn write_all(stream: &tokio::net::TcpStream, mut bytes: &[u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        stream.writable().await?;
-        match stream.try_write(bytes) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => bytes = &bytes[written..],
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
 /// Makes room for the next read of a connection, in pieces of `piece` bytes.
 ///
 /// Frames are used where they were received, and some (the entries of a log) for long. So one piece

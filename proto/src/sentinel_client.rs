@@ -56,6 +56,7 @@ pub struct SentinelClient {
     shared: Arc<Shared>,
     /// Whose orders it brings, for the history.
     author: Arc<str>,
+    connector: Arc<dyn Fn(Endpoint) -> Channel + Send + Sync>,
 }
 
 struct Shared {
@@ -104,13 +105,23 @@ impl SentinelClient {
             secret: secret.into(),
             state: Mutex::new(state),
         };
-        Self { shared: Arc::new(shared), author: Arc::from("") }
+        let connector = Arc::new(|endpoint: Endpoint| endpoint.connect_lazy());
+        Self { shared: Arc::new(shared), author: Arc::from(""), connector }
+    }
+
+    /// Has `connector` make the channels of a new client, which otherwise are plain TCP.
+    #[must_use]
+    pub fn with_connector(
+        self,
+        connector: impl Fn(Endpoint) -> Channel + Send + Sync + 'static,
+    ) -> Self {
+        Self { connector: Arc::new(connector), ..self }
     }
 
     /// The same client for the orders of somebody, whom the history will name.
     #[must_use]
     pub fn acting_for(&self, author: &str) -> Self {
-        Self { shared: Arc::clone(&self.shared), author: Arc::from(author) }
+        Self { author: Arc::from(author), ..self.clone() }
     }
 
     fn author(&self) -> String {
@@ -153,9 +164,10 @@ impl SentinelClient {
         &self,
         proxy_id: u64,
         failovers: Vec<v1::ProxyFailoverReport>,
+        tls: Option<v1::InternalTls>,
     ) -> Result<v1::ProxyHeartbeatReply, ClientError> {
         let secret = self.shared.secret.clone();
-        let request = v1::ProxyHeartbeatRequest { proxy_id, failovers, secret };
+        let request = v1::ProxyHeartbeatRequest { proxy_id, failovers, secret, tls };
         self.change(request, |mut stub, r| async move { stub.proxy_heartbeat(r).await }).await
     }
 
@@ -431,11 +443,11 @@ impl SentinelClient {
     /// Follows one sentinel until it fails; true if it sent anything.
     async fn follow_one(&self, addr: &str, sender: &watch::Sender<Arc<v1::Topology>>) -> bool {
         let Ok(endpoint) = endpoint(addr) else { return false };
-        let channel = endpoint
+        let endpoint = endpoint
             .http2_keep_alive_interval(WATCH_PING)
             .keep_alive_timeout(WATCH_PING)
-            .keep_alive_while_idle(true)
-            .connect_lazy();
+            .keep_alive_while_idle(true);
+        let channel = (self.connector)(endpoint);
         let request = v1::WatchTopologyRequest {
             cluster_id: self.shared.cluster_id.clone(),
             secret: self.shared.secret.clone(),
@@ -558,7 +570,7 @@ impl SentinelClient {
         let channel = match state.channels.get(addr) {
             Some(channel) => channel.clone(),
             None => {
-                let channel = endpoint(addr)?.connect_lazy();
+                let channel = (self.connector)(endpoint(addr)?);
                 state.channels.insert(addr.to_owned(), channel.clone());
                 channel
             }

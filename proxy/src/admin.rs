@@ -16,6 +16,7 @@ use bytes::BytesMut;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::http;
 use holdfast_platform::metrics::Page;
+use holdfast_platform::mtls::{Caller, Mtls, Role};
 use holdfast_platform::tls::TlsSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::{command, internal, v1};
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 pub(crate) struct Admin {
     pub(crate) workers: Workers,
     pub(crate) certificate: Option<TlsSettings>,
+    pub(crate) mtls: Mtls,
     /// Of other proxies that pass on commands.
     pub(crate) token: String,
     /// Workers serve clients.
@@ -39,8 +41,8 @@ pub(crate) struct Admin {
 impl Admin {
     pub(crate) fn pages(self) -> Router {
         let (workers, ready) = (self.workers.clone(), Arc::clone(&self.ready));
-        let certificate = self.certificate.clone();
-        let metrics = move || metrics(workers.clone(), certificate.clone());
+        let (certificate, mtls) = (self.certificate.clone(), self.mtls.clone());
+        let metrics = move || metrics(workers.clone(), certificate.clone(), mtls.clone());
         http::pages(metrics, move || (!ready.load(Ordering::Relaxed)).then(String::new))
             .merge(self.for_siblings())
     }
@@ -52,7 +54,13 @@ impl Admin {
         let admit = move |request: Request, next: Next| {
             let given = request.headers().get(header::AUTHORIZATION);
             let given = given.map(HeaderValue::as_bytes).unwrap_or_default();
-            let admitted = same_secret(given, authorization.as_bytes());
+            let caller = request.extensions().get().copied().unwrap_or(Caller::Stranger);
+            let role = match request.uri().path() {
+                COMMAND | VERSION => Role::Proxy,
+                _ => Role::Sentinel,
+            };
+            let admitted =
+                caller.check(&[role]).is_ok() && same_secret(given, authorization.as_bytes());
             async move {
                 match admitted {
                     true => next.run(request).await,
@@ -104,13 +112,13 @@ async fn run_commands(
     }
 }
 
-async fn metrics(workers: Workers, certificate: Option<TlsSettings>) -> String {
+async fn metrics(workers: Workers, certificate: Option<TlsSettings>, mtls: Mtls) -> String {
     let stats = workers.stats().await;
     let mut page = Page::default();
     page.process();
+    let mut expiry = page.certificate_expiry();
+    mtls.write_expiry(&mut expiry);
     if let Some(tls) = certificate {
-        let help = "When the certificate that clients see ends.";
-        let mut expiry = page.gauge("holdfast_certificate_expiry_timestamp_seconds", help);
         expiry.of("use=\"clients\"", tls.expiry().as_secs());
     }
     page.gauge("redis_up", "Whether the proxy serves.").is(1);
@@ -208,6 +216,7 @@ mod tests {
         let admin = Admin {
             workers: Workers::new(vec![worker]),
             certificate: None,
+            mtls: Mtls::default(),
             token: token.to_owned(),
             ready: Arc::default(),
             topology: watch::channel(Arc::default()).1,
@@ -224,7 +233,8 @@ mod tests {
         let proxy = v1::ProxyInfo { admin_addr: addr.clone(), ..Default::default() };
         let topology = v1::Topology { proxies: vec![proxy], ..Default::default() };
         let ask = async |token: &str, request: &Bytes| {
-            siblings::ask(COMMAND, &topology, "here", token, request.clone()).await
+            let proof = siblings::Proof { token: token.to_owned(), mtls: Mtls::default() };
+            siblings::ask(COMMAND, &topology, "here", &proof, request.clone()).await
         };
         let request = Bytes::from(vec![b'x'; 100_000]);
         assert_eq!(ask("right", &request).await, std::slice::from_ref(&request));

@@ -3,6 +3,7 @@
 //! An unknown key or a wrong value is refused with the file, the line and the key before any port is bound.
 
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
+use holdfast_platform::mtls::MtlsConfig;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,6 +21,9 @@ pub struct Config {
     /// A file with the secret's hexadecimal digits, so that this file can be public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_file: Option<PathBuf>,
+    /// Mutual TLS with the other processes. Default: off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_tls: Option<MtlsConfig>,
     /// Addresses (`host:port`) of the sentinels' API; one that answers is enough.
     pub sentinels: Vec<String>,
     /// Where clients connect with TLS (`rediss://`). Needs `tls-cert-file` and `tls-key-file`.

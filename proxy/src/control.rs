@@ -126,8 +126,7 @@ pub(crate) struct Control {
     /// What clients speak there.
     pub(crate) tls: bool,
     pub(crate) admin_addr: String,
-    /// Proves to other proxies that this one is of the cluster.
-    pub(crate) token: String,
+    pub(crate) proof: siblings::Proof,
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
     pub(crate) inbox: mpsc::UnboundedReceiver<FromWorker>,
 }
@@ -174,23 +173,23 @@ impl Control {
             }
             FromWorker::AskProxies { request, reply } => {
                 let topology = self.topology.borrow().clone();
-                let (own, token) = (self.admin_addr.clone(), self.token.clone());
+                let (own, proof) = (self.admin_addr.clone(), self.proof.clone());
                 tokio::spawn(async move {
                     let answers =
-                        siblings::ask(siblings::COMMAND, &topology, &own, &token, request).await;
+                        siblings::ask(siblings::COMMAND, &topology, &own, &proof, request).await;
                     let _ = reply.send(answers);
                 });
             }
             FromWorker::Propose { worker, ask, change } => {
                 let (sentinels, workers) = (self.sentinels.clone(), self.workers.clone());
-                let (own, token) = (self.admin_addr.clone(), self.token.clone());
+                let (own, proof) = (self.admin_addr.clone(), self.proof.clone());
                 let topology = self.topology.clone();
                 tokio::spawn(async move {
                     let result = propose(&sentinels, change).await;
                     if let Ok(version) = result {
                         let known = topology.borrow().clone();
                         let text = bytes::Bytes::from(version.to_string());
-                        let others = siblings::ask(siblings::VERSION, &known, &own, &token, text);
+                        let others = siblings::ask(siblings::VERSION, &known, &own, &proof, text);
                         tokio::join!(workers.reach(topology, version), others);
                     }
                     workers.tell(worker, ToWorker::Proposed { ask, result });
@@ -233,8 +232,10 @@ impl Control {
     fn beat(&self, failovers: Vec<v1::ProxyFailoverReport>) {
         let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
         let proxy_id = self.registration.proxy_id();
+        let required = self.proof.mtls.is_required();
+        let tls = self.proof.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required });
         tokio::spawn(async move {
-            match sentinels.proxy_heartbeat(proxy_id, failovers).await {
+            match sentinels.proxy_heartbeat(proxy_id, failovers, tls).await {
                 Ok(v1::ProxyHeartbeatReply { known }) => {
                     let _ = told.send(registration::Input::Beaten { proxy_id, known });
                 }

@@ -4,6 +4,7 @@ use crate::clock;
 use crate::core::index::LinkIndex;
 use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
+use holdfast_platform::mtls::{Mtls, Role, Stream};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -11,7 +12,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// Answers are read in pieces of this size at most.
 const READ_BYTES: usize = 256 * 1024;
@@ -33,7 +33,7 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
             continue;
         };
         shell.take_link_close(link);
-        match connect(&addr).await {
+        match connect(&shell.mtls, &addr).await {
             Ok(stream) => {
                 tracing::debug!(%addr, "link connected");
                 let began = tokio::time::Instant::now();
@@ -52,16 +52,14 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
     }
 }
 
-async fn connect(addr: &str) -> io::Result<TcpStream> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
-        .await
-        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    holdfast_platform::tcp::prepare_internal(&stream)?;
+async fn connect(mtls: &Mtls, addr: &str) -> io::Result<Stream> {
+    let stream = mtls.connect(addr, Role::Node, CONNECT_TIMEOUT).await?;
+    holdfast_platform::tcp::prepare_internal(stream.tcp())?;
     Ok(stream)
 }
 
 /// Moves bytes until the connection ends; says why it did.
-async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: TcpStream) -> io::Error {
+async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: Stream) -> io::Error {
     shell.core.borrow_mut().link_up(link, clock::now());
     let mut buffer = BytesMut::new();
     let end = poll_fn(|cx| {
@@ -85,7 +83,7 @@ async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: TcpStream) -> io:
 fn poll_write(
     shell: &Rc<Shell>,
     link: LinkIndex,
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
     let mut core = shell.core.borrow_mut();
@@ -101,14 +99,14 @@ fn poll_write(
         // After a burst of large values.
         *out = BytesMut::new();
     }
-    Poll::Ready(Ok(()))
+    Pin::new(stream).poll_flush(cx)
 }
 
 /// Ready only when the connection ends.
 fn poll_read(
     shell: &Rc<Shell>,
     link: LinkIndex,
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,
 ) -> Poll<io::Error> {

@@ -5,8 +5,10 @@ use crate::config::Config;
 use crate::control::{self, Control, Workers};
 use crate::core::CoreConfig;
 use crate::core::registration::Registration;
+use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
+use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_platform::{faults, http};
 use holdfast_proto::ids::WorkerId;
@@ -47,18 +49,22 @@ fn clients_possible() -> usize {
 struct Listeners {
     tls: Vec<TcpListener>,
     plain: Vec<TcpListener>,
+    /// What `tls` shows to clients.
+    certificate: Option<TlsSettings>,
     /// Connections to them begin with a balancer's header.
     proxy_protocol: bool,
 }
 
 async fn serve(config: Config) -> anyhow::Result<()> {
     let secret = config.load_secret()?;
+    let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Proxy)?;
     let worker_count = config.worker_count();
     let files = tls_files(&config);
     let tls = files.as_ref().map(TlsSettings::load).transpose()?;
     let listeners = Listeners {
         tls: bind_all("listen", config.listen, worker_count)?,
         plain: bind_all("plain-listen", config.plain_listen, worker_count)?,
+        certificate: tls.clone(),
         proxy_protocol: config.proxy_protocol,
     };
     let admin_listener = tokio::net::TcpListener::bind(config.admin_listen)
@@ -79,7 +85,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
 
     let cluster_id = config.cluster_id.0;
     let sentinels =
-        SentinelClient::new(cluster_id.to_vec(), secret.to_vec(), config.sentinels.clone());
+        SentinelClient::new(cluster_id.to_vec(), secret.to_vec(), config.sentinels.clone())
+            .with_connector(grpc::connector(&mtls, Role::Sentinel));
     let workers = worker_count as u32;
     let (client, admin) = (client_addr.clone(), admin_addr.clone());
     let request = v1::RegisterProxyRequest {
@@ -122,17 +129,18 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let (outbox, inbox) = mpsc::unbounded_channel();
     let drain = Duration::from_millis(config.drain_ms);
     let (workers, threads) =
-        start_workers(&core, &reply.workers, &topology, listeners, tls.clone(), drain, &outbox)?;
+        start_workers(&core, &reply.workers, &topology, listeners, &mtls, drain, &outbox)?;
     let ready = Arc::new(AtomicBool::new(true));
     let topology = sentinels.watch_topology(Some(topology));
     let admin = Admin {
+        mtls: mtls.clone(),
         workers: workers.clone(),
         certificate: tls.clone(),
         token: internal::token(&secret),
         ready: ready.clone(),
         topology: topology.clone(),
     };
-    tokio::spawn(http::serve(admin_listener, admin.pages()));
+    tokio::spawn(http::serve_members(admin_listener, admin.pages(), mtls.clone()));
     if let (Some(files), Some(tls)) = (files, tls) {
         tokio::spawn(tls.follow(files, hangup));
     }
@@ -145,7 +153,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         client_addr,
         tls: config.listen.is_some(),
         admin_addr,
-        token: internal::token(&secret),
+        proof: Proof { token: internal::token(&secret), mtls },
         inbox,
     };
     tokio::spawn(control.run());
@@ -232,7 +240,7 @@ fn start_workers(
     ids: &[u64],
     topology: &v1::Topology,
     listeners: Listeners,
-    tls: Option<TlsSettings>,
+    mtls: &Mtls,
     drain: Duration,
     outbox: &mpsc::UnboundedSender<worker::FromWorker>,
 ) -> anyhow::Result<(Workers, Threads)> {
@@ -253,7 +261,8 @@ fn start_workers(
             topology: topology.clone(),
             tls_listener: tls_listeners.next(),
             plain_listener: plain_listeners.next(),
-            tls: tls.clone(),
+            tls: listeners.certificate.clone(),
+            mtls: mtls.clone(),
             proxy_protocol: listeners.proxy_protocol,
             drain,
             peers,

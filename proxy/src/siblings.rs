@@ -12,6 +12,7 @@
 use axum::http::{Request, StatusCode, header::AUTHORIZATION};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::http;
+use holdfast_platform::mtls::{Mtls, Role};
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -24,12 +25,19 @@ const ANSWER_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The longest command that is taken.
 pub(crate) const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
+/// Proves to other proxies that this one is of the cluster.
+#[derive(Clone)]
+pub(crate) struct Proof {
+    pub(crate) token: String,
+    pub(crate) mtls: Mtls,
+}
+
 /// The answers of the workers of all other proxies.
 pub(crate) async fn ask(
     path: &'static str,
     topology: &v1::Topology,
     own: &str,
-    token: &str,
+    proof: &Proof,
     request: Bytes,
 ) -> Vec<Bytes> {
     let mut asked: Vec<&str> = Vec::new();
@@ -41,9 +49,9 @@ pub(crate) async fn ask(
             continue;
         }
         asked.push(addr);
-        let (addr, token, request) = (addr.to_owned(), token.to_owned(), request.clone());
+        let (addr, proof, request) = (addr.to_owned(), proof.clone(), request.clone());
         calls.spawn(async move {
-            tokio::time::timeout(PATIENCE, call(path, &addr, &token, request)).await
+            tokio::time::timeout(PATIENCE, call(path, &addr, &proof, request)).await
         });
     }
     let mut answers = Vec::new();
@@ -57,12 +65,13 @@ pub(crate) async fn ask(
     answers
 }
 
-async fn call(path: &str, addr: &str, token: &str, request: Bytes) -> std::io::Result<Bytes> {
+async fn call(path: &str, addr: &str, proof: &Proof, request: Bytes) -> std::io::Result<Bytes> {
     let request = Request::post(path)
-        .header(AUTHORIZATION, format!("Bearer {token}"))
+        .header(AUTHORIZATION, format!("Bearer {}", proof.token))
         .body(request.into())
         .map_err(std::io::Error::other)?;
-    let answer = http::ask(addr, request, ANSWER_BYTES_MAX).await?;
+    let stream = proof.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
+    let answer = http::ask(stream, request, ANSWER_BYTES_MAX).await?;
     match answer.status() {
         StatusCode::OK => Ok(answer.into_body()),
         status => Err(std::io::Error::other(status.to_string())),

@@ -16,6 +16,7 @@ use crate::core::{
 use crate::link_io;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
+use holdfast_platform::mtls::Mtls;
 use holdfast_platform::tls::TlsSettings;
 use holdfast_platform::usage::Usage;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
@@ -95,6 +96,7 @@ pub(crate) struct WorkerStart {
     pub(crate) tls_listener: Option<TcpListener>,
     pub(crate) plain_listener: Option<TcpListener>,
     pub(crate) tls: Option<TlsSettings>,
+    pub(crate) mtls: Mtls,
     /// Connections begin with a balancer's header.
     pub(crate) proxy_protocol: bool,
     pub(crate) drain: Duration,
@@ -129,6 +131,8 @@ pub(crate) struct Shell {
     actions: RefCell<Vec<Action>>,
     outbox: mpsc::UnboundedSender<FromWorker>,
     pub(crate) handshakes: Handshakes,
+    /// Secures the links.
+    pub(crate) mtls: Mtls,
     pub(crate) proxy_protocol: bool,
     pub(crate) draining: Cell<bool>,
 }
@@ -165,6 +169,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         actions: RefCell::default(),
         outbox: start.outbox,
         handshakes: Handshakes::new(strangers_max),
+        mtls: start.mtls,
         proxy_protocol: start.proxy_protocol,
         draining: Cell::new(false),
     });

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
+use holdfast_platform::mtls::MtlsConfig;
 use holdfast_platform::random;
 use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,9 @@ pub struct Config {
     /// A file with the secret's hexadecimal digits, so that this file can be public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_file: Option<PathBuf>,
+    /// Mutual TLS with the other processes. Default: off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_tls: Option<MtlsConfig>,
     /// Holds the metadata log and its snapshots; made if missing. Never a copy of another's.
     pub data_dir: PathBuf,
     /// Where nodes, proxies, operators and the other sentinels connect (gRPC).

@@ -12,6 +12,7 @@ pub mod reports;
 
 mod archive;
 mod backups;
+mod certificates;
 mod control;
 mod driver;
 mod expiry;
@@ -20,6 +21,7 @@ mod group;
 mod metrics;
 mod orders;
 mod peers;
+mod roles;
 mod run;
 mod service;
 mod shared;

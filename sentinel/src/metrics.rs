@@ -20,6 +20,7 @@ pub(crate) fn waits_for(published: &Published) -> Option<String> {
 pub(crate) fn render(sentinel: &Sentinel) -> String {
     let mut page = Page::default();
     page.process();
+    sentinel.orders.mtls.write_expiry(&mut page.certificate_expiry());
     let published = sentinel.group.published();
     let counters = *sentinel.counters();
     let topology = &published.topology;

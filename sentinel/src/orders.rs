@@ -4,6 +4,7 @@
 //! a container that came back with another address, never says that it is gone, and TCP alone would
 //! wait for it for a quarter of an hour.
 
+use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -41,12 +42,13 @@ const VERIFY: Duration = Duration::from_secs(6 * 3600);
 /// Connections by address; they are made on first use and stay.
 pub(crate) struct Orders {
     secret: Bytes,
-    channels: Mutex<BTreeMap<String, Channel>>,
+    pub(crate) mtls: Mtls,
+    channels: Mutex<BTreeMap<(Role, String), Channel>>,
 }
 
 impl Orders {
-    pub(crate) fn new(secret: Bytes) -> Self {
-        Self { secret, channels: Mutex::default() }
+    pub(crate) fn new(secret: Bytes, mtls: Mtls) -> Self {
+        Self { secret, mtls, channels: Mutex::default() }
     }
 
     pub(crate) async fn order(
@@ -56,7 +58,7 @@ impl Orders {
     ) -> Result<v1::OrderReply, Status> {
         let (secret, order_, shard) = (self.secret.clone(), order.order.clone(), order.shard);
         let request = v1::OrderRequest { secret, shard: shard.0, order: Some(order_) };
-        self.ask(addr, order.patience(), request, |channel, request| async move {
+        self.ask(Role::Node, addr, order.patience(), request, |channel, request| async move {
             NodeControlClient::new(channel).order(request).await
         })
         .await
@@ -68,7 +70,7 @@ impl Orders {
         shard: ShardId,
     ) -> Result<v1::NodeRestartReplicaReply, Status> {
         let request = v1::NodeRestartReplicaRequest { secret: self.secret.clone(), shard: shard.0 };
-        self.ask(addr, RESTART, request, |channel, request| async move {
+        self.ask(Role::Node, addr, RESTART, request, |channel, request| async move {
             NodeControlClient::new(channel).restart_replica(request).await
         })
         .await
@@ -81,7 +83,7 @@ impl Orders {
         shard: ShardId,
     ) -> Result<v1::ServedIndexReply, Status> {
         let request = v1::ServedIndexRequest { secret: self.secret.clone(), shard: shard.0 };
-        self.ask(addr, QUESTION, request, |channel, request| async move {
+        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
             NodeControlClient::new(channel).served_index(request).await
         })
         .await
@@ -96,7 +98,7 @@ impl Orders {
     ) -> Result<v1::StoreShardReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
         let request = v1::StoreShardRequest { secret, backup, shard: shard.0, min_index };
-        self.ask(addr, QUESTION, request, |channel, request| async move {
+        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
             NodeControlClient::new(channel).store_shard(request).await
         })
         .await
@@ -108,7 +110,7 @@ impl Orders {
         request: v1::ArchiveLogRequest,
     ) -> Result<v1::ArchiveLogReply, Status> {
         let request = v1::ArchiveLogRequest { secret: self.secret.clone(), ..request };
-        self.ask(addr, STORE, request, |channel, request| async move {
+        self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
             NodeControlClient::new(channel).archive_log(request).await
         })
         .await
@@ -123,7 +125,7 @@ impl Orders {
     ) -> Result<v1::StoreManifestReply, Status> {
         let (secret, backup) = (self.secret.clone(), Some(backup));
         let request = v1::StoreManifestRequest { secret, backup, databases, keep: Some(keep) };
-        self.ask(addr, STORE, request, |channel, request| async move {
+        self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
             NodeControlClient::new(channel).store_manifest(request).await
         })
         .await
@@ -136,7 +138,7 @@ impl Orders {
     ) -> Result<v1::VerifyBackupReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
         let request = v1::VerifyBackupRequest { secret, backup };
-        self.ask(addr, VERIFY, request, |channel, request| async move {
+        self.ask(Role::Node, addr, VERIFY, request, |channel, request| async move {
             NodeControlClient::new(channel).verify_backup(request).await
         })
         .await
@@ -147,7 +149,7 @@ impl Orders {
         addr: &str,
         opinion: v1::SentinelOpinion,
     ) -> Result<v1::SentinelOpinion, Status> {
-        self.ask(addr, FAST, opinion, |channel, opinion| async move {
+        self.ask(Role::Sentinel, addr, FAST, opinion, |channel, opinion| async move {
             SentinelClient::new(channel).share_opinion(opinion).await
         })
         .await
@@ -159,9 +161,15 @@ impl Orders {
         introduction: v1::SentinelIntroduction,
     ) -> Result<v1::SentinelIntroduction, Status> {
         let introduction = v1::SentinelIntroduction { secret: self.secret.clone(), ..introduction };
-        self.ask(addr, INTRODUCTION, introduction, |channel, introduction| async move {
-            SentinelClient::new(channel).introduce(introduction).await
-        })
+        self.ask(
+            Role::Sentinel,
+            addr,
+            INTRODUCTION,
+            introduction,
+            |channel, introduction| async move {
+                SentinelClient::new(channel).introduce(introduction).await
+            },
+        )
         .await
     }
 
@@ -170,6 +178,7 @@ impl Orders {
     /// starts twice is only slower.
     async fn ask<Q, A, F>(
         &self,
+        role: Role,
         addr: &str,
         limit: Duration,
         request: Q,
@@ -183,15 +192,15 @@ impl Orders {
         let mut attempts = 2;
         loop {
             attempts -= 1;
-            let call = send(self.channel(addr)?, request.clone());
+            let call = send(self.channel(role, addr)?, request.clone());
             let Ok(result) = timeout_at(deadline, call).await else {
-                self.forget(addr);
+                self.forget(role, addr);
                 return Err(Status::deadline_exceeded("no answer in time"));
             };
             match result {
                 // What the other side says has no source; what happens to the connection has.
                 Err(status) if status.source().is_some() => {
-                    self.forget(addr);
+                    self.forget(role, addr);
                     if attempts == 0 {
                         return Err(status);
                     }
@@ -201,24 +210,26 @@ impl Orders {
         }
     }
 
-    fn forget(&self, addr: &str) {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(addr);
+    fn forget(&self, role: Role, addr: &str) {
+        self.channels
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&(role, addr.to_owned()));
     }
 
-    fn channel(&self, addr: &str) -> Result<Channel, Status> {
+    fn channel(&self, role: Role, addr: &str) -> Result<Channel, Status> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(addr) {
+        if let Some(channel) = channels.get(&(role, addr.to_owned())) {
             return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{addr}"))
             .map_err(|e| Status::invalid_argument(format!("{addr} is not an address: {e}")))?;
-        let channel = endpoint
+        let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PING)
-            .connect_lazy();
-        channels.insert(addr.to_owned(), channel.clone());
+            .keep_alive_timeout(PING);
+        let channel = grpc::connector(&self.mtls, role)(endpoint);
+        channels.insert((role, addr.to_owned()), channel.clone());
         Ok(channel)
     }
 }
@@ -243,7 +254,7 @@ mod tests {
     async fn a_connection_that_does_not_answer_is_not_used_again() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let orders = Orders::new(Bytes::new());
+        let orders = Orders::new(Bytes::new(), Mtls::default());
         const LIMIT: Duration = Duration::from_secs(10);
         let mut silent = Vec::new();
         for _ in 0..2 {
@@ -259,7 +270,7 @@ mod tests {
     async fn a_broken_connection_is_made_anew_at_once() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let orders = Orders::new(Bytes::new());
+        let orders = Orders::new(Bytes::new(), Mtls::default());
         let accept = async {
             drop(listener.accept().await.unwrap());
             let again = timeout(Duration::from_secs(10), listener.accept()).await;

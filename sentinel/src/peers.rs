@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam_channel::Sender;
 use holdfast_consensus::transport::{Transport, TransportConfig, TransportEvents, TransportHandle};
+use holdfast_platform::mtls::{Mtls, Role};
 use holdfast_platform::starts::Start;
 use holdfast_proto::ids::{RaftId, SentinelId, ShardId};
 use holdfast_proto::v1;
@@ -37,12 +38,14 @@ impl TransportEvents for Inbox {
 pub(crate) fn listen(
     config: &Config,
     secret: &Bytes,
+    mtls: &Mtls,
     start: Start,
     listener: TcpListener,
     inputs: Sender<Input>,
 ) -> std::io::Result<Transport> {
     let cluster_id = Bytes::copy_from_slice(&config.cluster_id.0);
     let options = TransportConfig::new(cluster_id, secret.clone(), config.id, start);
+    let options = TransportConfig { mtls: mtls.clone(), peer_role: Role::Sentinel, ..options };
     Transport::start(options, listener, Inbox(inputs))
 }
 

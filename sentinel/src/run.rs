@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use holdfast_platform::door::Crowd;
+use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::starts::Start;
 use holdfast_platform::{faults, http};
@@ -18,8 +18,6 @@ use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::v1::sentinel_server::SentinelServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::TcpListenerStream;
 
 use crate::config::Config;
 use crate::core::group::Published;
@@ -31,7 +29,7 @@ use crate::peers::Peers;
 use crate::service::Service;
 use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
-use crate::{archive, backups, control, expiry, metrics, peers, web};
+use crate::{archive, backups, control, expiry, metrics, peers, roles, web};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Put aside on the disk for when it fills up: votes, and thousands of changes of the metadata.
@@ -58,6 +56,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 /// Runs a sentinel on this thread until `stop` is ready.
 pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let secret = Bytes::copy_from_slice(&config.load_secret()?);
+    let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Sentinel)?;
     let mut folder = Folder::open(&config)?;
     faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
     // Ahead of everything that writes: there may be no other room.
@@ -65,12 +64,13 @@ pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Resu
     let _room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
     let start = folder.count_start()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(serve(config, secret, folder, start, stop))
+    runtime.block_on(serve(config, secret, mtls, folder, start, stop))
 }
 
 async fn serve(
     config: Config,
     secret: Bytes,
+    mtls: Mtls,
     folder: Folder,
     start: Start,
     stop: impl Future<Output = ()>,
@@ -83,8 +83,8 @@ async fn serve(
     };
     let (inputs, inputs_received) = crossbeam_channel::bounded(INPUTS_MAX);
     let (published, published_receiver) = watch::channel(Published::default());
-    let transport = peers::listen(&config, &secret, start, peer, inputs.clone())?;
-    let orders = Arc::new(Orders::new(secret.clone()));
+    let transport = peers::listen(&config, &secret, &mtls, start, peer, inputs.clone())?;
+    let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()));
     let peers = Peers {
         transport: transport.handle(),
         orders: Arc::clone(&orders),
@@ -100,10 +100,10 @@ async fn serve(
         .spawn(move || driver.run(&inputs_received))?;
 
     let sight = Arc::new(Sight::new());
-    let watcher = spawn_watcher(&config, &secret, &sight, published_receiver.clone())?;
+    let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
     let group = MetadataGroup::new(inputs.clone(), published_receiver);
     if let Some(dashboard) = &config.dashboard {
-        web::start(&config, &secret, dashboard, group.clone())?;
+        web::start(&config, &secret, &mtls, dashboard, group.clone())?;
     }
     let listening = (config.api_listen, config.peer_listen, config.metrics_listen);
     let dashboard = config.dashboard.as_ref().map(|dashboard| dashboard.listen);
@@ -126,15 +126,9 @@ async fn serve(
         ?dashboard,
         "sentinel listens"
     );
-    let crowd = Crowd::new(API_CONNECTIONS_MAX);
-    let incoming = TcpListenerStream::new(api).map(move |accepted| {
-        let stream = accepted?;
-        stream.set_nodelay(true)?;
-        std::io::Result::Ok(crowd.enter(stream))
-    });
     let service = SentinelServer::new(Service::new(sentinel))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
-    let server = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
+    let server = grpc::serve(api, mtls, API_CONNECTIONS_MAX, roles::callers_of, service);
     tokio::select! {
         served = server => served.context("serve the api")?,
         () = stop => tracing::info!("sentinel ends"),
@@ -156,6 +150,7 @@ const API_CONNECTIONS_MAX: usize = 1024;
 fn spawn_watcher(
     config: &Config,
     secret: &Bytes,
+    mtls: &Mtls,
     sight: &Arc<Sight>,
     published: watch::Receiver<Published>,
 ) -> anyhow::Result<thread::JoinHandle<()>> {
@@ -163,6 +158,7 @@ fn spawn_watcher(
         sentinel: SentinelId(config.id),
         cluster_id: Bytes::copy_from_slice(&config.cluster_id.0),
         secret: secret.clone(),
+        mtls: mtls.clone(),
     };
     let sight = Arc::clone(sight);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

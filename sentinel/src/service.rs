@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_platform::clock;
 use holdfast_platform::config_file::{same_secret, to_hex};
+use holdfast_platform::mtls::Role;
 use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
@@ -32,7 +33,7 @@ use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::view::Primary;
 use crate::shared::Sentinel;
-use crate::{backups, now};
+use crate::{backups, certificates, now, roles};
 
 /// Settings in one request; Redis has some 200 parameters.
 const SETTINGS_MAX: usize = 512;
@@ -144,6 +145,12 @@ impl Service {
             Some(v1::ProxyStatus { proxy: proxy.id, last_seen_ms_ago })
         };
         proxies.filter_map(status).collect()
+    }
+
+    fn certificate_statuses(&self) -> Vec<v1::CertificateStatus> {
+        let Sentinel { sight, config, orders, group, .. } = &*self.sentinel;
+        sight.certificates.note(Role::Sentinel, config.id, certificates::own(&orders.mtls));
+        sight.certificates.statuses(&group.published().topology)
     }
 
     /// A node that starts again may be quicker than the notice that its former process has ended.
@@ -263,6 +270,7 @@ impl Api for Service {
         let known =
             self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
+        self.sentinel.sight.certificates.note(Role::Proxy, id, request.tls);
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {
@@ -335,6 +343,7 @@ impl Api for Service {
             nodes: self.node_statuses(),
             sentinels,
             proxies: self.proxy_statuses(),
+            certificates: self.certificate_statuses(),
             copies: self.sentinel.observer().copies(),
             sentinel_leader: self.sentinel.group.published().leader.unwrap_or(SentinelId(0)).0,
             backups: backups::status(&self.sentinel),
@@ -421,6 +430,7 @@ impl Api for Service {
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Answer<v1::DrainNodeReply> {
+        roles::check_drain(&request)?;
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
@@ -496,6 +506,7 @@ impl Api for Service {
         &self,
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::SetSettingsReply> {
+        roles::check_settings(&request)?;
         let request = request.into_inner();
         self.check(&request.secret)?;
         let too_long = |(k, v): (&String, &String)| k.len() + v.len() > SETTING_LEN_MAX;
@@ -599,7 +610,8 @@ impl Api for Service {
         self.sentinel.sight.heard_sentinel(&opinion);
         self.sentinel.step(Input::Opinion(opinion));
         let own = self.sentinel.observer().opinion().clone();
-        Ok(Response::new(v1::SentinelOpinion { unix_us: clock::wall_us(), ..own }))
+        let tls = certificates::own(&self.sentinel.orders.mtls);
+        Ok(Response::new(v1::SentinelOpinion { tls, unix_us: clock::wall_us(), ..own }))
     }
 }
 

@@ -18,9 +18,9 @@ use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
 use crate::group::MetadataGroup;
-use crate::now;
 use crate::orders::Orders;
 use crate::sight::Sight;
+use crate::{certificates, now};
 
 /// What came of a planned hand-over.
 type HandedOver = Result<v1::FailoverReport, String>;
@@ -148,7 +148,8 @@ impl Sentinel {
         for member in self.config.members.iter().filter(|m| with.contains(&SentinelId(m.id))) {
             let (sentinel, addr) = (Arc::clone(self), member.api_addr.clone());
             let (secret, unix_us) = (self.secret.clone(), clock::wall_us());
-            let opinion = v1::SentinelOpinion { secret, unix_us, ..opinion.clone() };
+            let tls = certificates::own(&self.orders.mtls);
+            let opinion = v1::SentinelOpinion { secret, tls, unix_us, ..opinion.clone() };
             self.counters().opinions_sent += 1;
             tokio::spawn(async move {
                 if let Ok(theirs) = sentinel.orders.share_opinion(&addr, opinion).await {

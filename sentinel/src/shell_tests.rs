@@ -29,6 +29,7 @@ use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::ConfigFile as _;
+use holdfast_platform::mtls::Mtls;
 
 /// Lease and drift margin of the nodes.
 const VETO: Duration = Duration::from_millis(275);
@@ -71,6 +72,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     let config = config();
     let secret = bytes::Bytes::copy_from_slice(&config.load_secret().unwrap());
     let identity = Identity {
+        mtls: Mtls::default(),
         sentinel: SentinelId(1),
         cluster_id: config.cluster_id.0.to_vec().into(),
         secret: secret.clone(),
@@ -82,7 +84,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
         config,
         secret.clone(),
         group,
-        Arc::new(Orders::new(secret)),
+        Arc::new(Orders::new(secret, Mtls::default())),
         sight,
     ));
     tokio::spawn(control::run(Arc::clone(&sentinel)));

@@ -13,16 +13,17 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use holdfast_proto::v1;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 
+use crate::certificates::Certificates;
 use crate::core::detector::{HEARTBEAT_INTERVAL, Input, REFUSAL_SPACING};
 use crate::core::group::Published;
 use crate::core::heard::{Heard, Seen};
 use holdfast_platform::clock;
+use holdfast_platform::mtls::{Mtls, Role, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Between attempts at a node that is known to be away.
@@ -39,10 +40,12 @@ pub(crate) struct Identity {
     pub(crate) sentinel: SentinelId,
     pub(crate) cluster_id: bytes::Bytes,
     pub(crate) secret: bytes::Bytes,
+    pub(crate) mtls: Mtls,
 }
 
 /// Shared between the heartbeat thread and the control task.
 pub(crate) struct Sight {
+    pub(crate) certificates: Certificates,
     heard: Mutex<Heard>,
     news: Notify,
     began: Instant,
@@ -50,7 +53,12 @@ pub(crate) struct Sight {
 
 impl Sight {
     pub(crate) fn new() -> Self {
-        Self { heard: Mutex::default(), news: Notify::new(), began: Instant::now() }
+        Self {
+            certificates: Certificates::default(),
+            heard: Mutex::default(),
+            news: Notify::new(),
+            began: Instant::now(),
+        }
     }
 
     /// Returns when something changed that could matter.
@@ -82,6 +90,7 @@ impl Sight {
 
     /// Another sentinel's clock, with its opinion.
     pub(crate) fn heard_sentinel(&self, opinion: &v1::SentinelOpinion) {
+        self.certificates.note(Role::Sentinel, opinion.sentinel, opinion.tls);
         self.lock().sentinel(clock::monotonic(), opinion);
     }
 
@@ -144,8 +153,8 @@ pub(crate) async fn watch_nodes(
 async fn watch_node(sight: Arc<Sight>, identity: Identity, node: NodeId, addr: String) {
     loop {
         let began = Instant::now();
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await {
-            Ok(Ok(stream)) => {
+        match identity.mtls.connect(&addr, Role::Node, CONNECT_TIMEOUT).await {
+            Ok(stream) => {
                 let ended = converse(&sight, &identity, node, stream).await;
                 if let Err(error) = ended {
                     tracing::debug!(%node, %error, "heartbeat connection ended");
@@ -158,16 +167,16 @@ async fn watch_node(sight: Arc<Sight>, identity: Identity, node: NodeId, addr: S
                     sleep(RECONNECT_PAUSE).await;
                 }
             }
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 sight.input(node, Input::Refused);
                 let known = sight.lock().is_gone(node);
                 sleep(if known { RECONNECT_PAUSE } else { REFUSAL_SPACING }).await;
             }
-            Ok(Err(error)) => {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+            Err(error) => {
                 tracing::debug!(%node, addr, %error, "heartbeat connection failed");
                 sleep(RECONNECT_PAUSE).await;
             }
-            Err(_) => {}
         }
     }
 }
@@ -177,9 +186,8 @@ async fn converse(
     sight: &Sight,
     identity: &Identity,
     node: NodeId,
-    mut stream: TcpStream,
+    mut stream: Stream,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let mut request = v1::HeartbeatRequest {
         cluster_id: identity.cluster_id.clone(),
         secret: identity.secret.clone(),
@@ -193,36 +201,37 @@ async fn converse(
     beats.reset_immediately();
     loop {
         tokio::select! {
-            _ = beats.tick() => {
-                let now = Instant::now();
-                if now > heard + CONNECTION_SILENCE_MAX {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                request.sequence += 1;
-                request.time_us = sight.time_us();
-                encode(&request, &mut output);
-                // A stopped process reads nothing, but 3 s of requests fit into its socket.
-                stream.write_all(&output).await?;
-                if request.sequence == 1 {
-                    // From now on in step with the others.
-                    request.secret = bytes::Bytes::new();
-                    beats = sight.beats();
-                }
-            }
-            read = stream.read_buf(&mut input) => {
-                if read? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                while let Some(reply) = decode(&mut input)? {
-                    if reply.node != node.0 {
-                        let text = format!("node {} answers for node {node:#}", reply.node);
-                        return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+                    _ = beats.tick() => {
+                        let now = Instant::now();
+                        if now > heard + CONNECTION_SILENCE_MAX {
+                            return Err(io::ErrorKind::TimedOut.into());
+                        }
+                        request.sequence += 1;
+                        request.time_us = sight.time_us();
+                        encode(&request, &mut output);
+                        // A stopped process reads nothing, but 3 s of requests fit into its socket.
+                        stream.send(&output).await?;
+                        if request.sequence == 1 {
+                            // From now on in step with the others.
+                            request.secret = bytes::Bytes::new();
+                            beats = sight.beats();
+                        }
                     }
-                    heard = Instant::now();
-                    sight.note(|heard, now| heard.reply(now, reply));
+                    read = stream.read_buf(&mut input) => {
+                        if read? == 0 {
+                            return Err(io::ErrorKind::UnexpectedEof.into());
+                        }
+                        while let Some(reply) = decode(&mut input)? {
+                            if reply.node != node.0 {
+                                let text = format!("node {} answers for node {node:#}", reply.node);
+                                return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+                            }
+                            heard = Instant::now();
+        sight.certificates.note(Role::Node, node.0, reply.tls);
+                            sight.note(|heard, now| heard.reply(now, reply));
+                        }
+                    }
                 }
-            }
-        }
     }
 }
 

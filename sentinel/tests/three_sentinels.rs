@@ -59,6 +59,7 @@ fn configs(dir: &Path) -> Vec<Config> {
         cluster_id: Hex(CLUSTER),
         secret: Some(Hex(SECRET)),
         secret_file: None,
+        internal_tls: None,
         data_dir: dir.join(format!("sentinel-{}", m.id)),
         api_listen: m.api_addr.parse().unwrap(),
         peer_listen: m.peer_addr.parse().unwrap(),
@@ -141,7 +142,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
 
     let first = client.register_proxy(proxy("127.0.0.1:6380", 2)).await.unwrap();
     assert_eq!(first.workers, [1, 2]);
-    assert!(client.proxy_heartbeat(first.proxy_id, vec![]).await.unwrap().known);
+    assert!(client.proxy_heartbeat(first.proxy_id, vec![], None).await.unwrap().known);
 
     // The leader goes; the next proxy gets other worker ids from another sentinel.
     let leader = until_leader(&client, 0).await;

@@ -8,8 +8,10 @@ use crate::target::{
     Ability, ClusterEvent, Death, Endpoint, ErrorMeaning, Later, Role, Subject, Target, meaning,
 };
 use anyhow::{Context, bail};
+use holdfast_cli::Authority;
 use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
+use holdfast_platform::mtls::Mode;
 use holdfast_proto::v1;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +77,11 @@ impl LocalCluster {
         let certified: Vec<String> =
             proxies.iter().map(|name| network.addr(name).to_string()).collect();
         holdfast_cli::create_certificates(&tls_folder, &certified)?;
+        let authority = Authority::open_or_create(&tls_folder)?;
+        let certify = |holder: &str| {
+            authority.issue(holder, Authority::DAYS)?;
+            anyhow::Ok(Authority::config(&tls_folder.canonicalize()?, holder, Mode::Require))
+        };
         let configs = Configs::new(&shape, &network, data, &sentinels);
 
         let processes = Arc::new(Processes::new(network.clone()));
@@ -85,11 +92,12 @@ impl LocalCluster {
                 std::fs::create_dir_all(&folder)?;
                 // A power cut is told by a change, so the first start names one too.
                 write_faults(&folder, 0, "")?;
-                let value = match role {
+                let mut value = match role {
                     "sentinel" => configs.sentinel(index, name, &folder),
                     "node" => configs.node(name, &folder),
                     _ => configs.proxy(name),
                 };
+                value["internal-tls"] = json!(certify(name)?);
                 std::fs::write(&path, toml::to_string(&value)?)?;
                 processes.add(Spec {
                     name: name.clone(),
@@ -123,6 +131,7 @@ impl LocalCluster {
                 .collect(),
             dashboards: Vec::new(),
             ca_cert: tls_folder.join("ca.crt"),
+            internal_tls: Some(certify(Authority::OPERATOR)?),
             backup: None,
         };
         std::fs::write(&access_file, toml::to_string(&file)?)?;

@@ -1,9 +1,11 @@
 //! The configuration file of each process.
 
+use super::authority::Authority;
 use super::certificates::{self, SERVER_CERT, SERVER_KEY};
 use super::files;
 use anyhow::Context;
 use holdfast_backup::StoreConfig;
+use holdfast_platform::mtls::{Mode, MtlsConfig};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -20,8 +22,9 @@ pub(crate) struct Deployment {
     pub(crate) replicas: u32,
     pub(crate) databases: u32,
     pub(crate) persistence: String,
-    /// Where the secret will lie when the processes read it.
-    pub(crate) secret_file: PathBuf,
+    /// Where the secret and the internal certificates will lie when the processes read them.
+    pub(crate) config_dir: PathBuf,
+    pub(crate) internal_tls: Mode,
     /// Where the nodes store backups.
     pub(crate) backup: Option<StoreConfig>,
     /// Where the TLS files will lie when the proxies read them.
@@ -101,14 +104,20 @@ pub(crate) struct ConfigFile {
     pub(crate) path: PathBuf,
 }
 
-/// Writes the secret and every process's file into `folder`, in the order in which the processes
+/// Writes the secret and every process's files into `folder`, in the order in which the processes
 /// are to be started.
 pub(crate) fn write(folder: &Path, deployment: &Deployment) -> anyhow::Result<Vec<ConfigFile>> {
     std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     files::write_secret(&folder.join("secret"), deployment.secret.as_bytes())?;
+    let authority = Authority::open_or_create(folder)?;
+    authority.issue(Authority::OPERATOR, Authority::DAYS)?;
     let mut written = Vec::new();
-    let mut add = |role: &'static str, index: usize, value: Value| {
+    let mut add = |role: &'static str, index: usize, mut value: Value| {
         let name = format!("{role}-{}", index + 1);
+        authority.issue(&name, Authority::DAYS)?;
+        if let Some(tls) = deployment.internal_tls(&deployment.config_dir, &name) {
+            value["internal-tls"] = json!(tls);
+        }
         let path = folder.join(format!("{name}.toml"));
         files::write_secret(&path, toml::to_string(&value)?.as_bytes())?;
         written.push(ConfigFile { name, role, path });
@@ -127,6 +136,12 @@ pub(crate) fn write(folder: &Path, deployment: &Deployment) -> anyhow::Result<Ve
 }
 
 impl Deployment {
+    /// The `[internal-tls]` of `holder`, whose files lie in `folder`.
+    pub(crate) fn internal_tls(&self, folder: &Path, holder: &str) -> Option<MtlsConfig> {
+        (self.internal_tls != Mode::Off)
+            .then(|| Authority::config(folder, holder, self.internal_tls))
+    }
+
     /// The sentinels' API addresses.
     pub(crate) fn sentinel_addresses(&self) -> Vec<String> {
         self.sentinels.iter().map(SentinelSite::api_address).collect()
@@ -168,7 +183,7 @@ impl Deployment {
             "dashboard": dashboard,
             "id": index + 1,
             "cluster-id": self.cluster_id,
-            "secret-file": self.secret_file,
+            "secret-file": self.config_dir.join("secret"),
             "data-dir": this.data_dir,
             "api-listen": this.site.bind(this.api),
             "peer-listen": this.site.bind(this.peer),
@@ -188,7 +203,7 @@ impl Deployment {
     fn node(&self, node: &NodeSite) -> Value {
         let mut value = json!({
             "cluster-id": self.cluster_id,
-            "secret-file": self.secret_file,
+            "secret-file": self.config_dir.join("secret"),
             "sentinels": self.sentinel_addresses(),
             "data-dir": node.data_dir,
             "link-listen": node.site.bind(node.link),
@@ -212,7 +227,7 @@ impl Deployment {
     fn proxy(&self, proxy: &ProxySite) -> Value {
         let mut value = json!({
             "cluster-id": self.cluster_id,
-            "secret-file": self.secret_file,
+            "secret-file": self.config_dir.join("secret"),
             "sentinels": self.sentinel_addresses(),
             "listen": proxy.site.bind(proxy.tls),
             "tls-cert-file": self.tls_dir.join(SERVER_CERT),

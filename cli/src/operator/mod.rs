@@ -4,6 +4,7 @@ mod allow_list;
 mod auth;
 mod backup;
 mod bigkeys;
+mod certificates;
 mod colocation;
 mod connection;
 mod credentials;
@@ -67,6 +68,9 @@ pub(crate) enum OperatorCommand {
     /// Give passwords names, and take single ones away.
     #[command(subcommand)]
     Credentials(credentials::CredentialsCommand),
+    /// Issue and renew the certificates that the processes show each other.
+    #[command(subcommand)]
+    Certificates(certificates::CertificatesCommand),
     /// Say where clients may come from.
     #[command(subcommand)]
     AllowList(allow_list::AllowListCommand),
@@ -114,6 +118,7 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Users(command) => users::run(command, cluster).await,
             OperatorCommand::Auth(command) => auth::run(command, cluster).await,
             OperatorCommand::Credentials(command) => credentials::run(command, cluster).await,
+            OperatorCommand::Certificates(command) => certificates::run(command, cluster),
             OperatorCommand::AllowList(command) => allow_list::run(command, cluster).await,
             OperatorCommand::Slowlog(command) => slowlog::run(command, cluster).await,
             OperatorCommand::Bigkeys(args) => bigkeys::run(args, cluster).await,

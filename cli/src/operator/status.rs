@@ -66,6 +66,7 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
     if let Some(backups) = &status.backups {
         say!("last backup: {}\n", backup_text(backups, now_ms()));
     }
+    say!("internal TLS: {}\n", reports::certificates::summary(&status.certificates));
     say!("cluster {}, version {}", to_hex(&topology.cluster_id), topology.version);
 }
 

@@ -10,10 +10,12 @@ mod status_line;
 mod supervisor;
 
 use crate::cluster::{ClusterAccess, ClusterFile};
+use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, SERVER_CERT};
 use crate::deployment::{configs, files};
 use crate::output::say;
 use anyhow::{Context, bail};
+use holdfast_platform::mtls::Mode;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
@@ -69,6 +71,9 @@ pub(crate) struct UpArgs {
     /// Address that the proxies listen on.
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: String,
+    /// Mutual TLS between the processes: off, accept or require.
+    #[arg(long, env = "HOLDFAST_INTERNAL_TLS", default_value = "require", value_name = "MODE")]
+    pub(crate) internal_tls: Mode,
     /// Do not redraw a status line.
     #[arg(long)]
     pub(crate) no_status: bool,
@@ -142,7 +147,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     files::make_backup_key(&layout.backup(&data_dir).key_file)?;
     let deployment = layout.deployment(&args)?;
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
-    write_cluster_file(&data_dir, &layout, deployment.dashboards())?;
+    write_cluster_file(&data_dir, &layout, &deployment)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -258,14 +263,15 @@ fn lock(data_dir: &Path) -> anyhow::Result<File> {
 fn write_cluster_file(
     data_dir: &Path,
     layout: &Layout,
-    dashboards: Vec<String>,
+    deployment: &configs::Deployment,
 ) -> anyhow::Result<()> {
     let file = ClusterFile {
         cluster_id: layout.cluster_id.clone(),
         secret: layout.secret.clone(),
         sentinels: layout.sentinel_addrs(),
         uris: (0..layout.proxies.len()).map(|proxy| layout.uri(proxy)).collect(),
-        dashboards,
+        dashboards: deployment.dashboards(),
+        internal_tls: deployment.internal_tls(&deployment.config_dir, Authority::OPERATOR),
         ca_cert: data_dir.join("tls").join(CA_CERT),
         backup: Some(layout.backup(data_dir)),
     };

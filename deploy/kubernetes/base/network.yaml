@@ -7,7 +7,7 @@ spec:
   ports:
     - { name: dashboard, port: 8443 }
 ---
-# Among themselves the processes speak plain TCP and prove themselves by a secret: nobody else is to listen. Clients reach
+# Among themselves the processes speak mutual TLS, and nobody else has any business at those ports. Clients reach
 # the proxies, operators the dashboards, and everybody the metrics.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

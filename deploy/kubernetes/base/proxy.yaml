@@ -82,5 +82,7 @@ spec:
             items:
               - { key: proxy-1.toml, path: proxy-1.toml }
               - { key: secret, path: secret }
+              - { key: proxy-1.pem, path: proxy-1.pem }
+              - { key: internal-ca.crt, path: internal-ca.crt }
               - { key: proxy.crt, path: tls/proxy.crt }
               - { key: proxy.key, path: tls/proxy.key }

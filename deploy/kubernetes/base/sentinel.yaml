@@ -98,6 +98,11 @@ spec:
               - { key: sentinel-2.toml, path: sentinel-2.toml }
               - { key: sentinel-3.toml, path: sentinel-3.toml }
               - { key: secret, path: secret }
+              - { key: sentinel-1.pem, path: sentinel-1.pem }
+              - { key: sentinel-2.pem, path: sentinel-2.pem }
+              - { key: sentinel-3.pem, path: sentinel-3.pem }
+              - { key: operator.pem, path: operator.pem }
+              - { key: internal-ca.crt, path: internal-ca.crt }
               - { key: cluster.toml, path: cluster.toml }
               - { key: ca.crt, path: tls/ca.crt }
               - { key: dashboard.crt, path: dashboard/dashboard.crt }

@@ -118,6 +118,7 @@ impl Cluster {
                 cluster_id: Hex(CLUSTER),
                 secret: Some(Hex(SECRET)),
                 secret_file: None,
+                internal_tls: None,
                 sentinels: vec!["127.0.0.1:1".to_owned()],
                 data_dir: dir.join("data"),
                 link_listen: free_addr(),

@@ -285,6 +285,7 @@ pub(crate) fn config(dir: &std::path::Path, sentinel: SocketAddr) -> (Config, Ve
         cluster_id: Hex(CLUSTER),
         secret: Some(Hex(SECRET)),
         secret_file: None,
+        internal_tls: None,
         sentinels: vec![sentinel.to_string()],
         listen: Some(free_addr()),
         plain_listen: Some(free_addr()),

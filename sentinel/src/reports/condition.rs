@@ -1,6 +1,6 @@
 //! What is wrong with a cluster, in words: what `status` says first.
 
-use super::names;
+use super::{certificates, names};
 use holdfast_proto::v1::{
     BackupStatus, NodeDuty, NodeHealth, ProxyInfo, ReplicaRole, ReplicaStatus, ShardInfo,
     StatusReply, Topology,
@@ -91,6 +91,9 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
     }
     examine_proxies(status, topology, uris, &mut report);
     examine_sentinels(status, topology, &mut report);
+    for text in certificates::findings(&status.certificates) {
+        report.add(Condition::Degraded, text);
+    }
     if let Some(backups) = &status.backups {
         examine_backups(backups, &mut report);
     }

@@ -1,6 +1,7 @@
 //! What operators are shown of a cluster: the objects of the command line's `--json` and of the HTTP API, and the
 //! sentences that people read first. One place makes them, so that both say the same.
 
+pub mod certificates;
 pub mod condition;
 pub mod names;
 

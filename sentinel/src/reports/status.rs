@@ -8,7 +8,7 @@ use holdfast_proto::v1::{
 use serde_json::{Value, json};
 
 use super::condition::{self, Report};
-use super::names;
+use super::{certificates, names};
 
 /// The whole picture.
 pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Value {
@@ -33,6 +33,7 @@ pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Val
         "nodes": topology.nodes.iter().map(|n| node(status, topology, n)).collect::<Vec<_>>(),
         "shards": topology.shards.iter().map(|s| shard(status, topology, s)).collect::<Vec<_>>(),
         "proxies": proxies(status, topology),
+        "internal_tls": status.certificates.iter().map(certificates::json).collect::<Vec<_>>(),
     })
 }
 

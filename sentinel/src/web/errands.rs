@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::{Request, header};
 use bytes::BytesMut;
 use holdfast_platform::http;
+use holdfast_platform::mtls::Role;
 use holdfast_proto::internal;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{self, Value};
@@ -42,7 +43,8 @@ async fn ask(desk: &Desk, addr: &str, command: &BytesMut) -> std::io::Result<Val
         .header(header::AUTHORIZATION, format!("Bearer {}", desk.token))
         .body(Body::from(command.clone().freeze()))
         .map_err(std::io::Error::other)?;
-    let answer = http::ask(addr, request, internal::REPLIES_BYTES_MAX).await?;
+    let stream = desk.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
+    let answer = http::ask(stream, request, internal::REPLIES_BYTES_MAX).await?;
     if !answer.status().is_success() {
         return Err(std::io::Error::other(answer.status().to_string()));
     }

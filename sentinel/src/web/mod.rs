@@ -20,6 +20,7 @@ use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::http;
+use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
@@ -39,6 +40,7 @@ pub(crate) struct Desk {
     history: Mutex<History>,
     /// Opens the proxies' admin ports.
     token: String,
+    mtls: Mtls,
     /// Browsers do not tell clusters on one host apart by their ports.
     cookie: String,
     /// Browsers come by TLS.
@@ -55,6 +57,7 @@ impl Desk {
 pub(crate) fn start(
     config: &Config,
     secret: &[u8],
+    mtls: &Mtls,
     dashboard: &Dashboard,
     group: MetadataGroup,
 ) -> anyhow::Result<()> {
@@ -68,7 +71,9 @@ pub(crate) fn start(
     let (own, others): (Vec<_>, Vec<_>) = config.members.iter().partition(|m| m.id == config.id);
     let addrs = own.iter().chain(&others).map(|member| member.api_addr.clone());
     let desk = Arc::new(Desk {
-        sentinels: SentinelClient::new(config.cluster_id.0.to_vec(), secret.to_vec(), addrs),
+        sentinels: SentinelClient::new(config.cluster_id.0.to_vec(), secret.to_vec(), addrs)
+            .with_connector(grpc::connector(mtls, Role::Sentinel)),
+        mtls: mtls.clone(),
         group,
         history: Mutex::default(),
         token: internal::token(secret),

@@ -1,0 +1,134 @@
+//! The authority that certifies a cluster's processes to each other.
+//!
+//! It is not the one that clients trust, so it can be replaced without them.
+
+use super::files;
+use anyhow::{Context, ensure};
+use holdfast_platform::clock;
+use holdfast_platform::mtls::{Mode, MtlsConfig, Pem, Role};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    date_time_ymd,
+};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The certificates of all authorities that are trusted.
+pub(crate) const TRUSTED: &str = "internal-ca.crt";
+/// The key, then the certificate, of the one that signs.
+const SIGNER: &str = "internal-ca.key";
+
+/// The signing authority of a folder, which also holds a `NAME.pem` (key and certificate) for each process.
+pub struct Authority {
+    folder: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    certificate: String,
+}
+
+impl Authority {
+    /// The holder of the command line's certificate.
+    pub const OPERATOR: &str = "operator";
+    /// How long certificates last by default. An expired one is an outage, and nothing renews them unasked.
+    pub const DAYS: u32 = 5 * 365;
+
+    /// The `[internal-tls]` of `holder`, for files that lie in `folder`.
+    pub fn config(folder: &Path, holder: &str, mode: Mode) -> MtlsConfig {
+        let cert_file = folder.join(format!("{holder}.pem"));
+        MtlsConfig { mode, cert_file, key_file: None, ca_file: folder.join(TRUSTED) }
+    }
+
+    /// The folder's authority; a new one if it never had any.
+    pub fn open_or_create(folder: &Path) -> anyhow::Result<Self> {
+        let is_new = !folder.join(SIGNER).exists() && holders(folder)?.is_empty();
+        if is_new { Self::create(folder) } else { Self::open(folder) }
+    }
+
+    pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
+        let path = folder.join(SIGNER);
+        let context = || format!("read the authority's key {}", path.display());
+        let text = std::fs::read_to_string(&path).with_context(context)?;
+        let (key, certificate) =
+            text.split_at(text.find("-----BEGIN CERTIFICATE").with_context(context)?);
+        let key = KeyPair::from_pem(key).with_context(context)?;
+        let issuer = Issuer::new(authority_params(&key), key);
+        Ok(Self { folder: folder.to_owned(), issuer, certificate: certificate.to_owned() })
+    }
+
+    /// A new authority, which signs from now on. The former ones stay trusted.
+    pub(crate) fn create(folder: &Path) -> anyhow::Result<Self> {
+        let key = KeyPair::generate()?;
+        let certificate = authority_params(&key).self_signed(&key)?.pem();
+        let path = folder.join(TRUSTED);
+        let former = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("read {}", path.display()))?,
+        };
+        // In this order a crash leaves no signer that is not trusted.
+        files::write_public(&path, format!("{certificate}{former}").as_bytes())?;
+        files::write_secret(&folder.join(SIGNER), (key.serialize_pem() + &certificate).as_bytes())?;
+        Self::open(folder)
+    }
+
+    /// Writes a new key and certificate for `holder`, whose name begins with its role; says where.
+    pub fn issue(&self, holder: &str, days: u32) -> anyhow::Result<PathBuf> {
+        let mut params = CertificateParams::new([role_of(holder)?.dns_name()])?;
+        params.distinguished_name.push(DnType::CommonName, holder);
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        // It is valid since long ago, for machines whose clocks are behind.
+        let end_s = clock::wall_ms() / 1000 + u64::from(days) * 24 * 3600;
+        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(end_s);
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &self.issuer)?.pem();
+        let path = Self::config(&self.folder, holder, Mode::Require).cert_file;
+        files::write_secret(&path, (key.serialize_pem() + &certificate).as_bytes())?;
+        Ok(path)
+    }
+
+    /// Leaves this authority as the only trusted one, unless a certificate of the folder needs another.
+    pub(crate) fn retire_others(&self) -> anyhow::Result<()> {
+        for holder in holders(&self.folder)? {
+            let present = Pem::read(&Self::config(&self.folder, &holder, Mode::Require))?;
+            let future = Pem { authorities: self.certificate.clone().into_bytes(), ..present };
+            ensure!(
+                future.check(role_of(&holder)?).is_ok(),
+                "{holder} would be locked out: run `holdfast certificates renew` first"
+            );
+        }
+        files::write_public(&self.folder.join(TRUSTED), self.certificate.as_bytes())
+    }
+}
+
+/// Who has a certificate in `folder`.
+pub(crate) fn holders(folder: &Path) -> anyhow::Result<Vec<String>> {
+    let mut holders = Vec::new();
+    for entry in std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
+        let file = entry?.file_name();
+        let holder = file.to_str().and_then(|file| file.strip_suffix(".pem"));
+        holders.extend(holder.filter(|holder| role_of(holder).is_ok()).map(str::to_owned));
+    }
+    holders.sort();
+    Ok(holders)
+}
+
+/// The role that a name like `node-4` begins with.
+pub(crate) fn role_of(holder: &str) -> anyhow::Result<Role> {
+    let is_plain = holder.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    let first = holder.split('-').next().unwrap_or_default();
+    let role = Role::ALL.into_iter().find(|role| is_plain && role.to_string() == first);
+    role.with_context(|| {
+        format!("{holder} is no name like node-4, proxy-b, sentinel-1 or operator")
+    })
+}
+
+/// The name follows from the key: authorities that are trusted together differ in it.
+fn authority_params(key: &KeyPair) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let name = format!("Holdfast internal authority {}", hex::encode(&key.public_key_raw()[1..9]));
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+}

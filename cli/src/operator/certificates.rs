@@ -1,0 +1,79 @@
+//! `holdfast certificates`: writes files beside the operator's own certificate, and talks to nobody.
+
+use crate::cluster::ClusterArgs;
+use crate::deployment::authority::{self, Authority, TRUSTED};
+use crate::output::say;
+use anyhow::{Context, ensure};
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum CertificatesCommand {
+    /// Write a key and a certificate for each name, and an authority if there is none.
+    ///
+    /// Example: holdfast certificates issue node-4 proxy-3
+    Issue {
+        /// Each begins with its role: sentinel, node, proxy or operator.
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Replace every key and certificate. Processes take them without a restart.
+    ///
+    /// Example: holdfast certificates renew --days 90
+    Renew(Lifetime),
+    /// Make a new authority that signs from now on; the former ones stay trusted.
+    ///
+    /// Example: holdfast certificates add-authority
+    AddAuthority,
+    /// Trust only the newest authority. Connections that rest on another one end.
+    ///
+    /// Example: holdfast certificates retire-authorities
+    RetireAuthorities,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Lifetime {
+    /// For how many days the certificates are valid.
+    #[arg(long, default_value_t = Authority::DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+}
+
+pub(super) fn run(command: &CertificatesCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let beside = cluster.file()?.internal_tls.map_or_else(|| cluster.path(), |tls| tls.ca_file);
+    let beside = std::path::absolute(beside)?;
+    let folder = beside.parent().context("the cluster's files are in no folder")?;
+    let mut next = "copy each file to its process; `holdfast status` shows what is in use";
+    let written = match command {
+        CertificatesCommand::Issue { names, lifetime } => issue(folder, names, lifetime)?,
+        CertificatesCommand::Renew(lifetime) => {
+            issue(folder, &authority::holders(folder)?, lifetime)?
+        }
+        CertificatesCommand::AddAuthority => {
+            Authority::create(folder)?;
+            next = "copy it to every process, and only then run `holdfast certificates renew`";
+            vec![folder.join(TRUSTED)]
+        }
+        CertificatesCommand::RetireAuthorities => {
+            Authority::open(folder)?.retire_others()?;
+            next = "copy it to every process, once all of them use their renewed certificates";
+            vec![folder.join(TRUSTED)]
+        }
+    };
+    if cluster.json {
+        say!("{}", serde_json::json!({ "written": written }));
+        return Ok(());
+    }
+    for path in written {
+        say!("wrote {}", path.display());
+    }
+    say!("next: {next}");
+    Ok(())
+}
+
+fn issue(folder: &Path, names: &[String], lifetime: &Lifetime) -> anyhow::Result<Vec<PathBuf>> {
+    ensure!(!names.is_empty(), "{} has no certificates yet: issue some", folder.display());
+    names.iter().try_for_each(|name| authority::role_of(name).map(drop))?;
+    let authority = Authority::open_or_create(folder)?;
+    names.iter().map(|name| authority.issue(name, lifetime.days)).collect()
+}

@@ -1,0 +1,129 @@
+//! gRPC over [`Mtls`], with roles checked for each method.
+
+use super::{Caller, Mtls, Role, Stream};
+use crate::door::{Crowd, Guest, INTERNAL_STRANGERS_MAX, Strangers};
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response, Uri};
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::{BoxFuture, Service};
+use tonic::transport::{Channel, Endpoint, Server};
+
+/// Who may call the method of this name.
+pub type Policy = fn(&str) -> &'static [Role];
+
+/// Makes channels to processes that have `role`. They connect when first used, within the endpoint's time limit.
+pub fn connector(mtls: &Mtls, role: Role) -> impl Fn(Endpoint) -> Channel + Send + Sync + use<> {
+    let dialer = Dialer { mtls: mtls.clone(), role };
+    move |endpoint| endpoint.connect_with_connector_lazy(dialer.clone())
+}
+
+/// Serves until it is dropped. Handlers find the [`Caller`] among the extensions of their requests.
+pub async fn serve<S>(
+    listener: TcpListener,
+    mtls: Mtls,
+    connections_max: usize,
+    policy: Policy,
+    service: S,
+) -> Result<(), tonic::transport::Error>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = Answer>,
+    S: Clone + Send + Sync + 'static,
+{
+    let (admitted, incoming) = mpsc::channel(1);
+    let (guard, incoming) = (Guard { policy, service }, ReceiverStream::new(incoming));
+    tokio::select! {
+        served = Server::builder().serve_with_incoming(guard, incoming) => served,
+        never = admit(listener, mtls, Crowd::new(connections_max), admitted) => match never {},
+    }
+}
+
+/// Each handshake has its own task: a silent stranger holds nobody up.
+async fn admit(
+    listener: TcpListener,
+    mtls: Mtls,
+    crowd: Arc<Crowd>,
+    admitted: mpsc::Sender<io::Result<Guest>>,
+) -> Infallible {
+    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+    loop {
+        let Ok((tcp, _)) = listener.accept().await else {
+            // Out of descriptors, mostly.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let (mtls, crowd, admitted) = (mtls.clone(), Arc::clone(&crowd), admitted.clone());
+        let stranger = strangers.enter();
+        tokio::spawn(async move {
+            if let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await {
+                let _ = admitted.send(Ok(crowd.enter(stream))).await;
+            }
+        });
+    }
+}
+
+type Answer = BoxFuture<Response<Body>, Infallible>;
+
+/// Refuses a call before its message is read.
+#[derive(Clone)]
+struct Guard<S> {
+    policy: Policy,
+    service: S,
+}
+
+impl<S> Service<Request<Body>> for Guard<S>
+where
+    S: Service<Request<Body>, Error = Infallible, Future = Answer>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Answer {
+        let caller = request.extensions().get().copied().unwrap_or(Caller::Stranger);
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+        match caller.check((self.policy)(method)) {
+            Ok(()) => self.service.call(request),
+            Err(reason) => {
+                let refusal = Status::permission_denied(format!("{method}: {reason}"));
+                Box::pin(std::future::ready(Ok(refusal.into_http())))
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Dialer {
+    mtls: Mtls,
+    role: Role,
+}
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = BoxFuture<Self::Response, io::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Self { mtls, role } = self.clone();
+        Box::pin(async move {
+            let addr = uri.authority().ok_or(io::ErrorKind::InvalidInput)?;
+            mtls.connect(addr.as_str(), role, Duration::MAX).await.map(TokioIo::new)
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! A connection, with TLS or without, that any thread can write to without waking a task.
+//!
+//! Hot path. `tokio_rustls` makes the handshakes, but its stream belongs to one task and reads 4 KiB per system
+//! call. Here TLS takes as many system calls as plain TCP for up to [`CHUNK_BYTES`], and none of them under the
+//! lock that reader and writer share.
+
+use super::session::{CHUNK_BYTES, Session, lock};
+use super::{Caller, Role};
+use bytes::{Buf as _, BytesMut};
+use std::io::{self, ErrorKind};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+/// A connection between two processes. What is written through [`AsyncWrite`] must be flushed.
+pub struct Stream {
+    read: ReadHalf,
+    write: WriteHalf,
+    caller: Caller,
+}
+
+/// The receiving half of a [`Stream`].
+pub struct ReadHalf {
+    tcp: OwnedReadHalf,
+    session: Option<Arc<Session>>,
+    /// Received, and not decrypted yet.
+    records: BytesMut,
+}
+
+/// The sending half of a [`Stream`]. Threads may take turns at it.
+pub struct WriteHalf {
+    tcp: OwnedWriteHalf,
+    session: Option<Arc<Session>>,
+    unsent: Mutex<Unsent>,
+}
+
+/// Encrypted, and not taken by the socket yet.
+#[derive(Default)]
+struct Unsent {
+    records: BytesMut,
+    /// What [`WriteHalf::try_write`] reports once they have left.
+    plain_len: usize,
+}
+
+impl Stream {
+    pub(super) fn plain(tcp: TcpStream, caller: Caller) -> Self {
+        Self::new(tcp, None, caller)
+    }
+
+    pub(super) fn secure(tcp: TcpStream, session: Arc<Session>, peer: Role) -> Self {
+        Self::new(tcp, Some(session), Caller::Certified(peer))
+    }
+
+    fn new(tcp: TcpStream, session: Option<Arc<Session>>, caller: Caller) -> Self {
+        let (read, write) = tcp.into_split();
+        let read = ReadHalf { tcp: read, session: session.clone(), records: BytesMut::new() };
+        Self { read, write: WriteHalf { tcp: write, session, unsent: Mutex::default() }, caller }
+    }
+
+    /// Who is at the other end.
+    pub fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    /// The socket, for its options and addresses.
+    pub fn tcp(&self) -> &TcpStream {
+        self.read.tcp.as_ref()
+    }
+
+    /// See [`WriteHalf::send`].
+    pub async fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        self.write.send(bytes).await
+    }
+
+    /// Halves for different tasks.
+    pub fn into_split(self) -> (ReadHalf, WriteHalf) {
+        (self.read, self.write)
+    }
+
+    /// Has the socket wake the caller's runtime, instead of the one that made it.
+    pub fn move_to_current_runtime(mut self) -> io::Result<Self> {
+        let tcp = self.read.tcp.reunite(self.write.tcp).map_err(io::Error::other)?;
+        (self.read.tcp, self.write.tcp) = TcpStream::from_std(tcp.into_std()?)?.into_split();
+        Ok(self)
+    }
+}
+
+impl From<TcpStream> for Stream {
+    fn from(tcp: TcpStream) -> Self {
+        Self::plain(tcp, Caller::Unchecked)
+    }
+}
+
+impl WriteHalf {
+    /// Writes without waiting; says how many bytes have left.
+    ///
+    /// The others must be the beginning of the next write, as with `SSL_write`: some may be encrypted already.
+    /// In return nothing that was reported is left to flush.
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        let Some(session) = &self.session else { return self.tcp.try_write(bytes) };
+        let mut unsent = lock(&self.unsent);
+        debug_assert!(unsent.plain_len <= bytes.len(), "what has not left is offered again");
+        if unsent.plain_len == 0 {
+            unsent.plain_len = session.encrypt(bytes, &mut unsent.records)?;
+        }
+        self.try_flush(&mut unsent.records)?;
+        Ok(std::mem::take(&mut unsent.plain_len))
+    }
+
+    /// Writes all of `bytes`; nothing is left to flush.
+    pub async fn send(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            self.tcp.writable().await?;
+            match self.try_write(bytes) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(written) => bytes = &bytes[written..],
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn try_flush(&self, records: &mut BytesMut) -> io::Result<()> {
+        while !records.is_empty() {
+            match self.tcp.try_write(records)? {
+                0 => return Err(ErrorKind::WriteZero.into()),
+                all if all == records.len() => records.clear(),
+                some => records.advance(some),
+            }
+        }
+        Ok(())
+    }
+
+    fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.session.is_some() {
+            match self.try_flush(&mut lock(&self.unsent).records) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                done => return Poll::Ready(done),
+            }
+            ready!(self.tcp.as_ref().poll_write_ready(cx))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for ReadHalf {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { tcp, session, records } = self.get_mut();
+        let Some(session) = session else { return Pin::new(tcp).poll_read(cx, out) };
+        while session.decrypt(records, out)?.is_pending() {
+            records.reserve(CHUNK_BYTES);
+            // No `close_notify` is expected: every protocol above knows where its messages end.
+            if ready!(pin!(tcp.read_buf(records)).poll(cx))? == 0 {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.read).poll_read(cx, out)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let write = &mut self.write;
+        let Some(session) = &write.session else {
+            return Pin::new(&mut write.tcp).poll_write(cx, bytes);
+        };
+        ready!(write.poll_flush(cx))?;
+        Poll::Ready(session.encrypt(bytes, &mut lock(&write.unsent).records))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.write.poll_flush(cx))?;
+        Pin::new(&mut self.write.tcp).poll_shutdown(cx)
+    }
+}
