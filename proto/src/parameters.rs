@@ -7,11 +7,13 @@
 
 mod buffers;
 mod kind;
+mod rates;
 mod schedule;
 mod value;
 
 pub use buffers::{BufferLimit, BufferLimits};
 pub use kind::{BadValue, Kind};
+pub use rates::UserRates;
 pub use schedule::Schedule;
 pub use value::{ClientMemory, CommandProfile, DebugCommand, EvictPolicy, NewUsersChannels, Value};
 
@@ -211,6 +213,12 @@ settings! {
     replace_vote_after: u64 = operator("replace-vote-after", Integer(1, INT_MAX), "120");
     /// Whether clients may run scripts.
     scripting: bool = operator("scripting", Kind::Bool, "yes");
+    /// Proxies that have a TLS port take no clients on their plain one.
+    force_tls: bool = operator("force-tls", Kind::Bool, "no");
+    /// Commands a second that each proxy takes from all its clients; 0: any number.
+    rate_limit: u64 = operator("rate-limit", Integer(0, rates::RATE_MAX as i64), "0");
+    /// The same for single users.
+    user_rate_limits: UserRates = operator("user-rate-limits", Kind::UserRates, "");
     set_max_intset_entries: usize = packed_entries("set-max-intset-entries", "512");
     set_max_listpack_entries: usize = packed_entries("set-max-listpack-entries", "128");
     set_max_listpack_value: usize = packed_value("set-max-listpack-value", "64");

@@ -29,6 +29,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Clients of a worker that have begun a handshake and wait for their turn; more wait in the
 /// listener's queue. A guess.
 const HANDSHAKES_MAX: usize = 128;
+/// How long closing a connection may take; a tenth of it if the client is silent.
+const LINGER: Duration = Duration::from_secs(1);
 /// First byte of a TLS connection: a record of type "handshake".
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// Reads in a row before other tasks get their turn.
@@ -76,7 +78,12 @@ async fn greet(
     if !shell.core.borrow().admits(addr.ip()) {
         return tracing::debug!(peer = %addr, "not in the allow-list: connection closed");
     }
+    let forces_tls = shell.core.borrow().forces_tls();
     match acceptor {
+        None if forces_tls => {
+            let _ = stream.write_all(b"-ERR TLS is required: connect with rediss://\r\n").await;
+            let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
+        }
         None => serve(shell, stream, addr).await,
         Some(acceptor) => handshake(shell, stream, addr, acceptor).await,
     }
@@ -94,7 +101,8 @@ fn prepare(stream: &TcpStream, keepalive: Option<Duration>) {
 }
 
 async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, acceptor: TlsAcceptor) {
-    let secured = secure(&shell.handshakes, stream, &acceptor);
+    // On the heap, or its kilobytes would stay in the task for as long as the client does.
+    let secured = Box::pin(secure(&shell.handshakes, stream, &acceptor));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await {
         Err(_) => tracing::debug!(client.addr = %addr, "TLS handshake timed out"),
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -206,6 +214,7 @@ where
         let _ = stream.shutdown().await;
         return;
     };
+    let _counted = Waits::new(&shell.connections);
     let end = poll_fn(|cx| poll_client(&shell, key, &mut stream, cx)).await;
     shell.set_client_waker(key.index, None);
     shell.core.borrow_mut().client_gone(key, clock::now());
@@ -214,7 +223,15 @@ where
         tracing::debug!(client.addr = %addr, %error, "client connection ended");
         return;
     }
-    let _ = tokio::time::timeout(Duration::from_secs(1), stream.shutdown()).await;
+    let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
+}
+
+/// A socket that is closed with input unread is reset, which destroys replies that are still on their way.
+async fn close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    stream.shutdown().await?;
+    let mut unread = [0; 1024];
+    while tokio::time::timeout(LINGER / 10, stream.read(&mut unread)).await?? > 0 {}
+    Ok(())
 }
 
 /// Ready when the connection is to be closed (`Ok`) or broke.

@@ -3,8 +3,8 @@
 use crate::admin::Admin;
 use crate::config::Config;
 use crate::control::{self, Control, Workers};
-use crate::core::CoreConfig;
 use crate::core::registration::Registration;
+use crate::core::{CoreConfig, SharedLimits};
 use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
@@ -250,6 +250,7 @@ fn start_workers(
     let (senders, inboxes): (Vec<_>, Vec<_>) =
         (0..core.worker_count).map(|_| mpsc::unbounded_channel::<ToWorker>()).unzip();
     let board = worker::StatsBoard::default();
+    let limits = SharedLimits::default();
     let mut threads = Vec::new();
     for (index, (&id, inbox)) in ids.iter().zip(inboxes).enumerate() {
         let mut peers = senders.clone();
@@ -267,6 +268,7 @@ fn start_workers(
             drain,
             peers,
             board: board.clone(),
+            limits: limits.clone(),
             inbox,
             outbox: outbox.clone(),
         };

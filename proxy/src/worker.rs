@@ -13,6 +13,7 @@ use crate::core::index::{ClientIndex, LinkIndex};
 use crate::core::{
     Action, Change, ChangeError, CoreConfig, OutageReport, Redirected, Stats, WorkerCore,
 };
+use crate::core::{Drain, SharedLimits};
 use crate::link_io;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
@@ -104,6 +105,7 @@ pub(crate) struct WorkerStart {
     pub(crate) peers: Vec<mpsc::UnboundedSender<ToWorker>>,
     /// What every worker counted lately, by index.
     pub(crate) board: StatsBoard,
+    pub(crate) limits: SharedLimits,
     pub(crate) inbox: mpsc::UnboundedReceiver<ToWorker>,
     pub(crate) outbox: mpsc::UnboundedSender<FromWorker>,
 }
@@ -134,7 +136,8 @@ pub(crate) struct Shell {
     /// Secures the links.
     pub(crate) mtls: Mtls,
     pub(crate) proxy_protocol: bool,
-    pub(crate) draining: Cell<bool>,
+    /// Of clients, also those that the core is done with and that are being closed.
+    pub(crate) connections: Cell<usize>,
 }
 
 /// Runs a worker until it is drained.
@@ -153,7 +156,8 @@ pub(crate) fn run(start: WorkerStart) -> anyhow::Result<()> {
 async fn serve(start: WorkerStart) -> anyhow::Result<()> {
     let mut inbox = start.inbox;
     let strangers_max = start.core.strangers_max;
-    let core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
+    let mut core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
+    core.share_limits(start.limits);
     let shell = Rc::new(Shell {
         index: start.index,
         core: RefCell::new(core),
@@ -171,7 +175,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         handshakes: Handshakes::new(strangers_max),
         mtls: start.mtls,
         proxy_protocol: start.proxy_protocol,
-        draining: Cell::new(false),
+        connections: Cell::new(0),
     });
     shell.settle(None);
     let mut listeners = Vec::new();
@@ -185,6 +189,19 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
     }
     tokio::task::spawn_local(tick(shell.clone()));
     tokio::task::spawn_local(exchange_stats(shell.clone()));
+    obey(&shell, &mut inbox).await;
+    for listener in listeners {
+        listener.abort();
+    }
+    // The last requests may need a new topology, or the answers of other workers.
+    let obeying = shell.clone();
+    tokio::task::spawn_local(async move { obey(&obeying, &mut inbox).await });
+    shell.drain(start.drain).await;
+    Ok(())
+}
+
+/// Does what the worker is told, until that is to drain.
+async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) {
     let mut monitoring: Vec<usize> = Vec::new();
     while let Some(message) = inbox.recv().await {
         match message {
@@ -231,11 +248,6 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
             ToWorker::Drain => break,
         }
     }
-    for listener in listeners {
-        listener.abort();
-    }
-    shell.drain(start.drain).await;
-    Ok(())
 }
 
 async fn tick(shell: Rc<Shell>) {
@@ -395,19 +407,15 @@ impl Shell {
         }
     }
 
-    /// Lets running commands finish: clients without one are closed at once.
+    /// Lets the clients go; ends with their connections, or with the grace period.
     async fn drain(self: &Rc<Self>, grace: Duration) {
-        self.draining.set(true);
-        let deadline = tokio::time::Instant::now() + grace;
-        while self.core.borrow_mut().close_idle_for_drain() > 0
-            && tokio::time::Instant::now() < deadline
-        {
+        let began = tokio::time::Instant::now();
+        while self.connections.get() > 0 && began.elapsed() < grace {
+            let stage = if began.elapsed() < grace / 2 { Drain::Patient } else { Drain::Final };
+            self.core.borrow_mut().drain(stage);
             self.settle(None);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.settle(None);
-        // The last replies are on their way to the sockets.
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! What a parameter's value may be, the form in which it is stored, and the errors of Redis 7.2.
 
 use super::buffers::BufferLimits;
+use super::rates::UserRates;
 use super::schedule::Schedule;
 use crate::events::EventClasses;
 use crate::networks::Networks;
@@ -33,6 +34,8 @@ pub enum Kind {
     Networks,
     /// An hour of each day in a time zone, or nothing.
     Daily,
+    /// Pairs of a user and a rate.
+    UserRates,
 }
 
 /// Why a value is refused: what Redis says after the dash.
@@ -77,6 +80,7 @@ impl Kind {
             Self::Networks => {
                 Networks::parse(value).map(|networks| networks.to_string()).map_err(BadValue)
             }
+            Self::UserRates => UserRates::parse(value).map(|rates| rates.to_string()),
             Self::Rules => Placement::parse(value).map(|rules| rules.describe()).map_err(BadValue),
             Self::Daily => {
                 Schedule::parse(value).map(|schedule| schedule.to_string()).map_err(BadValue)

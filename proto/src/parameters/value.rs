@@ -65,6 +65,12 @@ impl Value for Placement {
     }
 }
 
+impl Value for super::UserRates {
+    fn read(text: &str) -> Option<Self> {
+        Self::parse(text).ok()
+    }
+}
+
 impl Value for Networks {
     fn read(text: &str) -> Option<Self> {
         Self::parse(text).ok()

@@ -13,7 +13,9 @@
 
 mod clients;
 mod commands;
+mod drain;
 pub mod index;
+mod rates;
 pub mod registration;
 mod respond;
 mod settings;
@@ -23,6 +25,8 @@ mod tests;
 mod upstream;
 
 pub use commands::{Change, ChangeError, Redirected};
+pub use drain::Drain;
+pub use rates::SharedLimits;
 pub use respond::TOO_MANY_CLIENTS;
 pub use stats::{CommandStats, Stats};
 pub use upstream::Outage as OutageReport;
@@ -146,6 +150,9 @@ pub struct WorkerCore {
     settings: ClusterSettings,
     /// Commands that the profile refuses, by index in the table; empty: none.
     refused: Vec<bool>,
+    rates: rates::Rates,
+    /// `Some` once the proxy is ending.
+    drain: Option<Drain>,
     scatters: Scatters,
     scripts: Scripts,
     pubsub: PubSub,
@@ -198,6 +205,8 @@ impl WorkerCore {
             next_client: 0,
             settings: ClusterSettings::default(),
             refused: Vec::new(),
+            rates: rates::Rates::default(),
+            drain: None,
             scatters: Scatters::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0),
@@ -313,6 +322,7 @@ impl WorkerCore {
                 self.process_kept_input(key.index);
             }
         }
+        self.dismiss_if_draining(key.index);
         self.clients.weigh(key.index);
         self.settle();
     }
@@ -349,7 +359,7 @@ impl WorkerCore {
     fn process_requests(&mut self, index: ClientIndex, input: &mut BytesMut) {
         loop {
             match self.clients.next_request(index, input) {
-                Next::Request(request) => self.dispatch(index, request),
+                Next::Request(request) => self.dispatch_in_turn(index, request),
                 Next::Nothing => return,
                 Next::Malformed => self.stats.protocol_errors += 1,
             }
@@ -417,12 +427,6 @@ impl WorkerCore {
             }
         }
         self.settle();
-    }
-
-    /// Closes the clients that wait for nothing; how many are left.
-    pub fn close_idle_for_drain(&mut self) -> usize {
-        self.clients.close_where(|_, client| client.outstanding() == 0 && !client.closing);
-        self.clients.len()
     }
 
     // ---- links -----------------------------------------------------------------------------------
@@ -613,6 +617,7 @@ impl WorkerCore {
         self.clients.tick_output_limits(self.now_us);
         self.confirm_subscriptions();
         self.wake_sleepers();
+        self.release_throttled(self.now_us);
         self.settle();
     }
 

@@ -12,6 +12,7 @@ const EVICT_BYTES_MIN: usize = 128 * 1024;
 impl WorkerCore {
     /// What is used for each command or byte is kept where that is done.
     pub(super) fn take_settings(&mut self) {
+        let rates = (self.settings.rate_limit, self.settings.user_rate_limits.clone());
         let admitted = self.settings.allow_list.clone();
         let spec = self.topology.spec.as_ref();
         for parameter in spec.map_or_else(Vec::new, |spec| self.settings.take(spec)) {
@@ -36,6 +37,18 @@ impl WorkerCore {
         if self.settings.allow_list != admitted {
             self.close_excluded();
         }
+        if (self.settings.rate_limit, &self.settings.user_rate_limits) != (rates.0, &rates.1) {
+            self.take_rates();
+        }
+        if self.forces_tls() {
+            let plain_port = self.config.plain_port;
+            self.clients.close_where(|_, client| client.local_addr.port() == plain_port);
+        }
+    }
+
+    /// `force-tls`: is the plain port closed to clients? Not where it is the only one.
+    pub fn forces_tls(&self) -> bool {
+        self.settings.force_tls && self.config.tls_port != 0 && self.config.plain_port != 0
     }
 
     /// `allow-list`: may clients come from there? The process's own come from nowhere.

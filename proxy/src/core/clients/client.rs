@@ -39,6 +39,8 @@ pub(crate) enum Stall {
     Script,
     /// CLIENT PAUSE.
     Paused,
+    /// Until a rate limit lets the parked request through.
+    Throttled,
 }
 
 /// The client's last unanswered write to a shard.

@@ -187,7 +187,10 @@ impl Clients {
     pub(crate) fn unstall(&mut self, waiting: Vec<(ClientIndex, u32)>) {
         for (index, generation) in waiting {
             if let Some(client) = self.of_generation(index, generation)
-                && matches!(client.stall, Stall::Shard | Stall::Paused | Stall::Script)
+                && matches!(
+                    client.stall,
+                    Stall::Shard | Stall::Paused | Stall::Script | Stall::Throttled
+                )
             {
                 client.stall = Stall::None;
                 self.resumable.push((index, generation));
@@ -293,8 +296,10 @@ impl Clients {
             let idle_us = now_us.saturating_sub(client.active_us);
             let limit_us =
                 if client.authenticated { timeout_us } else { UNAUTHENTICATED_TIMEOUT_US };
-            let waits =
-                client.outstanding() > 0 || client.subscriptions.is_some() || client.monitor;
+            let waits = client.outstanding() > 0
+                || client.stall == Stall::Throttled
+                || client.subscriptions.is_some()
+                || client.monitor;
             limit_us > 0 && idle_us > limit_us && !waits
         });
     }

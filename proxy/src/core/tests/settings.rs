@@ -117,3 +117,42 @@ fn who_is_not_in_the_allow_list_any_more_is_disconnected() {
     assert!(world.is_closing(client) && admits(&world, "192.0.2.1"));
     assert!(admits(&world, "0.0.0.0"), "the process's own");
 }
+
+#[test]
+fn commands_beyond_a_rate_wait_and_all_workers_count_together() {
+    for limit in [("rate-limit", "10"), ("user-rate-limits", "default=10 other=1")] {
+        let shared = crate::core::SharedLimits::default();
+        let [mut first, mut second] = [(); 2].map(|()| world(&[limit]));
+        let pongs = |world: &mut World, client| {
+            world.core.client_output(client).unwrap().0.len() / "+PONG\r\n".len()
+        };
+        let [a, b] = [&mut first, &mut second].map(|world| {
+            world.core.share_limits(shared.clone());
+            let client = world.client();
+            (0..8).for_each(|_| world.send(client, "PING"));
+            client
+        });
+        assert_eq!((pongs(&mut first, a), pongs(&mut second, b)), (8, 2));
+        second.pass(350, &[0, 1, 2]);
+        assert_eq!(pongs(&mut second, b), 5);
+    }
+}
+
+#[test]
+fn a_proxy_that_ends_answers_what_it_took_and_lets_transactions_end() {
+    use crate::core::Drain;
+    let mut world = world(&[]);
+    let [idle, busy, brisk, slow] = [(); 4].map(|()| world.client());
+    world.send(busy, "INCR a");
+    world.send(brisk, "MULTI");
+    world.send(slow, "MULTI");
+    world.core.drain(Drain::Patient);
+    assert_eq!([idle, busy, brisk].map(|client| world.is_closing(client)), [true, false, false]);
+    world.send(busy, "INCR a");
+    let taken = world.received_one(0);
+    world.reply(0, &taken, ":1\r\n");
+    world.send(brisk, "DISCARD");
+    assert_eq!([busy, brisk, slow].map(|client| world.is_closing(client)), [true, true, false]);
+    world.core.drain(Drain::Final);
+    assert!(world.is_closing(slow));
+}

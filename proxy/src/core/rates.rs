@@ -1,0 +1,109 @@
+//! `rate-limit` and `user-rate-limits`: commands beyond a rate wait, in the order in which they came.
+//!
+//! Each limit is one number that all workers of the proxy share (the generic cell rate algorithm): until when its
+//! allowance is spent. Without limits nothing shared is touched.
+
+use super::WorkerCore;
+use super::clients::Stall;
+use super::index::ClientIndex;
+use holdfast_proto::resp::RawRequest;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Where the workers of a proxy find each other's limits.
+#[derive(Clone, Default)]
+pub struct SharedLimits(Arc<Mutex<BTreeMap<String, Weak<Limit>>>>);
+
+impl SharedLimits {
+    /// `user` is empty for the limit of all together.
+    fn limit(&self, user: &str, per_second: u64) -> Arc<Limit> {
+        let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        limits.retain(|_, limit| limit.strong_count() > 0);
+        let known = limits.entry(format!("{user}={per_second}")).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let limit = Arc::new(Limit {
+                cost_ns: SECOND_NS / per_second,
+                spent_until_ns: AtomicU64::new(0),
+            });
+            *known = Arc::downgrade(&limit);
+            limit
+        })
+    }
+}
+
+struct Limit {
+    cost_ns: u64,
+    spent_until_ns: AtomicU64,
+}
+
+impl Limit {
+    /// Books one command, and says when it may run. A second's allowance may be used at once.
+    fn book(&self, now_us: u64) -> u64 {
+        let after = |before: u64| before.max(now_us * 1000) + self.cost_ns;
+        let before = self.spent_until_ns.update(Relaxed, Relaxed, after);
+        after(before).saturating_sub(SECOND_NS) / 1000
+    }
+}
+
+/// The limits as one worker heeds them.
+#[derive(Default)]
+pub(super) struct Rates {
+    shared: SharedLimits,
+    of_all: Option<Arc<Limit>>,
+    by_user: BTreeMap<String, Arc<Limit>>,
+    /// Until when, who, and its generation.
+    waiting: BTreeSet<(u64, ClientIndex, u32)>,
+}
+
+impl WorkerCore {
+    /// Has this worker count together with the others of its proxy.
+    pub fn share_limits(&mut self, shared: SharedLimits) {
+        self.rates.shared = shared;
+        self.take_rates();
+    }
+
+    /// The limits have changed: nobody goes on waiting for an old one.
+    pub(super) fn take_rates(&mut self) {
+        let (rates, of_all) = (&mut self.rates, self.settings.rate_limit);
+        rates.of_all = (of_all > 0).then(|| rates.shared.limit("", of_all));
+        let by_user = self.settings.user_rate_limits.iter();
+        rates.by_user =
+            by_user.map(|(user, rate)| (user.to_owned(), rates.shared.limit(user, rate))).collect();
+        self.release_throttled(u64::MAX);
+    }
+
+    /// Runs a new request now, or when its turn has come.
+    #[inline]
+    pub(super) fn dispatch_in_turn(&mut self, index: ClientIndex, request: RawRequest) {
+        let limited = self.rates.of_all.is_some() || !self.rates.by_user.is_empty();
+        if limited && self.throttle(index) {
+            return self.clients.park(index, request, Stall::Throttled);
+        }
+        self.dispatch(index, request);
+    }
+
+    fn throttle(&mut self, index: ClientIndex) -> bool {
+        let Some(client) = self.clients.get(index) else { return false };
+        // Strangers must not spend the allowance of others, and operators must get through.
+        if !client.authenticated || client.account.is_internal() {
+            return false;
+        }
+        let limits = self.rates.of_all.iter().chain(self.rates.by_user.get(&client.account.name));
+        let due_us = limits.map(|limit| limit.book(self.now_us)).max().unwrap_or(0);
+        due_us > self.now_us && self.rates.waiting.insert((due_us, index, client.generation))
+    }
+
+    pub(super) fn release_throttled(&mut self, until_us: u64) {
+        let mut due = Vec::new();
+        while let Some(&(due_us, index, generation)) = self.rates.waiting.first()
+            && due_us <= until_us
+        {
+            self.rates.waiting.pop_first();
+            due.push((index, generation));
+        }
+        self.clients.unstall(due);
+    }
+}
