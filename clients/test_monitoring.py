@@ -22,6 +22,7 @@ def read(address):
     """The names of the metrics on a page, without those of the Go runtime."""
     with urllib.request.urlopen(f"http://{address}/metrics", timeout=60) as page:
         names = re.findall(r"^# TYPE (\S+)", page.read().decode(), re.M)
+    assert len(names) == len(set(names)), f"{address} declares a metric twice"
     return {name for name in names if not name.startswith(("go_", "promhttp_"))}
 
 
@@ -31,6 +32,7 @@ class Monitoring(unittest.TestCase):
         for config in (cluster.folder / "conf").glob("*.toml"):
             listen = re.search(r'^(?:metrics|admin)-listen = "(.*)"', config.read_text(), re.M)
             known |= read(listen[1])
+        self.assertIn("holdfast_disk_used_bytes", known)
         dashboard = json.loads((FOLDER / "dashboard.json").read_text())
         expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
         expressions += re.findall(r"expr: (?:>\n)?(.*?)\n {8}\w", (FOLDER / "alerts.yml").read_text(), re.S)

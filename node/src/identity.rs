@@ -44,7 +44,7 @@ pub(crate) struct Identity {
 
 /// An open data directory; dropping it releases the lock.
 pub(crate) struct DataDir {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     _lock: File,
 }
 

@@ -41,6 +41,7 @@ mod consensus_loop;
 mod control;
 mod core;
 mod executor;
+mod footprint;
 mod heartbeat;
 mod host;
 mod identity;

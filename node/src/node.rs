@@ -484,7 +484,13 @@ impl Starter {
         let _entered = self.control.enter();
         let listener = tokio::net::TcpListener::from_std(self.bound.metrics.try_clone()?)?;
         let node = Arc::clone(&self.shared);
-        let pages = http::pages(move || std::future::ready(metrics::render(&node)), || None);
+        let folder = self.data.path.clone();
+        let render = move || {
+            let (page, folder) = (metrics::render(&node), folder.clone());
+            let more = tokio::task::spawn_blocking(move || crate::footprint::render(&folder));
+            async move { page + more.await.unwrap_or_default().as_str() }
+        };
+        let pages = http::pages(render, || None);
         self.control.spawn(http::serve(listener, pages));
         self.control.spawn(watchdog::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;

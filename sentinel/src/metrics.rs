@@ -68,17 +68,12 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     page.finish()
 }
 
-/// Only the leader has something to say of copies.
+/// Only the leader knows how many copies are wanted.
 fn write_copies(page: &mut Page, view: &ClusterView, copies: &[v1::ShardCopies]) {
     let nodes = view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
     let spare =
         nodes.filter(|node| view.verdict(node.id()) == Verdict::Up && !view.hosts(node.id()));
     page.gauge("holdfast_spare_nodes", "Nodes that are up and have no copies.").is(spare.count());
-    let help = "Copies of a shard that are up to date.";
-    let mut there = page.gauge("holdfast_shard_copies", help);
-    for shard in copies {
-        there.of(format_args!("shard=\"{}\"", shard.shard), shard.there);
-    }
     let help = "Copies that a shard is to have.";
     let mut wanted = page.gauge("holdfast_shard_copies_wanted", help);
     for shard in copies {
@@ -102,11 +97,6 @@ fn write_view(page: &mut Page, view: &ClusterView, shards: &[v1::ShardInfo]) {
     let mut copies = page.gauge("holdfast_shard_copies", "Replicas that are up to date.");
     for shard in shards {
         copies.of(format_args!("shard=\"{}\"", shard.id), view.copies(shard));
-    }
-    let help = "Replicas that there should be.";
-    let mut wanted = page.gauge("holdfast_shard_copies_wanted", help);
-    for shard in shards {
-        wanted.of(format_args!("shard=\"{}\"", shard.id), shard.replicas.len());
     }
     let help = "Node id of the serving primary; 0 is none.";
     let mut primary = page.gauge("holdfast_sentinel_shard_primary", help);
