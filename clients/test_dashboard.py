@@ -59,6 +59,8 @@ class Api(unittest.TestCase):
             ("GET", "status"): "viewer", ("GET", "slowlog"): "viewer", ("GET", "parameters"): "viewer",
             ("GET", "connection"): "connector", ("GET", "credentials"): "connector",
             ("GET", "users"): "dba-operator", ("DELETE", "slowlog"): "dba-operator",
+            ("GET", "bigkeys"): "dba-operator", ("POST", "groups/a"): "dba-operator",
+            ("POST", "plan"): "cluster-admin", ("PUT", "nodes/1/duty"): "cluster-admin",
             # There is no such node: it is refused for that by who may remove nodes.
             ("DELETE", "nodes/999"): "cluster-admin",
         }
@@ -140,6 +142,10 @@ class Api(unittest.TestCase):
         for method, path, body in [("POST", "failovers", {"shard": "one"}), ("POST", "failovers", None),
                                    ("POST", "parameters", {"nosuch": "1"}), ("GET", "events?last=many", None),
                                    ("PUT", "users/a", {"rules": ">secret"}), ("POST", "operators", {"name": "a b", "role": "viewer"}),
+                                   ("PUT", "users/a%0Auser%20b", {"rules": "+@all"}),
+                                   ("POST", "operators", {"name": "a", "role": "viewer", "hours": 2**63}),
+                                   ("DELETE", "operators/api-cluster-admin", None),
+                                   ("GET", "bigkeys?database=999", None), ("PUT", "nodes/1/duty", {"duty": "x"}),
                                    ("PUT", "users/holdfast-internal", {"rules": "+@all"})]:
             status, _, answer = call(method, path, token, body)
             self.assertEqual((status, list(answer)), (400, ["error"]), (path, answer))
@@ -152,6 +158,8 @@ class Dashboard(unittest.TestCase):
     def test_pages_and_actions(self):
         folder = build("dashboard", "npm", "install", "--no-audit", "--no-fund")
         conf = pathlib.Path(cluster.folder) / "conf"
+        cluster.client().set("<b>large</b>", "x" * 3_000_000)
+        self.addCleanup(cluster.client().delete, "<b>large</b>")
         # The first one's dashboard is looked at.
         others = [cluster.pid_of_config(conf / f"sentinel-{number}.toml") for number in (2, 3)]
         environment = {

@@ -1,5 +1,5 @@
 // Who gets in: clients by users and their passwords, operators by tokens.
-import { html } from '/preact.js';
+import { html, useState } from '/preact.js';
 import { call, may, useAnswer } from '/data.js';
 import { Badge, Loaded, Rows, Secret, Section, Time, ask, span } from '/parts.js';
 
@@ -165,11 +165,48 @@ function Connection() {
     <//>`;
 }
 
+function Groups({ changed }) {
+  const answer = useAnswer('groups', 5000);
+  const send = async (method, name, body) => {
+    await call(method, `groups/${encodeURIComponent(name)}`, body);
+    answer.again();
+    changed();
+  };
+  const edit = ({ name: known, rules = '~* +@read', users = [] }) => ask({
+    title: known ? `Group ${known}` : 'New group',
+    fields: [
+      ...(known ? [] : [{ name: 'name', label: 'Name' }]),
+      { name: 'rules', label: 'Rules', type: 'long', value: rules },
+      { name: 'members', label: 'Members', value: users.join(' '), required: false, help: 'Separated by spaces. A user that is taken out loses all permissions.' },
+    ],
+    action: 'Save',
+    run: ({ name = known, rules, members }) => {
+      const add = members.split(' ').filter(Boolean);
+      return send('POST', name, { rules, add, remove: users.filter((user) => !add.includes(user)) });
+    },
+  });
+  const drop = ({ name }) => ask({ title: `Delete group ${name}`, action: 'Delete', danger: true, run: () => send('DELETE', name) });
+  return html`
+    <${Section} title="Groups" aside=${html`<button onClick=${() => edit({})}>New group …</button>`}>
+      <${Loaded} answer=${answer}>${(groups) => html`
+        <${Rows} rows=${groups} id=${(group) => group.name} empty="No users share their rules." columns=${[
+          ['Name', (group) => group.name],
+          ['Members', (group) => group.users.join(', '), 'value'],
+          ['May do', (group) => html`<code>${group.rules}</code>`, 'wide'],
+          ['', (group) => html`
+            <button aria-label="Change ${group.name}" onClick=${() => edit(group)}>Change</button>
+            <button class="danger" aria-label="Delete ${group.name}" onClick=${() => drop(group)}>Delete</button>`, 'actions'],
+        ]} />`}<//>
+    <//>`;
+}
+
 export function Access({ cluster }) {
+  // A group's change is one of its users too.
+  const [changes, setChanges] = useState(0);
   if (!may(cluster.me, 'connector')) return html`<p class="quiet">This page needs the role connector; you are ${cluster.me.role}.</p>`;
   return html`
     <${Connection} />
-    ${may(cluster.me, 'dba-operator') && html`<${Users} />`}
+    ${may(cluster.me, 'dba-operator') && html`<${Users} key=${changes} /><${Groups} changed=${() => setChanges(changes + 1)} />`}
     <${Credentials} cluster=${cluster} />
     ${may(cluster.me, 'dba-operator') && html`<${Operators} cluster=${cluster} />`}`;
 }

@@ -7,12 +7,13 @@ import { Topology } from '/topology.js';
 import { Slots } from '/slots.js';
 import { Events } from '/events.js';
 import { Backups, Settings, SlowLog } from '/lists.js';
+import { BigKeys } from '/keys.js';
 import { Access } from '/access.js';
 
 const PAGES = [
   ['', 'Overview', Overview],
   ['topology', 'Topology', Topology],
-  ['slots', 'Slots', Slots],
+  ['slots', 'Slots', (page) => html`<${Slots} ...${page} /><${BigKeys} ...${page} />`],
   ['events', 'Events', Events],
   ['slowlog', 'Slow log', SlowLog],
   ['backups', 'Backups', Backups],

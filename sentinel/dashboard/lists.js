@@ -1,7 +1,7 @@
 // Slow log, backups and settings.
 import { html, useState } from '/preact.js';
 import { call, may, useAnswer } from '/data.js';
-import { Badge, Loaded, Rows, Section, Time, ask, bytes, milliseconds, number } from '/parts.js';
+import { Badge, Loaded, Rows, Secret, Section, Time, ask, bytes, milliseconds, number } from '/parts.js';
 
 export function SlowLog({ cluster }) {
   const answer = useAnswer('slowlog?last=200', 10_000);
@@ -25,6 +25,37 @@ export function SlowLog({ cluster }) {
           ['Command', (entry) => html`<code>${entry.command.join(' ')}</code>${!whole && entry.arguments > 0 && html` <span class="quiet">and ${entry.arguments} arguments</span>`}`, 'wide'],
           ['Client', (entry) => entry.client_name || entry.client, 'value'],
         ]} />`}<//>
+    <//>`;
+}
+
+// Sentinels do not have the key of the backups, so restoring is the command line's.
+const restore = (cluster, ms) => ask({
+  title: 'Restore',
+  text: 'It takes the key of the backups, which the dashboard does not have. This writes the command for you.',
+  fields: [
+    { name: 'at', label: 'Moment', value: new Date(ms).toISOString() },
+    { name: 'into', label: 'Into', options: [['--cluster NEW-CLUSTER --from URL --key-file backup.key', 'Another, empty cluster'], [`--replace ${cluster.status.cluster_id.slice(0, 8)}`, 'This cluster, in place of all its data']] },
+  ],
+  action: 'Show the command',
+  run: ({ at, into }) => html`<${Secret} label="Run" value="holdfast restore --at ${new Date(at).toISOString()} ${into}" />`,
+});
+
+function Restorable({ cluster, backups }) {
+  const moments = backups.filter((backup) => backup.ended_ms && !backup.error).map((backup) => backup.ended_ms);
+  if (!moments.length) return null;
+  const [first, archived] = [Math.min(...moments), cluster.status.log_until_ms ?? 0];
+  const last = Math.max(...moments, archived);
+  const place = (ms) => `${(100 * Math.max(0, ms - first)) / (Math.max(cluster.status.time_ms, last) - first + 1)}%`;
+  return html`
+    <${Section} title="Restorable time" aside=${may(cluster.me, 'dba-operator') && html`<button onClick=${() => restore(cluster, last)}>Restore …</button>`}>
+      <div class="restorable" role="img" aria-label="Backups and the archived log, up to now">
+        <span style=${{ width: place(archived) }}></span>
+        ${moments.map((ms) => html`<i key=${ms} style=${{ left: place(ms) }}></i>`)}
+      </div>
+      <p class="quiet">
+        Backups (dots) and archived log from <${Time} ms=${first} /> to <${Time} ms=${last} />, as they were written.
+        What the store still holds: <code>holdfast backup list</code>
+      </p>
     <//>`;
 }
 
@@ -56,8 +87,8 @@ export function Backups({ cluster }) {
           ['Keys', (backup) => number(backup.keys), 'number'],
           ['Stored', (backup) => bytes(backup.stored_bytes), 'number'],
         ]} />`}<//>
-      <p class="quiet">Restoring is done by <code>holdfast restore</code>.</p>
-    <//>`;
+    <//>
+    <${Restorable} cluster=${cluster} backups=${answer.value ?? []} />`;
 }
 
 export function Settings({ cluster }) {

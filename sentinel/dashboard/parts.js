@@ -42,6 +42,7 @@ export function span(ms) {
 export function Time({ ms }) {
   if (!ms) return html`<span>–</span>`;
   const date = new Date(ms);
+  if (Number.isNaN(date.getTime())) return html`<span>never</span>`;
   const local = `${date.toLocaleDateString('sv')} ${date.toLocaleTimeString('sv')}`;
   return html`<time datetime=${date.toISOString()} title=${date.toISOString()}>${local}</time>`;
 }
@@ -84,7 +85,8 @@ export function Loaded({ answer, children }) {
 
 let present = () => {};
 
-// Asks before something is done. `run` gets the fields' values; what it returns is shown until it is closed.
+// Asks before something is done. `run` gets the fields' values; what it returns is shown until it is closed,
+// or is `{ next }`, a further question.
 export const ask = (question) => present(question);
 
 export function Dialog() {
@@ -106,7 +108,8 @@ export function Dialog() {
     setState({ busy: true, error: '', result: null });
     try {
       const result = await question.run(values);
-      if (result) setState({ busy: false, error: '', result });
+      if (result?.next) present(result.next);
+      else if (result) setState({ busy: false, error: '', result });
       else close();
     } catch (error) {
       setState({ busy: false, error: error.message, result: null });

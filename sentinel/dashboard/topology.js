@@ -44,6 +44,52 @@ const remove = (cluster, node) => ask({
   },
 });
 
+// Shows what an order would do, and asks before it is given.
+async function rehearse(cluster, title, method, path, order) {
+  const { steps } = await call(method, path, { ...order, dry_run: true });
+  const run = async () => {
+    await call(method, path, order);
+    cluster.look();
+  };
+  return { next: { title, text: steps.length ? steps.map((step) => html`${step}<br />`) : 'Nothing has to move.', action: 'Confirm', run } };
+}
+
+const drain = (cluster, node) => ask({
+  title: `Drain ${node.name}`,
+  fields: [{ name: 'duty', label: 'What for', options: [['restarts', 'A restart: its copies stay, other nodes lead'], ['drained', 'For good: its copies move to other nodes']] }],
+  action: 'Preview',
+  run: (order) => rehearse(cluster, `Drain ${node.name}`, 'PUT', `nodes/${node.id}/duty`, order),
+});
+
+const resume = (cluster, node) => ask({
+  title: `Resume ${node.name}`,
+  text: 'It takes copies and leads shards again.',
+  action: 'Resume',
+  run: async () => {
+    await call('PUT', `nodes/${node.id}/duty`, { duty: 'serves' });
+    cluster.look();
+  },
+});
+
+function Plan({ cluster }) {
+  const { replicas, maxmemory, persistence } = cluster.status.spec;
+  const choices = (...values) => [...new Set(values)].map((value) => [value, value]);
+  const change = () => ask({
+    title: 'Change the plan',
+    fields: [
+      { name: 'copies', label: 'Copies of each shard', value: replicas, options: choices(1, 2, 3, 5, replicas) },
+      { name: 'memory', label: 'Memory for data, MiB', type: 'number', required: false, help: 'Empty: as it is.' },
+      { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
+    ],
+    action: 'Preview',
+    run: ({ copies, memory, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { copies: Number(copies), memory_bytes: memory * 2 ** 20, persistence }),
+  });
+  return html`
+    <${Section} title="Plan" aside=${may(cluster.me, 'cluster-admin') && html`<button onClick=${change}>Change plan …</button>`}>
+      <p>${replicas} ${replicas === 1 ? 'copy' : 'copies'} of each shard, ${maxmemory ? bytes(maxmemory) : 'no limit'} for data, persistence ${persistence}.</p>
+    <//>`;
+}
+
 function Copy({ cluster, shard, replica, up }) {
   const primary = replica.node === shard.primary_node;
   const newest = Math.max(...shard.replicas.map((other) => other.last_index ?? 0));
@@ -75,6 +121,9 @@ function Node({ cluster, node }) {
         <${Badge} kind=${kind}>${health}<//>
         ${DUTY[node.duty] && html`<${Badge} kind="warn">${DUTY[node.duty]}<//>`}
         ${!up && node.last_seen_ms_ago != null && html`<span class="quiet">seen ${span(node.last_seen_ms_ago)} ago</span>`}
+        ${up && may(cluster.me, 'cluster-admin') && (node.duty === 'serves'
+          ? html`<button onClick=${() => drain(cluster, node)} aria-label="Drain ${node.name}">Drain …</button>`
+          : html`<button onClick=${() => resume(cluster, node)} aria-label="Resume ${node.name}">Resume …</button>`)}
         ${!up && may(cluster.me, 'cluster-admin') && html`<button class="danger" onClick=${() => remove(cluster, node)}>Remove</button>`}
       </header>
       ${node.memory > 0 && html`
@@ -100,6 +149,7 @@ export function Topology({ cluster }) {
           <div class="nodes">${nodes.filter((node) => node.zone === zone).map((node) => html`<${Node} key=${node.id} cluster=${cluster} node=${node} />`)}</div>
         </section>`)}
     </div>
+    <${Plan} cluster=${cluster} />
     <div class="pair">
       <${Section} title="Proxies">
         <${Rows} rows=${status.proxies} id=${(proxy) => proxy.id} empty="No proxy is registered: clients cannot connect." columns=${[

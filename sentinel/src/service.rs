@@ -541,7 +541,8 @@ impl Api for Service {
         let metadata = self.sentinel.group.published().metadata;
         let operators = metadata.access().operators().to_vec();
         let credentials = metadata.access().credentials().to_vec();
-        Ok(Response::new(v1::AccessReply { operators, credentials }))
+        let groups = metadata.access().groups.clone();
+        Ok(Response::new(v1::AccessReply { operators, credentials, groups }))
     }
 
     async fn change_access(

@@ -149,7 +149,13 @@ test('users, credentials and operators are made and deleted', async () => {
   assert.match(await dialog.locator('code').first().innerText(), /^[0-9a-f]{64}$/);
   await dialog.getByRole('button', { name: 'Done' }).click();
   assert.equal((await api(page, 'users')).find((user) => user.name === 'shop').passwords, 1);
+  await page.getByRole('button', { name: 'New group' }).click();
+  await dialog.getByLabel('Name').fill('readers');
+  await dialog.getByLabel('Members').fill('shop');
+  await dialog.getByRole('button', { name: 'Save' }).click();
+  await page.locator('tr', { hasText: 'readers' }).getByText('shop').waitFor();
   await remove('shop');
+  await remove('readers');
 
   await page.getByRole('button', { name: 'New credential' }).click();
   await dialog.getByLabel('Name').fill('till');
@@ -173,6 +179,35 @@ test('a backup is made and comes to its end', async () => {
   await page.getByRole('button', { name: 'Back up now' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Begin' }).click();
   await page.locator('tbody tr').first().getByText('complete').waitFor();
+  await page.getByRole('button', { name: 'Restore' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Show the command' }).click();
+  await page.getByRole('dialog').getByText('holdfast restore --at').waitFor();
+  await close(page);
+});
+
+test('a node is drained after a preview and resumes; a plan that cannot be is refused', async () => {
+  const page = await open();
+  await go(page, 'topology');
+  const press = (name) => page.getByRole('dialog').getByRole('button', { name }).click();
+  await until('healthy', async () => (await api(page, 'status')).condition === 'healthy');
+  await page.getByRole('button', { name: 'Drain' }).first().click();
+  await press('Preview');
+  await press('Confirm');
+  await page.getByRole('button', { name: 'Resume' }).click();
+  await press('Resume');
+  await page.getByText('is about to restart').waitFor({ state: 'detached' });
+  await page.getByRole('button', { name: 'Change plan' }).click();
+  await page.getByLabel('Copies of each shard').selectOption('5');
+  await press('Preview');
+  await page.getByRole('dialog').getByRole('alert').getByText('nodes').waitFor();
+  await page.context().close();
+});
+
+test('the largest key is found, and its name is no markup', async () => {
+  const page = await open();
+  await go(page, 'slots');
+  await page.getByRole('button', { name: 'Search' }).click();
+  await page.locator('tr', { hasText: '<b>large</b>' }).getByText('MiB').waitFor();
   await close(page);
 });
 

@@ -32,3 +32,11 @@ pub fn credentials(access: &AccessReply, spec: &ClusterSpec) -> Vec<Value> {
     };
     access.credentials.iter().map(credential).collect()
 }
+
+/// Groups of users, by name.
+pub fn groups(access: &AccessReply) -> Value {
+    let groups = access.groups.iter();
+    groups
+        .map(|group| json!({ "name": group.name, "rules": group.rules, "users": group.users }))
+        .collect()
+}

@@ -13,7 +13,7 @@ mod settings;
 mod slowlog;
 mod status;
 
-pub use access::{credentials, operators};
+pub use access::{credentials, groups, operators};
 pub use backups::backups;
 pub use connection::{UNKNOWN_PASSWORD, known_password, percent_encode, uris};
 pub use events::{event, hand_over};

@@ -29,6 +29,7 @@ pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Val
         "spec": spec(&topology.spec.clone().unwrap_or_default()),
         "sentinel_leader": status.sentinel_leader,
         "last_backup_ms": status.backups.as_ref().map(|backups| backups.last_ms),
+        "log_until_ms": status.backups.as_ref().map(|backups| backups.log_until_ms),
         "sentinels": status.sentinels.iter().map(sentinel).collect::<Vec<_>>(),
         "nodes": topology.nodes.iter().map(|n| node(status, topology, n)).collect::<Vec<_>>(),
         "shards": topology.shards.iter().map(|s| shard(status, topology, s)).collect::<Vec<_>>(),

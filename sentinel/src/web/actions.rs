@@ -14,14 +14,14 @@ use holdfast_proto::acl;
 use holdfast_proto::placement;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_proto::v1::{Credential, Operator, PasswordRotation};
+use holdfast_proto::v1::{Credential, GroupChange, Operator, PasswordRotation};
 use serde::Deserialize;
 use serde_json::json as object;
 
 use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
-use super::{errands, reads};
+use super::{errands, reads, resizing};
 use crate::core::metadata::access::{self, permit, role};
 use crate::reports;
 
@@ -36,6 +36,7 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
         .route("/slowlog", delete(reset_slowlog))
         .route("/users/{name}", put(set_user).delete(delete_user))
         .route("/users/{name}/password", post(rotate))
+        .route("/groups/{name}", post(change_group).delete(delete_group))
         .route("/credentials", post(create_credential))
         .route("/credentials/{name}", delete(delete_credential))
 }
@@ -43,6 +44,8 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
 pub(super) fn for_cluster_admins() -> Router<Arc<Desk>> {
     Router::new()
         .route("/nodes/{id}", delete(remove_node))
+        .route("/nodes/{id}/duty", put(resizing::set_duty))
+        .route("/plan", post(resizing::set_plan))
         .route("/operators", post(create_operator))
         .route("/operators/{name}", delete(delete_operator))
 }
@@ -186,7 +189,7 @@ async fn rotate(
     let rotation = PasswordRotation {
         user: user.clone(),
         password: password.clone(),
-        keep_until_ms: end(keep_old_hours),
+        keep_until_ms: end(keep_old_hours)?,
     };
     acting(&desk, &caller).change_access(Step::Rotate(rotation)).await?;
     let uris = reports::uris(&desk.group.published().topology, &user, Some(&password));
@@ -218,7 +221,7 @@ async fn create_credential(
         name: name.clone(),
         user: user.clone(),
         password_sha256: acl::hash(password.as_bytes()),
-        expires_ms: end(hours),
+        expires_ms: end(hours)?,
         ..Default::default()
     };
     acting(&desk, &caller).change_access(Step::CreateCredential(credential)).await?;
@@ -233,6 +236,35 @@ async fn delete_credential(
     Path(name): Path<String>,
 ) -> Answer {
     acting(&desk, &caller).change_access(Step::DeleteCredential(name)).await?;
+    done()
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct Group {
+    rules: Option<String>,
+    add: Vec<String>,
+    remove: Vec<String>,
+}
+
+async fn change_group(
+    State(desk): State<Arc<Desk>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    Body(Group { rules, add, remove }): Body<Group>,
+) -> Answer {
+    acting(&desk, &caller)
+        .change_access(Step::ChangeGroup(GroupChange { name, rules, add, remove }))
+        .await?;
+    done()
+}
+
+async fn delete_group(
+    State(desk): State<Arc<Desk>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> Answer {
+    acting(&desk, &caller).change_access(Step::DeleteGroup(name)).await?;
     done()
 }
 
@@ -260,7 +292,7 @@ async fn create_operator(
         name: asked.name.clone(),
         role: role(&asked.role).ok_or_else(wrong)?.into(),
         token_sha256: acl::hash(token.as_bytes()),
-        expires_ms: end(asked.hours),
+        expires_ms: end(asked.hours)?,
         ..Default::default()
     };
     acting(&desk, &caller).change_access(Step::CreateOperator(operator)).await?;
@@ -273,6 +305,9 @@ async fn delete_operator(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Answer {
+    if name == caller.name {
+        return Err(Problem::bad("that would lock you out: another cluster-admin has to do it"));
+    }
     acting(&desk, &caller).change_access(Step::DeleteOperator(name)).await?;
     done()
 }
@@ -283,9 +318,12 @@ fn secret() -> String {
 }
 
 /// So many hours from now; 0 stays 0.
-fn end(hours: u64) -> u64 {
+fn end(hours: u64) -> Result<u64, Problem> {
+    /// A century. Browsers cannot show every date.
+    const HOURS_MAX: u64 = 876_000;
     match hours {
-        0 => 0,
-        _ => clock::wall_ms().saturating_add(hours.saturating_mul(HOUR_MS)),
+        0 => Ok(0),
+        1..=HOURS_MAX => Ok(clock::wall_ms() + hours * HOUR_MS),
+        _ => Err(Problem::bad(format!("at most {HOURS_MAX} hours"))),
     }
 }

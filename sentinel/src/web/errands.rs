@@ -9,7 +9,7 @@ use holdfast_platform::http;
 use holdfast_platform::mtls::Role;
 use holdfast_proto::internal;
 use holdfast_proto::resp::encode;
-use holdfast_proto::resp::reply::{self, Value};
+use holdfast_proto::resp::reply::{ReplyScanner, Value};
 use tokio::time::timeout;
 
 use super::Desk;
@@ -20,16 +20,20 @@ const PATIENCE: Duration = Duration::from_secs(4);
 
 /// The reply to one command, of the first proxy that gives one.
 pub(super) async fn run(desk: &Desk, command: &[&str]) -> Result<Value, Problem> {
+    Ok(run_all(desk, &[command.iter().map(|word| word.as_bytes()).collect()]).await?.remove(0))
+}
+
+/// A reply for each command; they run on one connection.
+pub(super) async fn run_all(desk: &Desk, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, Problem> {
     let mut request = BytesMut::new();
-    encode::command(&mut request, command.iter().map(|word| word.as_bytes()));
+    for command in commands {
+        encode::command(&mut request, command.iter().copied());
+    }
     let topology = desk.group.published().topology;
     let mut last = "no proxy is registered".to_owned();
     for proxy in topology.proxies.iter().filter(|proxy| !proxy.admin_addr.is_empty()) {
-        match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request)).await {
-            Ok(Ok(Value::Error(text))) => {
-                return Err(Problem::bad(String::from_utf8_lossy(&text).into_owned()));
-            }
-            Ok(Ok(value)) => return Ok(value),
+        match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request, commands.len())).await {
+            Ok(Ok(replies)) => return replies.into_iter().map(unless_error).collect(),
             Ok(Err(error)) => last = format!("proxy {}: {error}", proxy.client_addr),
             Err(_) => last = format!("proxy {} does not answer in time", proxy.client_addr),
         }
@@ -37,7 +41,19 @@ pub(super) async fn run(desk: &Desk, command: &[&str]) -> Result<Value, Problem>
     Err(Problem::unavailable(last))
 }
 
-async fn ask(desk: &Desk, addr: &str, command: &BytesMut) -> std::io::Result<Value> {
+fn unless_error(reply: Value) -> Result<Value, Problem> {
+    match reply {
+        Value::Error(text) => Err(Problem::bad(String::from_utf8_lossy(&text))),
+        reply => Ok(reply),
+    }
+}
+
+async fn ask(
+    desk: &Desk,
+    addr: &str,
+    command: &BytesMut,
+    count: usize,
+) -> std::io::Result<Vec<Value>> {
     let request = Request::post(internal::COMMANDS)
         .header(header::HOST, addr)
         .header(header::AUTHORIZATION, format!("Bearer {}", desk.token))
@@ -48,5 +64,10 @@ async fn ask(desk: &Desk, addr: &str, command: &BytesMut) -> std::io::Result<Val
     if !answer.status().is_success() {
         return Err(std::io::Error::other(answer.status().to_string()));
     }
-    reply::parse(&answer.into_body()).map_err(std::io::Error::other)
+    let (mut body, mut scanner) = (BytesMut::from(answer.into_body()), ReplyScanner::default());
+    let next = |_| {
+        let reply = scanner.decode(&mut body).map_err(std::io::Error::other)?;
+        reply.ok_or_else(|| std::io::Error::other("a reply is missing"))
+    };
+    (0..count).map(next).collect()
 }

@@ -10,7 +10,9 @@ mod answer;
 mod errands;
 mod figures;
 mod files;
+mod keys;
 mod reads;
+mod resizing;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;

@@ -40,7 +40,11 @@ pub(super) fn for_connectors() -> Router<Arc<Desk>> {
 }
 
 pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
-    Router::new().route("/users", get(users)).route("/operators", get(operators))
+    Router::new()
+        .route("/users", get(users))
+        .route("/operators", get(operators))
+        .route("/groups", get(groups))
+        .route("/bigkeys", get(super::keys::largest))
 }
 
 async fn me(State(desk): State<Arc<Desk>>, Extension(caller): Extension<Caller>) -> Answer {
@@ -124,6 +128,10 @@ async fn users(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::users(&spec(&desk))))
 }
 
+async fn groups(State(desk): State<Arc<Desk>>) -> Answer {
+    Ok(json(&reports::groups(&desk.sentinels.access().await?)))
+}
+
 async fn operators(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::operators(&desk.sentinels.access().await?, clock::wall_ms())))
 }
@@ -141,7 +149,7 @@ async fn connection(State(desk): State<Arc<Desk>>) -> Answer {
 }
 
 /// A number in the query.
-fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Problem> {
+pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Problem> {
     let pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     let pairs: BTreeMap<&str, &str> = pairs.collect();
     let wrong = |_| Problem::bad(format!("{name} must be a number"));

@@ -6,9 +6,9 @@ use holdfast_proto::acl::{self, User};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
-use super::Rejection;
 use super::limits::{CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX};
 use super::state::date_and_time;
+use super::{Rejection, groups};
 
 const DEFAULT_USER: &str = "default";
 
@@ -19,6 +19,8 @@ pub struct Access {
     operators: Vec<v1::Operator>,
     #[prost(message, repeated, tag = "2")]
     credentials: Vec<v1::Credential>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) groups: Vec<v1::UserGroup>,
 }
 
 /// What the history says of a change: kind and text. `None`: it is so already.
@@ -67,6 +69,16 @@ impl Access {
                 self.take_password(spec, &known)?;
                 let text = format!("credential {name} of user {} deleted", known.user);
                 Ok(Some(("credentials", text)))
+            }
+            Step::ChangeGroup(change) => {
+                check_label(&change.name)?;
+                Ok(Some((
+                    "users",
+                    groups::change(&mut self.groups, spec, change).map_err(invalid)?,
+                )))
+            }
+            Step::DeleteGroup(name) => {
+                Ok(Some(("users", groups::delete(&mut self.groups, name).map_err(invalid)?)))
             }
             Step::Rotate(rotation) => self.rotate(time_ms, spec, rotation),
             Step::ExpireMs(until) => self.expire(spec, *until),
@@ -266,6 +278,14 @@ pub fn permit(
     enabled: Option<bool>,
 ) -> Result<v1::UserChange, String> {
     let present = user_of(spec, name).ok();
+    if name == holdfast_proto::internal::USER {
+        return Err(format!("the user '{name}' is the cluster's own"));
+    }
+    // It would forge lines of ACL LIST and of the history.
+    let is_odd = name.contains(|c: char| c.is_whitespace() || c.is_control());
+    if present.is_none() && (is_odd || !(1..=LABEL_LEN_MAX).contains(&name.len())) {
+        return Err(format!("a user's name has 1 to {LABEL_LEN_MAX} characters, and no spaces"));
+    }
     let enabled = enabled.unwrap_or_else(|| present.as_ref().is_none_or(|user| user.enabled));
     let words: Vec<&str> = rules.split_whitespace().collect();
     let words = acl::merge_selectors(&words)

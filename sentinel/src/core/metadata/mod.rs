@@ -10,6 +10,7 @@ pub mod access;
 pub mod backups;
 pub mod command;
 pub mod copies;
+mod groups;
 mod limits;
 pub mod shards;
 pub mod state;

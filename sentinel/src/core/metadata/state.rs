@@ -559,6 +559,9 @@ impl Metadata {
         if spec.users == before {
             return Ok(Outcome::Unchanged);
         }
+        for change in &command.changes {
+            super::groups::user_changed(&mut self.access.groups, &change.name, &change.rules);
+        }
         // Rules hold hashes of passwords: the history names the users only.
         let names: Vec<&str> = command.changes.iter().map(|c| c.name.as_str()).collect();
         self.event("users", 0, 0, format!("users changed: {}", names.join(", ")));

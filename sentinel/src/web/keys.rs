@@ -1,0 +1,48 @@
+//! The largest keys, one step of SCAN at a time: the caller keeps the cursor, so nothing goes on when it leaves.
+
+use std::sync::Arc;
+
+use axum::extract::{RawQuery, State};
+use holdfast_proto::resp::reply::Value;
+use serde_json::json as object;
+
+use super::answer::{Answer, Problem, json};
+use super::reads::number;
+use super::{Desk, errands};
+
+/// Looked at in one step: few, so that clients are not kept waiting.
+const BATCH: &[u8] = b"500";
+/// Named in one answer.
+const SHOWN: usize = 20;
+
+/// `?database=N&cursor=C`
+pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
+    let asked = |name| number(query.as_deref(), name).map(|number| number.unwrap_or(0).to_string());
+    let (database, cursor) = (asked("database")?, asked("cursor")?);
+    let select = vec![b"SELECT", database.as_bytes()];
+    let scan = vec![b"SCAN", cursor.as_bytes(), b"COUNT", BATCH];
+    let scanned = errands::run_all(&desk, &[select.clone(), scan]).await?;
+    let Some([cursor, keys]) = scanned[1].as_array() else {
+        return Err(Problem::unavailable("SCAN gave no cursor"));
+    };
+    let keys = keys.as_array().unwrap_or_default();
+    let mut commands = vec![select];
+    for key in keys.iter().map(|key| key.as_bytes().unwrap_or_default()) {
+        commands.extend([vec![b"MEMORY", &b"USAGE"[..], key], vec![&b"TYPE"[..], key]]);
+    }
+    let replies = errands::run_all(&desk, &commands).await?;
+    // A key may be gone by now.
+    let weighed = keys.iter().zip(replies[1..].chunks(2));
+    let mut found: Vec<_> =
+        weighed.filter_map(|(key, of)| Some((of[0].as_integer()?, key, &of[1]))).collect();
+    found.sort_by_key(|(bytes, ..)| -bytes);
+    let largest = found.iter().take(SHOWN).map(
+        |(bytes, key, kind)| object!({ "key": text(key), "type": text(kind), "bytes": bytes }),
+    );
+    let largest: Vec<_> = largest.collect();
+    Ok(json(&object!({ "cursor": text(cursor), "keys": keys.len(), "largest": largest })))
+}
+
+fn text(value: &Value) -> String {
+    String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+}

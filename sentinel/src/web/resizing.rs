@@ -1,0 +1,79 @@
+//! Actions that move copies. With `dry_run` they only say what they would do; `GET status` tells how it goes.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use holdfast_proto::v1::{NodeDuty, PersistenceMode, SetPlanRequest};
+use serde::Deserialize;
+
+use super::Desk;
+use super::admission::Caller;
+use super::answer::{Answer, Body, Problem, json};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Duty {
+    duty: String,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(super) async fn set_duty(
+    State(desk): State<Arc<Desk>>,
+    Extension(caller): Extension<Caller>,
+    Path(node): Path<u64>,
+    Body(asked): Body<Duty>,
+) -> Answer {
+    let duty = match asked.duty.as_str() {
+        "serves" => NodeDuty::Serves,
+        "restarts" => NodeDuty::Restarts,
+        "drained" => NodeDuty::Drained,
+        _ => return Err(Problem::bad("duty is serves, restarts or drained")),
+    };
+    let reply =
+        desk.sentinels.acting_for(&caller.name).drain_node(node, duty, asked.dry_run).await?;
+    outcome(&reply.steps, &reply.obstacles)
+}
+
+/// What is left out stays as it is.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Plan {
+    copies: u32,
+    memory_bytes: u64,
+    persistence: String,
+    dry_run: bool,
+}
+
+pub(super) async fn set_plan(
+    State(desk): State<Arc<Desk>>,
+    Extension(caller): Extension<Caller>,
+    Body(Plan { copies, memory_bytes, persistence, dry_run }): Body<Plan>,
+) -> Answer {
+    let mode = match persistence.as_str() {
+        "" => PersistenceMode::Unspecified,
+        "none" => PersistenceMode::None,
+        "rdb" => PersistenceMode::Rdb,
+        "aof-everysec" => PersistenceMode::AofEverysec,
+        "aof-always" => PersistenceMode::AofAlways,
+        _ => return Err(Problem::bad("persistence is none, rdb, aof-everysec or aof-always")),
+    };
+    let plan = SetPlanRequest {
+        copies,
+        memory_bytes,
+        persistence: mode.into(),
+        dry_run,
+        ..Default::default()
+    };
+    let reply = desk.sentinels.acting_for(&caller.name).set_plan(plan).await?;
+    outcome(&reply.steps, &reply.obstacles)
+}
+
+fn outcome(steps: &[String], obstacles: &[String]) -> Answer {
+    match obstacles {
+        [] => Ok(json(&serde_json::json!({ "steps": steps, "obstacles": [] }))),
+        _ => Err(Problem(StatusCode::CONFLICT, obstacles.join("; "))),
+    }
+}
