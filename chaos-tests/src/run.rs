@@ -97,7 +97,10 @@ async fn work(options: &RunOptions, cluster: Arc<dyn Subject>) -> anyhow::Result
         kind: event.kind,
         text: event.text,
     });
-    let marks = marks.collect();
+    let marks: Vec<Mark> = marks.collect();
+    // The cluster repairs that by itself, so clients need not have seen it.
+    let differing = marks.iter().filter(|mark| mark.kind == "replicas-differ");
+    troubles.extend(differing.map(|mark| mark.text.clone()));
     let crash = |death: Death| Crash {
         at: death.at.saturating_duration_since(epoch).as_nanos() as u64,
         process: death.name,

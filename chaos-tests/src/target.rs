@@ -83,6 +83,11 @@ pub trait Target: Send + Sync {
         Some(format!("nobody takes the place of {name}"))
     }
 
+    /// Has a process run the other one of two builds from its next start on; says which that is.
+    fn switch_build(&self, name: &str) -> anyhow::Result<String> {
+        anyhow::bail!("there is no other build for {name}")
+    }
+
     fn pause(&self, name: &str) -> anyhow::Result<()>;
 
     fn resume(&self, name: &str) -> anyhow::Result<()>;

@@ -39,6 +39,10 @@ pub struct Shape {
     pub shards: u32,
     pub replicas: u32,
     pub persistence: String,
+    /// Whether the processes speak mutual TLS.
+    pub internal_tls: bool,
+    /// The programs between which upgrades go to and fro.
+    pub builds: [String; 2],
 }
 
 /// A running cluster. Dropped, its processes are killed.
@@ -97,7 +101,9 @@ impl LocalCluster {
                     "node" => configs.node(name, &folder),
                     _ => configs.proxy(name),
                 };
-                value["internal-tls"] = json!(certify(name)?);
+                if shape.internal_tls {
+                    value["internal-tls"] = json!(certify(name)?);
+                }
                 std::fs::write(&path, toml::to_string(&value)?)?;
                 processes.add(Spec {
                     name: name.clone(),
@@ -131,7 +137,7 @@ impl LocalCluster {
                 .collect(),
             dashboards: Vec::new(),
             ca_cert: tls_folder.join("ca.crt"),
-            internal_tls: Some(certify(Authority::OPERATOR)?),
+            internal_tls: shape.internal_tls.then(|| certify(Authority::OPERATOR)).transpose()?,
             backup: None,
         };
         std::fs::write(&access_file, toml::to_string(&file)?)?;
@@ -388,6 +394,10 @@ impl Target for LocalCluster {
         let progress = status.copies.iter().find(|copies| copies.shard == missing.id);
         let progress = progress.map_or("", |copies| copies.progress.as_str());
         Some(format!("shard {} misses {name}: {progress}", missing.id))
+    }
+
+    fn switch_build(&self, name: &str) -> anyhow::Result<String> {
+        self.processes.switch_program(name, &self.shape.builds)
     }
 
     fn pause(&self, name: &str) -> anyhow::Result<()> {

@@ -134,6 +134,14 @@ impl Processes {
         Ok(())
     }
 
+    /// Gives a process the one of `programs` that it does not have, from its next start on.
+    pub fn switch_program(&self, name: &str, programs: &[String; 2]) -> anyhow::Result<String> {
+        let mut slots = self.slots();
+        let program = &mut slots.get_mut(name).context("a known process")?.spec.command[0];
+        *program = programs[usize::from(*program == programs[0])].clone();
+        Ok(program.clone())
+    }
+
     /// Deaths that no fault explains.
     pub fn deaths(&self) -> Vec<Death> {
         self.deaths.lock().expect("no thread panics with the lock").clone()

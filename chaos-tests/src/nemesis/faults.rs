@@ -49,6 +49,8 @@ pub enum FaultKind {
     FailPoint,
     /// SIGTERM and start of every node, one after the other.
     RollingRestart,
+    /// Every process changes to the other of two builds, one after the other. Not part of the mix.
+    Upgrade,
     /// One replica is stopped and started.
     ReplicaRestart,
     /// A planned hand-over.
@@ -72,7 +74,7 @@ pub enum FaultKind {
 }
 
 /// Kinds that are not part of the mix.
-const APART: [FaultKind; 2] = [FaultKind::Majority, FaultKind::SentinelsDown];
+const APART: [FaultKind; 3] = [FaultKind::Upgrade, FaultKind::Majority, FaultKind::SentinelsDown];
 
 /// How far off a clock may run: within the drift that leases allow for.
 const CLOCK_RATE_PPM_MAX: u64 = 20_000;
@@ -258,6 +260,7 @@ impl Lane {
                 self.shared.wait(lasts);
             }
             kind if kind.is_injected() => self.inject(kind, episode, lasts)?,
+            FaultKind::Upgrade => self.upgrade(episode)?,
             FaultKind::RollingRestart => self.rolling_restart(episode)?,
             FaultKind::ReplicaRestart => {
                 let name = self.pick_node()?;
@@ -415,6 +418,27 @@ impl Lane {
             ensure!(clean, "{name} did not end in time and cleanly on SIGTERM");
             if let Some(ailment) = self.shared.wait_healthy() {
                 anyhow::bail!("after the restart of {name}: {ailment}");
+            }
+        }
+        Ok(())
+    }
+
+    fn upgrade(&mut self, episode: &mut Episode) -> anyhow::Result<()> {
+        /// Long enough for the replicas of both builds to compare digests.
+        const MIXED: Duration = Duration::from_millis(2500);
+        let target = self.shared.target.clone();
+        for name in [Role::Sentinel, Role::Node, Role::Proxy].map(|role| self.names(role)).concat()
+        {
+            if self.shared.stopped() {
+                break;
+            }
+            episode.targets.push(name.clone());
+            ensure!(target.stop(&name)?, "{name} did not end in time and cleanly on SIGTERM");
+            episode.detail = format!("to {}", target.switch_build(&name)?);
+            target.start(&name)?;
+            self.shared.wait(MIXED);
+            if let Some(ailment) = self.shared.wait_healthy() {
+                anyhow::bail!("after the upgrade of {name}: {ailment}");
             }
         }
         Ok(())

@@ -125,13 +125,17 @@ pub fn excuse(incident: &Incident, episodes: &[Episode]) -> Option<&'static str>
         let connection = match incident.kind {
             // However late a client that paused notices it.
             IncidentKind::ConnectionLost => {
-                episode.kind == FaultKind::ProxyKill
+                matches!(episode.kind, FaultKind::ProxyKill | FaultKind::Upgrade)
                     && episode.targets.contains(&incident.via)
                     && incident.connected <= episode.end
                     && incident.at >= episode.start
             }
             IncidentKind::CannotConnect => {
-                touches && matches!(episode.kind, FaultKind::ProxyKill | FaultKind::ProxyPause)
+                touches
+                    && matches!(
+                        episode.kind,
+                        FaultKind::ProxyKill | FaultKind::ProxyPause | FaultKind::Upgrade
+                    )
             }
             _ => false,
         };

@@ -5,7 +5,7 @@ use anyhow::Context;
 use holdfast_chaos_tests::local::cluster::{LocalCluster, Shape};
 use holdfast_chaos_tests::local::network;
 use holdfast_chaos_tests::run::{RunOptions, run as run_on};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,20 +27,29 @@ pub(crate) struct LocalArgs {
     /// Use this machine's loopback and leave the links whole.
     #[arg(long)]
     no_namespaces: bool,
+    /// Plain TCP between the processes, for builds that know nothing else.
+    #[arg(long)]
+    no_internal_tls: bool,
     /// The `holdfast` binary [default: beside this one].
     #[arg(long)]
     binary: Option<PathBuf>,
+    /// The build that the fault `upgrade` goes to, and then back from [default: the same].
+    #[arg(long, value_name = "BINARY")]
+    upgrade_to: Option<PathBuf>,
 }
 
 impl LocalArgs {
-    fn shape(&self) -> Shape {
+    fn shape(&self, binary: &Path) -> Shape {
+        let builds = [binary, self.upgrade_to.as_deref().unwrap_or(binary)];
         Shape {
+            builds: builds.map(|build| build.display().to_string()),
             nodes: self.nodes,
             sentinels: self.sentinels,
             proxies: self.proxies,
             shards: self.shards,
             replicas: 3.min(self.nodes as u32),
             persistence: self.persistence.clone(),
+            internal_tls: !self.no_internal_tls,
         }
     }
 
@@ -67,7 +76,7 @@ pub(crate) fn run(args: &LocalArgs) -> anyhow::Result<bool> {
     let data = tempfile::Builder::new().prefix("holdfast-chaos-").tempdir()?;
     let logs = options.report.join("logs");
     let started = Instant::now();
-    let cluster = LocalCluster::start(args.shape(), &binary, data.path(), &logs)
+    let cluster = LocalCluster::start(args.shape(&binary), &binary, data.path(), &logs)
         .with_context(|| format!("start a cluster; see {}", logs.display()))?;
     eprintln!("chaos: the cluster serves after {:.1} s", started.elapsed().as_secs_f64());
     let report = run_on(&options, Arc::new(cluster))?;
