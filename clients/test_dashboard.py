@@ -158,6 +158,7 @@ class Dashboard(unittest.TestCase):
     def test_pages_and_actions(self):
         folder = build("dashboard", "npm", "install", "--no-audit", "--no-fund")
         conf = pathlib.Path(cluster.folder) / "conf"
+        cluster.client().flushall()
         cluster.client().set("<b>large</b>", "x" * 3_000_000)
         self.addCleanup(cluster.client().delete, "<b>large</b>")
         # The first one's dashboard is looked at.

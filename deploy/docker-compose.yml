@@ -122,6 +122,7 @@ services:
     networks: [cluster]
     environment:
       HOLDFAST_CLUSTER: /config
+      HOLDFAST_VIA: proxy-1:6379,proxy-2:6379
     volumes: ["config:/config:ro"]
 
 networks:

@@ -49,6 +49,11 @@ impl ClusterFile {
                 *path = folder.join(&path);
             }
         }
+        // `init` names the place on the cluster's machines; the operator's own copy is beside this file.
+        let beside = path.with_file_name("tls").join("ca.crt");
+        if !file.ca_cert.exists() && beside.exists() {
+            file.ca_cert = beside;
+        }
         Ok(file)
     }
 }
@@ -62,6 +67,16 @@ pub struct ClusterArgs {
     /// Print JSON instead of tables.
     #[arg(long, global = true)]
     pub json: bool,
+    /// Reach the proxies here, where their public addresses cannot be reached: in a container or pod.
+    #[arg(
+        long,
+        env = "HOLDFAST_VIA",
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        global = true,
+        hide_short_help = true
+    )]
+    pub via: Vec<String>,
 }
 
 impl ClusterArgs {
@@ -87,8 +102,8 @@ impl ClusterArgs {
     pub async fn connect(&self) -> anyhow::Result<Connection> {
         let file = self.file()?;
         let mut last = anyhow::anyhow!("the cluster file names no URI");
-        for uri in &file.uris {
-            match open(uri, &file).await {
+        for (uri, via) in self.routes(&file) {
+            match open(uri, via, &file).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last = error,
             }
@@ -96,13 +111,21 @@ impl ClusterArgs {
         Err(last)
     }
 
+    /// Each URI, and where to dial in its place.
+    fn routes<'a>(&'a self, file: &'a ClusterFile) -> Vec<(&'a String, Option<&'a String>)> {
+        match self.via.is_empty() {
+            true => file.uris.iter().map(|uri| (uri, None)).collect(),
+            false => file.uris.iter().cycle().zip(self.via.iter().map(Some)).collect(),
+        }
+    }
+
     /// The same to each proxy that answers; at least one does.
     pub async fn connect_all(&self) -> anyhow::Result<Vec<Connection>> {
         let file = self.file()?;
         let mut connections = Vec::new();
         let mut last = anyhow::anyhow!("the cluster file names no URI");
-        for uri in &file.uris {
-            match open(uri, &file).await {
+        for (uri, via) in self.routes(&file) {
+            match open(uri, via, &file).await {
                 Ok(connection) => connections.push(connection),
                 Err(error) => last = error,
             }
@@ -111,15 +134,22 @@ impl ClusterArgs {
     }
 }
 
-async fn open(uri: &str, file: &ClusterFile) -> anyhow::Result<Connection> {
+async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Result<Connection> {
     const TIMEOUT: Duration = Duration::from_secs(5);
-    let uri = Uri {
+    let mut uri = Uri {
         user: Some(internal::USER.to_owned()),
         password: Some(internal::token(&decode_hex(&file.secret)?)),
         database: 0,
         ..Uri::parse(uri)?
     };
-    let tls = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
+    let mut tls = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
+    if let Some(via) = via {
+        let via = Uri::parse(&format!("rediss://{via}")).context("--via")?;
+        if let Some(tls) = &mut tls {
+            tls.server_name = Some(uri.host);
+        }
+        (uri.host, uri.port) = (via.host, via.port);
+    }
     let opened = tokio::time::timeout(TIMEOUT, Connection::open(&uri, tls.as_ref())).await;
     let opened = opened.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time")));
     opened.with_context(|| format!("connect to the proxy {}:{}", uri.host, uri.port))

@@ -10,6 +10,7 @@ pub mod client;
 pub mod cluster;
 mod daemon;
 mod deployment;
+mod examples;
 mod fill;
 mod health;
 mod import;
@@ -21,7 +22,7 @@ mod progress;
 mod shell;
 mod up;
 
-use clap::Parser;
+use clap::{FromArgMatches as _, Parser};
 pub use deployment::authority::Authority;
 pub use deployment::certificates::create as create_certificates;
 
@@ -64,7 +65,8 @@ struct NodeArgs {
 
 /// Runs the command line; a failure is one line on standard error and exit code 1.
 pub fn main() {
-    let cli = Cli::parse();
+    let cli = Cli::from_arg_matches(&examples::command().get_matches())
+        .unwrap_or_else(|error| error.exit());
     let result = match &cli.command {
         Command::Up(args) => up::run(args),
         Command::Node(args) => match (&args.command, &args.daemon) {

@@ -2,7 +2,6 @@
 
 use crate::output::say;
 use anyhow::Context;
-use clap::CommandFactory as _;
 use std::path::PathBuf;
 
 /// Print what lets a shell complete commands and flags:
@@ -22,12 +21,12 @@ pub(crate) struct ManArgs {
 
 pub(crate) fn completion(args: &CompletionArgs) {
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut crate::Cli::command(), "holdfast", &mut text);
+    clap_complete::generate(args.shell, &mut crate::examples::command(), "holdfast", &mut text);
     say!("{}", String::from_utf8_lossy(&text).trim_end());
 }
 
 pub(crate) fn man(args: &ManArgs) -> anyhow::Result<()> {
-    let command = crate::Cli::command();
+    let command = crate::examples::command();
     if let Some(dir) = &args.dir {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         return clap_mangen::generate_to(command, dir)

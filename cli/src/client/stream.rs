@@ -23,7 +23,8 @@ pub async fn connect(uri: &Uri, tls: Option<&ClientTls>) -> anyhow::Result<Clien
     let mut stream = match tls {
         None => ClientStream::Plain(tcp),
         Some(tls) => {
-            let name = ServerName::try_from(uri.host.clone()).context("host name")?;
+            let name = tls.server_name.as_ref().unwrap_or(&uri.host);
+            let name = ServerName::try_from(name.clone()).context("host name")?;
             let stream = tls.connector().connect(name, tcp).await.context("TLS handshake")?;
             ClientStream::Tls(Box::new(stream))
         }

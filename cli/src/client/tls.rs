@@ -13,6 +13,8 @@ use tokio_rustls::TlsConnector;
 #[derive(Clone)]
 pub struct ClientTls {
     connector: TlsConnector,
+    /// The name that the certificate must have, if not that of the host which is dialed.
+    pub server_name: Option<String>,
 }
 
 impl ClientTls {
@@ -31,7 +33,7 @@ impl ClientTls {
             let path = cacert.context("TLS needs --cacert FILE (or --insecure)")?;
             builder.with_root_certificates(roots(path)?).with_no_client_auth()
         };
-        Ok(Self { connector: TlsConnector::from(Arc::new(config)) })
+        Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: None })
     }
 
     pub fn connector(&self) -> &TlsConnector {

@@ -11,6 +11,7 @@ mod credentials;
 mod doctor;
 mod events;
 mod failover;
+mod groups;
 mod hotkeys;
 mod node;
 mod operators;
@@ -24,6 +25,7 @@ mod slowlog;
 mod span;
 mod status;
 mod top;
+mod upgrade;
 mod users;
 
 use crate::cluster::ClusterArgs;
@@ -62,6 +64,9 @@ pub(crate) enum OperatorCommand {
     /// Say what clients may do.
     #[command(subcommand)]
     Users(users::UsersCommand),
+    /// Have users share their rules.
+    #[command(subcommand)]
+    Groups(groups::GroupsCommand),
     /// Give users new passwords.
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -83,6 +88,7 @@ pub(crate) enum OperatorCommand {
     /// Look for what is likely to go wrong, and say what to do. Exit code 3: something was found.
     Doctor,
     Report(report::ReportArgs),
+    Upgrade(upgrade::UpgradeArgs),
     /// Put databases or prefixes into one hash slot each.
     #[command(subcommand)]
     Colocation(colocation::ColocationCommand),
@@ -124,6 +130,8 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Bigkeys(args) => bigkeys::run(args, cluster).await,
             OperatorCommand::Hotkeys(args) => hotkeys::run(args, cluster).await,
             OperatorCommand::Top(args) => top::run(args, cluster).await,
+            OperatorCommand::Groups(command) => groups::run(command, cluster).await,
+            OperatorCommand::Upgrade(args) => upgrade::run(args, cluster).await,
             OperatorCommand::Doctor => doctor::run(cluster).await,
             OperatorCommand::Report(args) => report::run(args, cluster).await,
             OperatorCommand::Colocation(command) => colocation::run(command, cluster).await,

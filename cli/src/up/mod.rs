@@ -60,7 +60,7 @@ pub(crate) struct UpArgs {
     #[arg(long, default_value_t = 26_400)]
     pub(crate) internal_port: u16,
     /// The password of user `default` [default: a generated one].
-    #[arg(long)]
+    #[arg(long, env = "HOLDFAST_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
     /// Where backups go: `file:///folder` or `s3://bucket/prefix` [default: a folder beside the data].
     #[arg(long, value_name = "URL")]

@@ -106,7 +106,11 @@ impl Process {
             }
             State::Waiting { until } if now >= *until => {
                 self.restarts += 1;
-                self.spawn()?;
+                // The program may be missing while it is replaced; that must not end the other processes.
+                if let Err(error) = self.spawn() {
+                    eprintln!("holdfast: {error:#}");
+                    self.state = State::Waiting { until: now + RESTART_PAUSE_MAX };
+                }
                 Ok(None)
             }
             State::Waiting { .. } => Ok(None),

@@ -62,6 +62,8 @@ spec:
           image: holdfast
           args: [sentinel, --config=/config/$(POD).toml]
           env:
+            # For the operator's commands, which run in this pod.
+            - { name: HOLDFAST_VIA, value: "proxy:6379" }
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
           ports:

@@ -1,0 +1,65 @@
+//! `holdfast groups`: users that share their rules.
+
+use crate::cluster::ClusterArgs;
+use crate::output::say;
+use holdfast_proto::v1::GroupChange;
+use holdfast_proto::v1::access_change::Step;
+use holdfast_sentinel::reports;
+
+#[derive(clap::Subcommand, Clone)]
+pub(crate) enum GroupsCommand {
+    /// Show all groups with their members and rules.
+    List,
+    /// Say what the members of a group, which may be new, may do: `groups set readers '~* +@read'`.
+    Set {
+        name: String,
+        /// Keys, channels, commands and categories as in ACL SETUSER, as one argument.
+        #[arg(allow_hyphen_values = true)]
+        rules: String,
+    },
+    /// Give users, who may be new, the group's rules in place of theirs: `groups add readers ann bob`.
+    Add {
+        name: String,
+        #[arg(required = true)]
+        users: Vec<String>,
+    },
+    /// Take users out of a group. They may do nothing until they get new rules.
+    Remove {
+        name: String,
+        #[arg(required = true)]
+        users: Vec<String>,
+    },
+    /// Delete a group without members.
+    Delete { name: String },
+}
+
+impl GroupsCommand {
+    fn step(self) -> Option<Step> {
+        let none = GroupChange::default();
+        Some(Step::ChangeGroup(match self {
+            Self::List => return None,
+            Self::Delete { name } => return Some(Step::DeleteGroup(name)),
+            Self::Set { name, rules } => GroupChange { name, rules: Some(rules), ..none },
+            Self::Add { name, users } => GroupChange { name, add: users, ..none },
+            Self::Remove { name, users } => GroupChange { name, remove: users, ..none },
+        }))
+    }
+}
+
+pub(super) async fn run(command: &GroupsCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let access = cluster.access()?;
+    if let Some(step) = command.clone().step() {
+        access.client().change_access(step).await?;
+    }
+    let known = access.client().access().await?;
+    if cluster.json {
+        say!("{}", reports::groups(&known));
+        return Ok(());
+    }
+    let mut table = super::table(["group", "members", "may do"]);
+    for group in known.groups {
+        table.add_row([group.name, group.users.join(" "), group.rules]);
+    }
+    say!("{table}");
+    Ok(())
+}
