@@ -258,13 +258,14 @@ async fn store(
         connection.push(&words[..if existing == Existing::Go { 6 } else { 5 }]);
     }
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
-    let names = batch.keys.iter().map(|key| format!("key {:?}", lossy(&key.name)));
-    let selected = select.then(|| format!("database {}", batch.database));
-    for what in selected.into_iter().chain(names) {
+    for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
             Value::Error(text) if existing == Existing::Stay && text.starts_with(b"BUSYKEY") => {}
             Value::Error(text) => {
-                let error = anyhow!("{what}: {}", lossy(&text));
+                let error = match key {
+                    Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
+                    None => anyhow!("database {}: {}", batch.database, lossy(&text)),
+                };
                 return Err(if passes(&text) {
                     Trouble::Passing(error)
                 } else {

@@ -45,20 +45,29 @@ async fn a_file_comes_in_whole_or_not_at_all() {
 struct Import(Child);
 
 impl Import {
-    fn start(cluster: &Cluster, uri: &str) -> Self {
+    fn start(cluster: &Cluster, words: &[&str]) -> Self {
         let folder = cluster.folder.join("work");
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("errors");
         let errors = std::fs::File::options().create(true).append(true).open(path).unwrap();
         let work_dir = folder.to_str().unwrap();
-        let mut command = command(&cluster.folder, &["import", uri, "--work-dir", work_dir]);
+        let mut command =
+            command(&cluster.folder, &[&["import", "--work-dir", work_dir], words].concat());
         let command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors);
         Self(command.spawn().unwrap())
     }
 
-    fn kill(mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
+    async fn finish(mut self, cluster: &Cluster) -> String {
+        let finished = json(&cluster.folder, &["import", "finish"]).await;
+        assert!(self.0.wait().unwrap().success());
+        finished["note"].as_str().unwrap().to_owned()
+    }
+}
+
+impl Drop for Import {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -71,7 +80,11 @@ async fn end_of(source: &mut Connection) -> u64 {
 
 /// Waits until the import has everything that was written so far.
 async fn catch_up(cluster: &Cluster, import: &mut Import, source: &mut Connection) {
-    let end = end_of(source).await;
+    reach(cluster, import, end_of(source).await).await;
+}
+
+/// Waits until the import follows, and its streams together have come so far.
+async fn reach(cluster: &Cluster, import: &mut Import, end: u64) {
     // However slow this machine is: what counts is that it goes on.
     let (mut reached, mut moved) = (0, Instant::now());
     loop {
@@ -93,6 +106,20 @@ async fn catch_up(cluster: &Cluster, import: &mut Import, source: &mut Connectio
         assert!(moved.elapsed() < Duration::from_secs(180), "the import stands still at {reached}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// A moment that no test lives to see.
+const FAR: &str = "2999999999999";
+
+async fn calls(server: &mut Connection, commands: &str) {
+    for command in commands.split("; ") {
+        call(server, &command.split(' ').collect::<Vec<_>>()).await;
+    }
+}
+
+/// False if the server is too old for it.
+async fn expire_field(source: &mut Connection, key: &str) -> bool {
+    !source.call(&["HSETEX", key, "PXAT", FAR, "FIELDS", "1", "f", "1"]).await.unwrap().is_error()
 }
 
 /// Changes that cannot be repeated or left out without being noticed, over keys in many slots.
@@ -119,7 +146,12 @@ async fn write(source: &mut Connection, round: usize) {
         call(source, &["DEL", "list:1", "list:2", "counter:1"]).await;
     }
     if round == 100 {
-        call(source, &["FLUSHDB"]).await;
+        calls(source, "MULTI; SELECT 3; INCR kept; SELECT 0; FLUSHDB; SELECT 3; INCR kept; EXEC")
+            .await;
+    }
+    if round.is_multiple_of(50) {
+        calls(source, &format!("MULTI; SELECT 3; SET m{round} 5; MOVE m{round} 1; SELECT 1")).await;
+        calls(source, &format!("INCR m{round}; COPY m{round} c{round} DB 0; EXEC")).await;
     }
 }
 
@@ -130,19 +162,29 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
     let mut source = redis.connect().await;
     populate(&mut source).await;
     let cluster = Cluster::start(&folder.path().join("cluster"), &options(2, 1)).await.unwrap();
-    let mut import = Import::start(&cluster, &redis.uri);
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "SELECT 5; SET precious 1").await;
+    let error = refused(&cluster.folder, &["import", &redis.uri]).await;
+    assert!(error.contains("must be empty"), "{error}");
+    call(&mut target, &["FLUSHALL"]).await;
+    // One in the snapshot and one in the stream, in a database that is not flushed.
+    call(&mut source, &["SELECT", "1"]).await;
+    let has_field_expiry = expire_field(&mut source, "fields:0").await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
     for round in 0..100 {
         write(&mut source, round).await;
     }
     catch_up(&cluster, &mut import, &mut source).await;
+    call(&mut source, &["SELECT", "1"]).await;
+    expire_field(&mut source, "fields:1").await;
     for round in 100..400 {
         match round {
             // The source's side breaks, then the cluster's, then the import itself.
             150 | 200 => drop(call(&mut source, &["CLIENT", "KILL", "TYPE", "replica"]).await),
             250 => cluster.signal("proxy-1", Signal::KILL).unwrap(),
             300 => {
-                import.kill();
-                import = Import::start(&cluster, &redis.uri);
+                drop(import);
+                import = Import::start(&cluster, &[&redis.uri]);
             }
             _ => {}
         }
@@ -151,12 +193,122 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
     catch_up(&cluster, &mut import, &mut source).await;
     json(&cluster.folder, &["compare", &redis.uri, "--full"]).await;
 
-    let finished = json(&cluster.folder, &["import", "finish"]).await;
-    assert_eq!(finished["finished"], true);
-    assert!(import.0.wait().unwrap().success());
     let mut target = cluster.connect().await.unwrap();
+    call(&mut target, &["SET", "stray", "1"]).await;
+    let error = refused(&cluster.folder, &["import", "finish"]).await;
+    assert!(error.contains("names the difference"), "{error}");
+    calls(&mut source, "SELECT 0; SET stray 2").await;
+    import.finish(&cluster).await;
+    call(&mut target, &["SELECT", "1"]).await;
+    for key in ["fields:0", "fields:1"].into_iter().filter(|_| has_field_expiry) {
+        let at = call(&mut target, &["HPEXPIRETIME", key, "FIELDS", "1", "f"]).await;
+        assert_eq!(texts(&at), [FAR]);
+    }
     let (here, there) = (content(&mut target).await, content(&mut source).await);
     assert_eq!(here.keys().collect::<Vec<_>>(), there.keys().collect::<Vec<_>>());
     assert!(here == there, "an expiry or a value is different");
     assert_eq!(texts(&call(&mut target, &["FCALL", "answer", "0"]).await), ["42"]);
+}
+
+#[tokio::test]
+async fn a_server_without_psync_is_copied_key_by_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let without = ["--rename-command", "PSYNC", ""];
+    let Some(redis) = Redis::start(folder.path(), ports(), &without).await else { return };
+    let mut source = redis.connect().await;
+    populate(&mut source).await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(2, 1)).await.unwrap();
+    let error = refused(&cluster.folder, &["import", &redis.uri]).await;
+    assert!(error.contains("--scan"), "{error}");
+    // Spares the wait for what that process might have had under way.
+    call(&mut cluster.connect().await.unwrap(), &["FLUSHALL"]).await;
+    let error = refused(&cluster.folder, &["import", &redis.uri, "--scan"]).await;
+    assert!(error.contains("notify-keyspace-events"), "{error}");
+    calls(&mut source, "CONFIG SET notify-keyspace-events EA").await;
+    let mut import = Import::start(&cluster, &[&redis.uri, "--scan"]);
+    reach(&cluster, &mut import, 0).await;
+    // Nobody hears of this one.
+    calls(&mut source, "MULTI; CLIENT KILL TYPE pubsub; DEL small; EXEC").await;
+    until(&mut cluster.connect().await.unwrap(), &["TYPE", "small"], "none").await;
+    reach(&cluster, &mut import, 0).await;
+    for round in 0..100 {
+        write(&mut source, round).await;
+    }
+    assert!(import.finish(&cluster).await.contains("not exact"));
+    json(&cluster.folder, &["compare", &redis.uri, "--full"]).await;
+}
+
+/// Waits for an answer that contains `wanted`.
+async fn until(server: &mut Connection, words: &[&str], wanted: &str) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let answer = texts(&server.call(words).await.unwrap()).join(" ");
+        if answer.contains(wanted) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{words:?}: {answer}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Two primaries, which have the tags `b` and `a`, and a replica of the first.
+async fn redis_cluster(folder: &std::path::Path) -> Option<Vec<(Redis, Connection)>> {
+    let (first, mut nodes) = (ports(), Vec::new());
+    for port in [first, first + 2, first + 4] {
+        let (folder, bus) = (folder.join(port.to_string()), (port + 1).to_string());
+        std::fs::create_dir(&folder).unwrap();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
+        let redis = Redis::start(&folder, port, &options).await?;
+        let mut node = redis.connect().await;
+        calls(&mut node, "CONFIG SET repl-diskless-sync-delay 0").await;
+        // Equal epochs would be settled at some time during the failover.
+        calls(&mut node, &format!("CLUSTER SET-CONFIG-EPOCH {port}")).await;
+        for other in (first..port).step_by(2) {
+            calls(&mut node, &format!("CLUSTER MEET 127.0.0.1 {other} {}", other + 1)).await;
+        }
+        nodes.push((redis, node));
+    }
+    calls(&mut nodes[0].1, "CLUSTER ADDSLOTSRANGE 0 8191").await;
+    calls(&mut nodes[1].1, "CLUSTER ADDSLOTSRANGE 8192 16383").await;
+    for (_, node) in &mut nodes {
+        until(node, &["CLUSTER", "INFO"], "cluster_state:ok").await;
+    }
+    let primary = texts(&call(&mut nodes[0].1, &["CLUSTER", "MYID"]).await).remove(0);
+    call(&mut nodes[2].1, &["CLUSTER", "REPLICATE", &primary]).await;
+    until(&mut nodes[2].1, &["INFO"], "master_link_status:up").await;
+    Some(nodes)
+}
+
+#[tokio::test]
+async fn a_redis_cluster_is_followed_through_a_failover() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(mut nodes) = redis_cluster(folder.path()).await else { return };
+    let ((doomed, mut first), (seed, mut second), (_heir, mut replica)) =
+        (nodes.remove(0), nodes.remove(0), nodes.remove(0));
+    calls(&mut first, "INCR {b}count; SET {b}kept 1 EX 10000").await;
+    calls(&mut second, "SET {a}flushed 1").await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(3, 1)).await.unwrap();
+
+    let id = texts(&call(&mut second, &["CLUSTER", "MYID"]).await).remove(0);
+    calls(&mut first, &format!("CLUSTER SETSLOT 7 MIGRATING {id}")).await;
+    let error = refused(&cluster.folder, &["import", &seed.uri]).await;
+    assert!(error.contains("are moving"), "{error}");
+    calls(&mut first, "CLUSTER SETSLOT 7 STABLE").await;
+
+    let mut import = Import::start(&cluster, &[&seed.uri]);
+    reach(&cluster, &mut import, 0).await;
+    calls(&mut second, "FLUSHALL; RPUSH {a}list 1 2").await;
+    calls(&mut first, "INCR {b}count; WAIT 2 0").await;
+    drop(doomed);
+    calls(&mut replica, "CLUSTER FAILOVER TAKEOVER").await;
+    calls(&mut replica, "INCR {b}count").await;
+    let mut target = cluster.connect().await.unwrap();
+    until(&mut target, &["GET", "{b}count"], "3").await;
+    reach(&cluster, &mut import, 0).await;
+    calls(&mut second, "RPOPLPUSH {a}list {a}other").await;
+    assert!(import.finish(&cluster).await.contains("4 keys there, 4 here"));
+    assert_eq!(json(&cluster.folder, &["compare", &seed.uri, "--full"]).await["keys"], 4);
+    let mut there = texts(&call(&mut target, &["KEYS", "*"]).await);
+    there.sort();
+    assert_eq!(there, ["{a}list", "{a}other", "{b}count", "{b}kept"]);
 }

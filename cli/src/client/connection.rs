@@ -2,7 +2,8 @@
 
 use super::stream::{ClientStream, connect};
 use super::{ClientTls, Uri};
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
+use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{ReplyError, ReplyScanner, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -22,7 +23,7 @@ pub enum CallError {
 pub struct Connection {
     stream: ClientStream,
     input: BytesMut,
-    output: BytesMut,
+    output: Vec<u8>,
     scanner: ReplyScanner,
 }
 
@@ -33,7 +34,7 @@ impl Connection {
         Ok(Self {
             stream,
             input: BytesMut::new(),
-            output: BytesMut::new(),
+            output: Vec::new(),
             scanner: ReplyScanner::default(),
         })
     }
@@ -47,13 +48,7 @@ impl Connection {
 
     /// Queues one command.
     pub fn push<A: AsRef<[u8]>>(&mut self, words: &[A]) {
-        self.output.put_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            let word = word.as_ref();
-            self.output.put_slice(format!("${}\r\n", word.len()).as_bytes());
-            self.output.put_slice(word);
-            self.output.put_slice(b"\r\n");
-        }
+        encode::command(&mut self.output, words.iter().map(AsRef::as_ref));
     }
 
     /// Sends what is queued.

@@ -1,15 +1,15 @@
 //! `holdfast compare`: which keys another server has and this cluster has not, or otherwise.
 
 use super::control::Control;
-use super::finish::scan;
-use super::live::is_own;
-use super::route::LATER_MS;
-use crate::client::{ClientTls, Uri};
+use super::expiry::{self, LATER_MS};
+use super::marks::is_own;
+use super::primaries;
+use super::scan::{Scan, for_each};
 use crate::cluster::ClusterArgs;
 use crate::load::Target;
-use crate::operator::present_spec;
 use crate::output::say;
-use anyhow::Context;
+use anyhow::{Context, bail};
+use bytes::Bytes;
 use holdfast_engine::rdb::content_digest;
 use holdfast_proto::resp::reply::Value;
 use indicatif::{HumanCount, ProgressBar};
@@ -30,7 +30,7 @@ const DIFFERENT: i32 = 3;
 /// Compare the cluster with a running server: missing keys, types and times to live.
 #[derive(clap::Args)]
 pub(crate) struct CompareArgs {
-    /// The server.
+    /// The server; of a Redis Cluster any one.
     uri: String,
     /// Compare the values too.
     #[arg(long)]
@@ -47,40 +47,30 @@ struct Comparison {
 }
 
 pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let uri = Uri::parse(&args.uri)?;
-    let tls = uri.tls.then(|| ClientTls::new(args.source_cacert.as_deref(), false)).transpose()?;
-    let databases = present_spec(cluster).await?.databases;
-    let mut comparison = Comparison {
-        there: Control::new(Arc::new(Target::one(uri, tls))),
-        here: Control::new(Arc::new(Target::of(cluster).await?)),
-        full: args.full,
-    };
+    let target = Arc::new(Target::of(cluster).await?);
     let bar = ProgressBar::new_spinner();
     let (mut keys, mut differences) = (0, Vec::new());
-    for database in 0..databases {
+    for source in primaries::discover(&args.uri, args.source_cacert.as_deref()).await? {
+        let mut comparison = Comparison {
+            there: Control::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone()))),
+            here: Control::new(Arc::clone(&target)),
+            full: args.full,
+        };
         for there in [true, false] {
-            let mut cursor = "0".to_owned();
-            loop {
-                let side = if there { &mut comparison.there } else { &mut comparison.here };
-                let Ok(mut found) = scan(side, database, &mut cursor, "*").await else {
-                    // A server with fewer databases.
-                    break;
-                };
-                found.retain(|key| !is_own(key));
+            let mut scan = Scan::begin(comparison.side(there), "*").await?;
+            while let Some((database, mut found)) = scan.next(comparison.side(there)).await? {
+                found.retain(|key| !is_own(key) && source.owns(key));
                 keys += if there { found.len() as u64 } else { 0 };
                 differences.extend(comparison.differences(database, found).await?);
                 bar.set_message(format!("{} keys compared", HumanCount(keys)));
                 bar.tick();
-                if cursor == "0" {
-                    break;
-                }
             }
         }
     }
     bar.finish_and_clear();
     // Both sides name a key that differs.
     differences.sort();
-    differences.dedup();
+    differences.dedup_by(|a, b| (a.0, &a.1) == (b.0, &b.1));
     report(keys, &differences, cluster);
     if !differences.is_empty() {
         std::process::exit(DIFFERENT);
@@ -116,6 +106,10 @@ fn report(keys: u64, differences: &[Difference], cluster: &ClusterArgs) {
 }
 
 impl Comparison {
+    fn side(&mut self, there: bool) -> &mut Control {
+        if there { &mut self.there } else { &mut self.here }
+    }
+
     async fn differences(
         &mut self,
         database: u32,
@@ -123,7 +117,7 @@ impl Comparison {
     ) -> anyhow::Result<Vec<Difference>> {
         let mut found = Vec::new();
         for look in 0..LOOKS {
-            if look > 0 {
+            if look > 0 && !keys.is_empty() {
                 tokio::time::sleep(LOOK_AGAIN_AFTER).await;
             }
             found.clear();
@@ -148,14 +142,9 @@ impl Comparison {
         database: u32,
         keys: &[Vec<u8>],
     ) -> anyhow::Result<Vec<Seen>> {
-        let questions: &[&[u8]] =
-            if self.full { &[b"TYPE", b"PTTL", b"DUMP"] } else { &[b"TYPE", b"PTTL"] };
-        let commands: Vec<[&[u8]; 2]> = keys
-            .iter()
-            .flat_map(|key| questions.iter().map(move |name| [*name, &key[..]]))
-            .collect();
-        let side = if there { &mut self.there } else { &mut self.here };
-        let answers = side.call_all(database, &commands).await?;
+        let questions: &[&str] =
+            if self.full { &["TYPE", "PTTL", "DUMP"] } else { &["TYPE", "PTTL"] };
+        let answers = self.side(there).call_all(database, &for_each(keys, questions)).await?;
         answers.chunks(questions.len()).map(Seen::new).collect()
     }
 }
@@ -166,22 +155,32 @@ struct Seen {
     ttl_ms: i64,
     /// Empty unless values are compared.
     content: Vec<u8>,
+    dump: Bytes,
 }
 
 impl Seen {
     fn new(answers: &[Value]) -> anyhow::Result<Self> {
+        if let Some(Value::Error(text)) = answers.iter().find(|answer| answer.is_error()) {
+            bail!("a key cannot be looked at: {}", String::from_utf8_lossy(text));
+        }
         let kind = answers[0].as_bytes().map(|kind| String::from_utf8_lossy(kind).into_owned());
         let ttl_ms = answers[1].as_integer().unwrap_or(-1);
         // An import that is not finished has put it off.
         let later_ms = LATER_MS as i64;
         let ttl_ms = if ttl_ms > later_ms / 2 { ttl_ms - later_ms } else { ttl_ms };
-        let content = match answers.get(2) {
+        let (content, dump) = match answers.get(2) {
             Some(Value::Bulk(dump)) => {
-                content_digest(dump).context("a value cannot be read")?.to_vec()
+                (content_digest(dump).context("a value cannot be read")?.to_vec(), dump.clone())
             }
-            _ => Vec::new(),
+            _ => Default::default(),
         };
-        Ok(Self { kind: kind.unwrap_or_default(), ttl_ms, content })
+        Ok(Self { kind: kind.unwrap_or_default(), ttl_ms, content, dump })
+    }
+
+    /// Of a hash, once an import has given its fields back when they expire.
+    fn settled_content(&self) -> Option<Vec<u8>> {
+        let dump = (self.kind == "hash").then(|| expiry::settled(&self.dump))?.ok()?;
+        Some(content_digest(dump.as_bytes()?).ok()?.to_vec())
     }
 
     fn difference(&self, here: &Self) -> Option<String> {
@@ -192,7 +191,7 @@ impl Seen {
                 (there, here) => format!("a {there} there, a {here} here"),
             });
         }
-        if self.content != here.content {
+        if self.content != here.content && here.settled_content().as_ref() != Some(&self.content) {
             return Some("another value".to_owned());
         }
         let expire = (self.ttl_ms < 0, here.ttl_ms < 0);

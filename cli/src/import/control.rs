@@ -1,9 +1,10 @@
 //! Commands to the cluster one at a time, each of which may be executed twice, but not after a later one.
 
+use super::primaries::Info;
 use super::sender::FENCE;
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
-use anyhow::bail;
+use anyhow::{Context, bail};
 use holdfast_proto::resp::reply::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,6 +65,36 @@ impl Control {
         }
     }
 
+    /// The same for commands of which only success matters.
+    pub(super) async fn execute_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
+        &mut self,
+        database: u32,
+        commands: &[C],
+    ) -> anyhow::Result<()> {
+        for (command, answer) in commands.iter().zip(self.call_all(database, commands).await?) {
+            if let Value::Error(text) = answer {
+                let words = command.as_ref().iter().take(2);
+                let words: Vec<_> =
+                    words.map(|word| String::from_utf8_lossy(word.as_ref())).collect();
+                bail!("{}: {}", words.join(" "), String::from_utf8_lossy(&text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The databases in use, each with its number of keys.
+    pub(super) async fn keyspace(&mut self) -> anyhow::Result<Vec<(u32, u64)>> {
+        Ok(Info::new(&self.call(0, &["INFO", "keyspace"]).await?).keyspace("keys").collect())
+    }
+
+    /// What the server's clock shows.
+    pub(super) async fn time_ms(&mut self) -> anyhow::Result<u64> {
+        let time = self.call(0, &["TIME"]).await?;
+        let part = |at: usize| time.as_array()?.get(at)?.as_integer();
+        let (seconds, micros) = part(0).zip(part(1)).context("TIME")?;
+        Ok(seconds as u64 * 1000 + micros as u64 / 1000)
+    }
+
     async fn try_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
         &mut self,
         database: u32,
@@ -74,17 +105,17 @@ impl Control {
             Some(kept) => kept,
             None => self.connection.insert((self.target.connect(self.number).await?, 0)),
         };
-        let select = *selected != database;
-        if select {
-            connection.push(&["SELECT", &database.to_string()]);
-            *selected = database;
+        // Not sent together with the commands: after a refusal they would be executed in another database.
+        if *selected != database
+            && let Value::Error(text) = connection.call(&["SELECT", &database.to_string()]).await?
+        {
+            // Asking again would not help, so this is the answer.
+            self.connection = None;
+            return Ok(vec![Value::Error(text); commands.len()]);
         }
+        (*selected, *sent) = (database, true);
         commands.iter().for_each(|words| connection.push(words.as_ref()));
-        *sent = true;
         connection.flush().await?;
-        if select && let Value::Error(text) = connection.reply().await? {
-            bail!("database {database}: {}", String::from_utf8_lossy(&text));
-        }
         let mut answers = Vec::with_capacity(commands.len());
         for _ in commands {
             answers.push(connection.reply().await?);

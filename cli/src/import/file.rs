@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 20;
 pub(super) struct Options {
     /// Leave out what cannot be represented here, and count it.
     #[arg(long)]
-    skip_unsupported: bool,
+    pub(super) skip_unsupported: bool,
 }
 
 /// What was found in files.

@@ -1,154 +1,155 @@
-//! The end of a live import: the source's writes are paused, what is missing comes over, and keys get back the
-//! moments at which they expire.
+//! The end of a live import: the source's writes are paused, what is missing comes over, both sides' keys are
+//! counted, and keys get back the moments at which they expire.
 
 use super::control::Control;
-use super::live::Live;
-use super::marks::OWN;
-use super::route::LATER_MS;
-use super::source::Source;
+use super::copier::INEXACT;
+use super::follow::Follower;
+use super::marks::{OWN, StreamId};
+use super::primaries::Info;
 use super::state::{self, Phase, State};
+use super::{ImportArgs, expiry, scan};
 use crate::client::Connection;
 use crate::load::call;
 use anyhow::Context;
-use holdfast_proto::resp::reply::Value;
+use futures_util::future::try_join_all;
 use std::time::{Duration, Instant};
 
 /// For how long the source refuses writes: so long have clients to change over.
 const PAUSE: Duration = Duration::from_secs(60);
 /// What is under way takes milliseconds; a source that is not caught up by then goes on.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-const SCAN_COUNT: &str = "1000";
-/// Gives a key back its moment, unless a client has given it another one meanwhile.
-const SETTLE: &str = "local at = redis.call('PEXPIRETIME', KEYS[1]) - tonumber(ARGV[1]) \
-     if at >= 0 then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at)) end";
 
-impl Live {
-    /// False if the source could not be caught up with: then the import goes on.
-    pub(super) async fn finish(&mut self) -> anyhow::Result<bool> {
-        let begun = Instant::now();
-        let mut source = match pause(&self.plan.source).await {
-            Ok(source) => source,
+/// True if everything is here. Otherwise the source and the import go on, and the first state's note says why.
+pub(super) async fn cut_over(
+    control: &mut Control,
+    followers: &mut [Follower],
+    args: &ImportArgs,
+) -> anyhow::Result<bool> {
+    let mut paused = Vec::new();
+    let verdict = attempt(control, followers, args, &mut paused).await;
+    let state = followers[0].state();
+    if let Ok(Verdict::Complete(note)) = verdict {
+        (state.phase, state.note) = (Phase::Finishing, note);
+        return Ok(true);
+    }
+    for server in &mut paused {
+        // The pause ends by itself too.
+        let _ = server.call(&["CLIENT", "UNPAUSE"]).await;
+    }
+    if let Verdict::GoOn(reason) = verdict? {
+        state.note = format!("not finished: {reason}");
+    }
+    state.write(control).await?;
+    state::forget_finish(control).await?;
+    Ok(false)
+}
+
+/// With a text for the operator.
+enum Verdict {
+    Complete(String),
+    GoOn(String),
+}
+
+async fn attempt(
+    control: &mut Control,
+    followers: &mut [Follower],
+    args: &ImportArgs,
+    paused: &mut Vec<Connection>,
+) -> anyhow::Result<Verdict> {
+    let (begun, mut infos) = (Instant::now(), Vec::new());
+    for follower in &*followers {
+        match pause(follower, paused).await {
+            Ok(info) => infos.push(info),
             Err(error) => {
-                self.go_on(format!("the source's writes cannot be paused: {error:#}")).await?;
-                return Ok(false);
+                return Ok(Verdict::GoOn(format!(
+                    "the source's writes cannot be paused: {error:#}"
+                )));
             }
-        };
-        let end = offset(&mut source).await?;
-        while self.state.place.offset < end {
-            if begun.elapsed() >= CATCH_UP_MAX {
-                call(&mut source, &["CLIENT", "UNPAUSE"]).await?;
-                let left = end - self.state.place.offset;
-                self.go_on(format!("not finished: the source was still {left} bytes ahead"))
-                    .await?;
-                return Ok(false);
-            }
-            self.step().await?;
-            self.save().await?;
         }
-        let paused_ms = begun.elapsed().as_millis();
-        self.state.phase = Phase::Finishing;
-        self.state.note = format!(
-            "everything is here after {paused_ms} ms; the source refuses writes for another {} s",
-            (PAUSE.saturating_sub(begun.elapsed())).as_secs()
-        );
-        self.state.write(&mut self.control).await?;
-        complete(&mut self.control, &mut self.state, self.plan.databases).await?;
-        Ok(true)
     }
+    let catching_up =
+        followers.iter_mut().zip(&infos).map(|(follower, info)| catch_up(follower, info, begun));
+    if try_join_all(catching_up).await?.contains(&false) {
+        return Ok(Verdict::GoOn("the source is too far ahead".to_owned()));
+    }
+    let total = |figure| {
+        infos.iter().flat_map(|info| info.keyspace(figure)).map(|(_, count)| count).sum::<u64>()
+    };
+    let (there, here) = (total("keys"), count(control, followers.len()).await?);
+    let counts = format!("{there} keys there, {here} here");
+    // Nothing has expired here that has not there, so the counts of an exact import are equal.
+    if there != here && !args.scan && !args.options.skip_unsupported {
+        return Ok(Verdict::GoOn(format!("{counts}; `holdfast compare` names the difference")));
+    }
+    let Some(left) = PAUSE.checked_sub(begun.elapsed()) else {
+        return Ok(Verdict::GoOn("the source's pause has ended meanwhile".to_owned()));
+    };
+    // Redis's and Valkey's name.
+    followers[0].state().field_expiry = total("subexpiry") + total("keys_with_volatile_items") > 0;
+    let writes = match paused.len() == followers.len() {
+        true => format!("the source refuses writes for another {} s", left.as_secs()),
+        false => "the source cannot be paused, so what is written to it from now on stays there"
+            .to_owned(),
+    };
+    let way = if args.scan { format!("; {INEXACT}") } else { String::new() };
+    Ok(Verdict::Complete(format!(
+        "{counts} after {} ms; {writes}{way}",
+        begun.elapsed().as_millis()
+    )))
+}
 
-    async fn go_on(&mut self, note: String) -> anyhow::Result<()> {
-        self.state.note = note;
-        state::forget_finish(&mut self.control).await?;
-        self.state.write(&mut self.control).await
+/// Has a primary refuse writes, and says what it has then.
+async fn pause(follower: &Follower, paused: &mut Vec<Connection>) -> anyhow::Result<Info> {
+    let mut server = follower.source().connect().await?;
+    let answer =
+        call(&mut server, &["CLIENT", "PAUSE", &PAUSE.as_millis().to_string(), "WRITE"]).await;
+    let info = Info::of(&mut server).await;
+    match (answer, follower) {
+        (Ok(_), _) => paused.push(server),
+        // Services that refuse PSYNC mostly refuse this too.
+        (Err(_), Follower::Copier(_)) => {}
+        (Err(error), Follower::Replica(_)) => return Err(error),
     }
+    info
+}
+
+async fn catch_up(follower: &mut Follower, info: &Info, begun: Instant) -> anyhow::Result<bool> {
+    let live = match follower {
+        Follower::Replica(live) => live,
+        Follower::Copier(copier) => return copier.catch_up().await,
+    };
+    let end =
+        info.field("master_repl_offset").parse().context("the length of the source's stream")?;
+    while !live.has_reached(info.field("master_replid"), end) {
+        if begun.elapsed() >= CATCH_UP_MAX {
+            return Ok(false);
+        }
+        live.step().await?;
+    }
+    Ok(true)
+}
+
+/// The cluster's keys without those of the import.
+async fn count(control: &mut Control, streams: usize) -> anyhow::Result<u64> {
+    let questions: Vec<_> =
+        (0..streams).map(|number| StreamId(number).with_keys("EXISTS")).collect();
+    // Each stream has a state.
+    let (mut all, mut own) = (0, streams as u64);
+    for (database, keys) in control.keyspace().await? {
+        all += keys;
+        for answer in control.call_all(database, &questions).await? {
+            own += answer.as_integer().context("EXISTS")? as u64;
+        }
+    }
+    Ok(all.saturating_sub(own))
 }
 
 /// What is left when everything is here. Clients may write already, so this may be repeated, but nothing before it.
-pub(super) async fn complete(
-    control: &mut Control,
-    state: &mut State,
-    databases: u16,
-) -> anyhow::Result<()> {
-    let databases = u32::from(databases);
-    settle(control, databases).await.context("give keys back when they expire")?;
-    remove_own(control, databases).await?;
+pub(super) async fn complete(control: &mut Control, state: &mut State) -> anyhow::Result<()> {
+    state.write(control).await?;
+    expiry::settle(control, state.field_expiry).await.context("give keys back when they expire")?;
+    // All but the first state, which `import finish` reads.
+    scan::delete(control, &format!("{OWN}:*"), |_, _| true).await?;
     state.phase = Phase::Finished;
     state.write(control).await
-}
-
-/// Has the source refuse writes; it unpauses by itself.
-async fn pause(source: &Source) -> anyhow::Result<Connection> {
-    let mut connection = Connection::open(&source.uri, source.tls.as_ref()).await?;
-    let pause_ms = PAUSE.as_millis().to_string();
-    call(&mut connection, &["CLIENT", "PAUSE", &pause_ms, "WRITE"]).await?;
-    Ok(connection)
-}
-
-/// How long the source's stream is.
-async fn offset(source: &mut Connection) -> anyhow::Result<u64> {
-    let info = call(source, &["INFO", "replication"]).await?;
-    let text = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
-    let line = text.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
-    line.context("the source does not say how long its stream is")?.trim().parse().context("INFO")
-}
-
-/// Visits all keys of a database, a batch at a time.
-pub(super) async fn scan(
-    control: &mut Control,
-    database: u32,
-    cursor: &mut String,
-    pattern: &str,
-) -> anyhow::Result<Vec<Vec<u8>>> {
-    let words = ["SCAN", cursor.as_str(), "MATCH", pattern, "COUNT", SCAN_COUNT];
-    let reply = control.call(database, &words).await?;
-    let Some([next, keys]) = reply.as_array() else { anyhow::bail!("SCAN: {reply:?}") };
-    *cursor = String::from_utf8_lossy(next.as_bytes().unwrap_or(b"0")).into_owned();
-    let keys = keys.as_array().unwrap_or_default().iter();
-    Ok(keys.filter_map(|key| key.as_bytes().map(<[u8]>::to_vec)).collect())
-}
-
-/// Clients may write already, so each key is looked at and changed at once.
-async fn settle(control: &mut Control, databases: u32) -> anyhow::Result<()> {
-    let later = LATER_MS.to_string();
-    for database in 0..databases {
-        let mut cursor = "0".to_owned();
-        loop {
-            let keys = scan(control, database, &mut cursor, "*").await?;
-            let questions: Vec<[&[u8]; 2]> =
-                keys.iter().map(|key| [&b"PEXPIRETIME"[..], key]).collect();
-            let answers = control.call_all(database, &questions).await?;
-            let delayed = keys
-                .iter()
-                .zip(&answers)
-                .filter(|(_, at)| at.as_integer().is_some_and(|at| at >= LATER_MS as i64));
-            let changes: Vec<[&[u8]; 5]> = delayed
-                .map(|(key, _)| [&b"EVAL"[..], SETTLE.as_bytes(), b"1", key, later.as_bytes()])
-                .collect();
-            for answer in control.call_all(database, &changes).await? {
-                if let Value::Error(text) = answer {
-                    anyhow::bail!("{}", String::from_utf8_lossy(&text));
-                }
-            }
-            if cursor == "0" {
-                break;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Removes what the import has put beside the data, but for its state.
-async fn remove_own(control: &mut Control, databases: u32) -> anyhow::Result<()> {
-    for database in 0..databases {
-        let mut cursor = "0".to_owned();
-        loop {
-            let keys = scan(control, database, &mut cursor, &format!("{OWN}:*")).await?;
-            let commands: Vec<[&[u8]; 2]> = keys.iter().map(|key| [&b"DEL"[..], key]).collect();
-            control.call_all(database, &commands).await?;
-            if cursor == "0" {
-                break;
-            }
-        }
-    }
-    Ok(())
 }

@@ -1,7 +1,7 @@
 //! In which order the source's commands go to the cluster, and how far everything is done.
 //!
 //! Commands of one slot go one transaction after the other, each with its place in the source's stream: the key
-//! [`mark`](super::marks::mark) of the slot holds it afterwards. So when a connection breaks and it is not known what became of a
+//! [`mark`](super::marks::StreamId::mark) of the slot holds it afterwards. So when a connection breaks and it is not known what became of a
 //! transaction, the mark tells; and what is begun again after a restart skips what is done. Transactions of
 //! different slots run at the same time.
 

@@ -29,21 +29,50 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
 /// How keys of the import itself begin.
 pub(super) const OWN: &str = "holdfast:import";
 
-/// The key that says how far a slot is.
-pub(super) fn mark(slot: Slot) -> String {
-    format!("{OWN}:{{{}}}", TAGS[slot.index()])
+/// Whether a key is the import's own.
+pub(super) fn is_own(key: &[u8]) -> bool {
+    key.starts_with(OWN.as_bytes())
+}
+
+/// Which primary's stream; each has keys of its own. The state of the first says where the whole import is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct StreamId(pub(super) usize);
+
+impl StreamId {
+    /// The key of its state.
+    pub(super) fn state(self) -> String {
+        match self.0 {
+            0 => OWN.to_owned(),
+            number => format!("{OWN}:{number}"),
+        }
+    }
+
+    /// The key that holds what a command over several slots becomes, until all of it is done.
+    pub(super) fn journal(self) -> String {
+        format!("{}:journal", self.state())
+    }
+
+    /// The key that says how far a slot is.
+    pub(super) fn mark(self, slot: Slot) -> String {
+        format!("{}:{{{}}}", self.state(), TAGS[slot.index()])
+    }
+
+    /// A command with all marks, by slot, and the journal as its arguments.
+    pub(super) fn with_keys(self, command: &str) -> Vec<String> {
+        let marks = slots().map(|slot| self.mark(slot));
+        [command.to_owned()].into_iter().chain(marks).chain([self.journal()]).collect()
+    }
+}
+
+fn slots() -> impl Iterator<Item = Slot> {
+    (0..SLOT_COUNT).filter_map(Slot::new)
 }
 
 /// All marks that the cluster has.
-pub(super) async fn read(control: &mut Control, databases: u16) -> anyhow::Result<Marks> {
-    let slots = || (0..SLOT_COUNT).filter_map(Slot::new);
-    let mut words = vec!["MGET".to_owned()];
-    words.extend(slots().map(mark));
+pub(super) async fn read(control: &mut Control, stream: StreamId) -> anyhow::Result<Marks> {
+    let words = stream.with_keys("MGET");
     let mut marks = Marks::new();
-    for database in 0..u32::from(databases) {
-        if control.call(database, &["DBSIZE"]).await?.as_integer() == Some(0) {
-            continue;
-        }
+    for (database, _) in control.keyspace().await? {
         let offsets = control.call(database, &words).await?;
         for (slot, offset) in slots().zip(offsets.as_array().context("MGET")?) {
             if let Some(offset) = offset.as_bytes() {
@@ -61,7 +90,7 @@ mod tests {
     #[test]
     fn every_slot_has_a_mark() {
         for slot in (0..SLOT_COUNT).filter_map(Slot::new) {
-            assert_eq!(Slot::of_key(mark(slot).as_bytes()), slot);
+            assert_eq!(Slot::of_key(StreamId(2).mark(slot).as_bytes()), slot);
         }
     }
 }

@@ -2,12 +2,18 @@
 
 mod compare;
 mod control;
+mod copier;
+mod events;
+mod expiry;
 mod file;
 mod finish;
+mod follow;
 mod lanes;
 mod live;
 mod marks;
+mod primaries;
 mod route;
+mod scan;
 mod scratch;
 mod sender;
 mod source;
@@ -16,19 +22,15 @@ mod state;
 mod stream;
 mod transfer;
 
-use crate::client::{ClientTls, Connection, Uri};
 use crate::cluster::ClusterArgs;
 use crate::fill;
-use crate::load::{Target, call};
+use crate::load::Target;
 use crate::operator::present_spec;
 use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use control::Control;
 use file::Options;
-use holdfast_proto::placement::{Placement, SETTING};
 use indicatif::{HumanBytes, HumanCount};
-use live::{Live, Plan};
-use source::Source;
 use state::{Phase, State};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,9 +38,11 @@ use std::time::{Duration, Instant};
 
 pub(crate) use compare::{CompareArgs, run as compare};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Whoever does the import says twice a second that it does.
 const SILENCE_MAX_MS: u64 = 10_000;
+/// Longer than it waits after a lost connection, or for the last writes.
+const GONE_AFTER_MS: u64 = 60_000;
 
 /// Bring data of Redis or Valkey into an empty cluster.
 ///
@@ -47,11 +51,14 @@ const SILENCE_MAX_MS: u64 = 10_000;
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct ImportArgs {
-    /// RDB files (of a cluster: one of each primary), or the URI of a running server.
+    /// RDB files (of a cluster: one of each primary), or the URI of a running server (of a cluster: any).
     #[arg(required = true, value_name = "FILE|URI")]
     sources: Vec<String>,
     #[command(flatten)]
     options: Options,
+    /// For servers that refuse PSYNC: copy keys with SCAN and DUMP, and again on their events. Not exact.
+    #[arg(long, conflicts_with = "skip_unsupported")]
+    scan: bool,
     /// Authority of the server's certificate, for rediss://.
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<PathBuf>,
@@ -75,7 +82,7 @@ pub(crate) async fn run(args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Res
         Some(ImportCommand::Status) => status(cluster).await,
         Some(ImportCommand::Finish) => finish(cluster).await,
         None => match args.sources.as_slice() {
-            [uri] if uri.contains("://") => follow(uri, args, cluster).await,
+            [uri] if uri.contains("://") => follow::run(uri, args, cluster).await,
             files => {
                 ensure!(!files.iter().any(|file| file.contains("://")), "give one URI, or files");
                 let files: Vec<PathBuf> = files.iter().map(PathBuf::from).collect();
@@ -119,59 +126,35 @@ async fn load_files(
     Ok(())
 }
 
-async fn follow(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let uri = Uri::parse(uri)?;
-    let tls = uri.tls.then(|| ClientTls::new(args.source_cacert.as_deref(), false)).transpose()?;
-    let source = Source { uri, tls };
-    look_at(&source).await.with_context(|| format!("{}:{}", source.uri.host, source.uri.port))?;
-    let spec = present_spec(cluster).await?;
-    let target = Arc::new(Target::of(cluster).await?);
-    let mut control = Control::new(Arc::clone(&target));
-    if let Some(mut state) = State::read(&mut control).await?
-        && state.phase == Phase::Finishing
-    {
-        return finish::complete(&mut control, &mut state, u16::try_from(spec.databases)?).await;
-    }
-    let rules = spec.settings.get(SETTING).map_or("", String::as_str);
-    let folder = args.work_dir.join(format!("holdfast-import-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-    let plan = Plan {
-        source,
-        target,
-        placement: Placement::parse(rules).map_err(anyhow::Error::msg)?,
-        databases: u16::try_from(spec.databases)?,
-        folder: folder.clone(),
-        options: args.options.clone(),
-    };
-    let ended = async { Live::begin(plan).await?.run().await }.await;
-    // Only what was still to be done; it comes again from the source.
-    let _ = std::fs::remove_dir_all(&folder);
-    ended
-}
-
-/// Refuses servers that cannot be followed, in words.
-async fn look_at(source: &Source) -> anyhow::Result<()> {
-    let mut connection = Connection::open(&source.uri, source.tls.as_ref()).await?;
-    let info = call(&mut connection, &["INFO"]).await?;
-    let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
-    ensure!(
-        !info.lines().any(|line| line.trim() == "cluster_enabled:1"),
-        "it is one of a cluster, which cannot be followed yet; import one RDB file of each primary"
-    );
-    ensure!(!info.contains("holdfast"), "it is a Holdfast; use backups");
-    Ok(())
-}
-
 async fn state_of(cluster: &ClusterArgs) -> anyhow::Result<(Control, State)> {
     let mut control = Control::new(Arc::new(Target::of(cluster).await?));
-    let state = State::read(&mut control).await?;
-    Ok((control, state.context("there is no live import into this cluster")?))
+    let state = whole_state(&mut control).await?;
+    Ok((control, state))
+}
+
+/// The states of all streams as one: as far as the slowest.
+async fn whole_state(control: &mut Control) -> anyhow::Result<State> {
+    let whole = State::read_all(control).await?.into_iter().reduce(|mut whole, state| {
+        if whole.phase == Phase::Following {
+            whole.phase = state.phase;
+        }
+        if whole.note.is_empty() {
+            whole.note = state.note;
+        }
+        whole.source = format!("{}, {}", whole.source, state.source);
+        whole.place.offset += state.place.offset;
+        whole.behind_bytes += state.behind_bytes;
+        whole.behind_ms = whole.behind_ms.max(state.behind_ms);
+        whole.heard_ms = whole.heard_ms.max(state.heard_ms);
+        whole
+    });
+    whole.context("there is no live import into this cluster")
 }
 
 async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (mut control, state) = state_of(cluster).await?;
     let State { source, phase, behind_bytes, behind_ms, note, .. } = &state;
-    let silent_ms = live::cluster_ms(&mut control).await?.saturating_sub(state.heard_ms);
+    let silent_ms = control.time_ms().await?.saturating_sub(state.heard_ms);
     let running = silent_ms < SILENCE_MAX_MS;
     if cluster.json {
         let value = serde_json::json!({
@@ -209,7 +192,10 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
     }
     let mut told = false;
     let state = loop {
-        let state = State::read(&mut control).await?.context("the import's state is gone")?;
+        // In this order: the reason is written before the wish is taken back.
+        let is_wanted = state::is_to_finish(&mut control).await?;
+        let state = whole_state(&mut control).await?;
+        let silent_ms = control.time_ms().await?.saturating_sub(state.heard_ms);
         if state.phase == Phase::Finishing && !told && !cluster.json {
             say!("{}\nlet the clients use this cluster now", state.note);
             told = true;
@@ -217,7 +203,11 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
         match state.phase {
             Phase::Finished => break state,
             Phase::Broken => bail!("the import is broken: {}", state.note),
-            Phase::Following if !state::is_to_finish(&mut control).await? => {
+            Phase::Following if silent_ms > GONE_AFTER_MS => {
+                state::forget_finish(&mut control).await?;
+                bail!("nobody does the import: run the same `holdfast import` again")
+            }
+            Phase::Following if !is_wanted => {
                 bail!("{}", state.note)
             }
             _ => tokio::time::sleep(LOOK_EVERY).await,

@@ -1,15 +1,11 @@
 //! Which slots a command of the source concerns, and what it must be turned into where they are several.
 
+use super::expiry;
 use super::stream::Command;
 use bytes::Bytes;
-use holdfast_proto::command::{self, CommandSpec, flag};
+use holdfast_proto::command::{self, flag};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;
-
-/// Added to every moment at which a key expires until the import is finished: 2^45 ms, a thousand years. A
-/// source's replica lets nothing expire by itself, it waits for the source to delete it: what came late would
-/// otherwise find the key gone.
-pub(super) const LATER_MS: u64 = 1 << 45;
 
 /// Part of a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +14,8 @@ pub(super) enum Step {
     Slot { slot: Slot, database: u32, command: Command },
     /// Has no key, and concerns all.
     All { database: u32, command: Command },
-    /// Its keys are in several slots, and it cannot be done one after the other.
-    Several { database: u32, command: Command, keys: Vec<Bytes> },
+    /// Its keys are in several slots or databases, and it cannot be done one after the other.
+    Several { database: u32, command: Command, keys: Vec<(u32, Bytes)> },
 }
 
 /// A command that ends the import, and why.
@@ -45,6 +41,10 @@ pub(super) fn route(
         // Messages are not data.
         "publish" | "spublish" => return Ok(Vec::new()),
         "swapdb" => return Err(Refused::Anew("SWAPDB")),
+        // Which keys it reads is not known before.
+        "sort" if command.iter().skip(2).any(|word| word.contains(&b'*')) => {
+            return Err(Refused::Anew("SORT with a pattern and STORE"));
+        }
         "flushall" | "flushdb" => return Ok(vec![Step::All { database, command }]),
         name if name.starts_with("function|") => return Ok(vec![Step::All { database, command }]),
         name if name.starts_with("script|") => return Ok(Vec::new()),
@@ -54,12 +54,13 @@ pub(super) fn route(
         "eval" | "evalsha" | "fcall" => return Err(unknown()),
         _ => {}
     }
-    delay_expiry(spec, &mut command);
+    expiry::delay(spec.name, &mut command);
     let keys = command::keys(spec, &command).map_err(|_| unknown())?;
-    let mut keys: Vec<Bytes> = keys.iter().map(|key| command[key.index as usize].clone()).collect();
+    let keys: Vec<Bytes> = keys.iter().map(|key| command[key.index as usize].clone()).collect();
     let slot_of = |key: &Bytes| placement.slot_of(database as u16, key);
     let slot = keys.first().map(slot_of).ok_or_else(unknown)?;
-    if keys.iter().all(|key| slot_of(key) == slot) {
+    let other = other_database(spec.name, &command);
+    if other.is_none() && keys.iter().all(|key| slot_of(key) == slot) {
         return Ok(vec![Step::Slot { slot, database, command }]);
     }
     let one = |words: Vec<Bytes>| Step::Slot { slot: slot_of(&words[1]), database, command: words };
@@ -74,11 +75,26 @@ pub(super) fn route(
             command[1..].chunks_exact(2).map(pair).collect()
         }
         _ => {
+            let written = other.zip(keys.last().cloned());
+            let mut keys: Vec<_> =
+                keys.into_iter().map(|key| (database, key)).chain(written).collect();
             keys.sort_unstable();
             keys.dedup();
             vec![Step::Several { database, command, keys }]
         }
     })
+}
+
+/// The database in which MOVE or COPY writes its last key.
+fn other_database(name: &str, command: &Command) -> Option<u32> {
+    let at = match name {
+        "move" => 2,
+        "copy" => {
+            4 + command.get(3..)?.iter().rposition(|word| word.eq_ignore_ascii_case(b"DB"))?
+        }
+        _ => return None,
+    };
+    std::str::from_utf8(command.get(at)?).ok()?.parse().ok()
 }
 
 /// The keys of a command that was routed.
@@ -87,30 +103,6 @@ pub(super) fn keys(command: &Command) -> impl Iterator<Item = Bytes> + use<> {
     let found = spec.ok().and_then(|spec| command::keys(spec, command).ok()).unwrap_or_default();
     let keys: Vec<Bytes> = found.iter().map(|key| command[key.index as usize].clone()).collect();
     keys.into_iter()
-}
-
-/// Puts off the moment at which a key expires. Sources pass on moments only, whatever their clients said.
-fn delay_expiry(spec: &CommandSpec, command: &mut Command) {
-    let after = |from: usize, option: &'static str| {
-        let mut words = command.iter().skip(from);
-        Some(from + 1 + words.position(|word| word.eq_ignore_ascii_case(option.as_bytes()))?)
-    };
-    let moment = match spec.name {
-        "pexpireat" => Some((2, 1)),
-        "expireat" => Some((2, 1000)),
-        "restore" => after(4, "ABSTTL").map(|_| (2, 1)),
-        "set" => {
-            let seconds = || after(3, "EXAT").map(|at| (at, 1000));
-            after(3, "PXAT").map(|at| (at, 1)).or_else(seconds)
-        }
-        _ => None,
-    };
-    let Some((at, unit_ms)) = moment else { return };
-    let moment = command.get(at).and_then(|word| std::str::from_utf8(word).ok()?.parse().ok());
-    // 0 means "never" to RESTORE.
-    if let Some(moment @ 1_u64..) = moment {
-        command[at] = (moment + LATER_MS / unit_ms).to_string().into();
-    }
 }
 
 #[cfg(test)]
@@ -148,6 +140,8 @@ mod tests {
             ("RENAME {a}1 {a}2", &["RENAME {a}1 {a}2"]),
             ("RENAME a b", &["2: RENAME a b"]),
             ("SUNIONSTORE a b a c", &["3: SUNIONSTORE a b a c"]),
+            ("MOVE a 1", &["2: MOVE a 1"]),
+            ("COPY a a DB 1 REPLACE", &["2: COPY a a DB 1 REPLACE"]),
             ("FLUSHDB", &["all: FLUSHDB"]),
             ("PUBLISH a b", &[]),
         ] {
@@ -159,14 +153,19 @@ mod tests {
     fn what_is_not_known_is_named() {
         assert_eq!(steps("JSON.SET a $ 1"), Err(Refused::Unknown("JSON.SET".to_owned())));
         assert_eq!(steps("EVAL x 0"), Err(Refused::Unknown("EVAL".to_owned())));
+        assert!(matches!(steps("SORT a BY weight:* STORE b"), Err(Refused::Anew(_))));
         assert_eq!(steps("SWAPDB 0 1"), Err(Refused::Anew("SWAPDB")));
     }
 
     #[test]
     fn keys_expire_much_later() {
-        let later = LATER_MS + 5000;
+        let later = expiry::LATER_MS + 5000;
         for (given, expected) in [
             ("SET pxat pxat PXAT 5000", format!("SET pxat pxat PXAT {later}")),
+            ("HPEXPIREAT a 5000 FIELDS 1 f", format!("HPEXPIREAT a {later} FIELDS 1 f")),
+            ("HSETEX a PXAT 5000 FIELDS 1 f 1", format!("HSETEX a PXAT {later} FIELDS 1 f 1")),
+            ("HSETEX a FIELDS 1 pxat 1", "HSETEX a FIELDS 1 pxat 1".to_owned()),
+            ("MSETEX 1 px 1 PXAT 5000", format!("MSETEX 1 px 1 PXAT {later}")),
             ("SET a b", "SET a b".to_owned()),
             ("PEXPIREAT a 5000", format!("PEXPIREAT a {later}")),
             ("RESTORE a 5000 x ABSTTL", format!("RESTORE a {later} x ABSTTL")),

@@ -1,7 +1,7 @@
 //! Transactions on their way to the cluster: each is executed once, whatever breaks.
 
 use super::lanes::{Part, Transaction};
-use super::marks::mark;
+use super::marks::StreamId;
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, anyhow};
@@ -19,6 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Sender {
     target: Arc<Target>,
     number: usize,
+    stream: StreamId,
     connection: Option<(Connection, u32)>,
 }
 
@@ -31,8 +32,8 @@ enum Outcome {
 }
 
 impl Sender {
-    pub(super) fn new(target: Arc<Target>, number: usize) -> Self {
-        Self { target, number, connection: None }
+    pub(super) fn new(target: Arc<Target>, number: usize, stream: StreamId) -> Self {
+        Self { target, number, stream, connection: None }
     }
 
     /// Has everything executed, and returns the slots.
@@ -78,8 +79,9 @@ impl Sender {
     /// Asks the slots' marks what is done.
     async fn drop_executed(&mut self, transactions: &mut Vec<Transaction>) -> anyhow::Result<()> {
         for transaction in transactions.iter_mut() {
+            let mark = self.stream.mark(transaction.slot);
             let connection = self.select(transaction.database).await?;
-            let done = match connection.call(&["GET", &mark(transaction.slot)]).await? {
+            let done = match connection.call(&["GET", &mark]).await? {
                 Value::Bulk(offset) => std::str::from_utf8(&offset)?.parse()?,
                 Value::Null => 0,
                 other => return Err(anyhow!("{other:?}")),
@@ -121,7 +123,7 @@ impl Sender {
             let commands = transaction.parts.iter().flat_map(|part| &part.commands);
             commands.for_each(|command| connection.push(command));
             let end = transaction.parts.last().map_or(0, |part| part.end).to_string();
-            connection.push(&["SET", &mark(transaction.slot), &end]);
+            connection.push(&["SET", &self.stream.mark(transaction.slot), &end]);
             connection.push(&["EXEC"]);
             let commands: usize = transaction.parts.iter().map(|part| part.commands.len()).sum();
             answers.push(usize::from(select) + 1 + commands + 1);

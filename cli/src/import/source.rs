@@ -1,8 +1,9 @@
 //! The link to the source, as one of its replicas.
 
+use super::primaries::{Refusal, Source};
 use super::spool::Spool;
 use super::transfer::Transfer;
-use crate::client::{ClientStream, ClientTls, Uri, connect};
+use crate::client::{ClientStream, connect};
 use anyhow::{Context, bail};
 use holdfast_proto::resp::encode;
 use std::fs::File;
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// How often a source hears how far we are. It drops replicas that are silent for a minute.
 const ACK_EVERY: Duration = Duration::from_secs(1);
@@ -25,13 +26,6 @@ const LINE_BYTES_MAX: usize = 1024;
 /// The version that it takes us for. A source that sends the snapshot directly chooses a form that this one
 /// understands.
 const VERSION: &str = "7.2.5";
-
-/// A server to import from.
-#[derive(Clone)]
-pub(super) struct Source {
-    pub(super) uri: Uri,
-    pub(super) tls: Option<ClientTls>,
-}
 
 /// Where to go on: the source's history, and how much of it is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,9 +111,9 @@ impl Link {
 
     /// One connection, until it breaks.
     async fn session(&mut self) -> anyhow::Result<()> {
-        let stream = connect(&self.source.uri, self.source.tls.as_ref()).await?;
+        let stream = connect(&self.source.primary().await?, self.source.tls.as_ref()).await?;
         let (reader, mut writer) = tokio::io::split(stream);
-        let mut reader = Reader { stream: reader, buffer: Vec::new() };
+        let mut reader = Reader { stream: reader, buffer: Vec::new(), heard: Instant::now() };
         for words in [
             &["REPLCONF", "listening-port", "0"][..],
             &["REPLCONF", "capa", "eof", "capa", "psync2"],
@@ -151,8 +145,10 @@ impl Link {
             }
             _ if is_passing(&answer) => bail!("{answer}"),
             _ => {
-                let text =
-                    format!("it refuses to serve a replica: {}", answer.trim_start_matches('-'));
+                let text = format!(
+                    "it refuses to serve a replica ({}); `import --scan` does without",
+                    answer.trim_start_matches('-')
+                );
                 return Err(Refusal(text).into());
             }
         }
@@ -174,7 +170,7 @@ impl Link {
         let mut transfer = Transfer::announced(&line).with_context(announced)?;
         let path = self.folder.join(format!("snapshot-{epoch}.rdb"));
         let mut file = File::create(&path).with_context(|| path.display().to_string())?;
-        let (mut out, mut acked) = (Vec::new(), tokio::time::Instant::now());
+        let (mut out, mut acked) = (Vec::new(), Instant::now());
         let rest = loop {
             let came = reader.take().await?;
             let rest = transfer.push(&came, &mut out);
@@ -184,7 +180,7 @@ impl Link {
                 break rest;
             }
             if acked.elapsed() >= ACK_EVERY {
-                acked = tokio::time::Instant::now();
+                acked = Instant::now();
                 writer.write_all(b"\n").await?;
                 writer.flush().await?;
             }
@@ -230,11 +226,6 @@ impl Link {
     }
 }
 
-/// The source will not have us, now or later.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Refusal(String);
-
 /// Errors of a source that will soon be able to answer.
 fn is_passing(answer: &str) -> bool {
     ["-LOADING", "-NOMASTERLINK", "-MASTERDOWN", "-BUSY", "-TRYAGAIN"]
@@ -252,6 +243,8 @@ async fn send(writer: &mut WriteHalf<ClientStream>, words: &[&str]) -> anyhow::R
 struct Reader {
     stream: ReadHalf<ClientStream>,
     buffer: Vec<u8>,
+    /// Kept here because each acknowledgement interrupts the wait for more.
+    heard: Instant,
 }
 
 impl Reader {
@@ -282,7 +275,9 @@ impl Reader {
 
     async fn fill(&mut self) -> anyhow::Result<()> {
         self.buffer.reserve(READ_BYTES);
-        let read = timeout(SILENCE_MAX, self.stream.read_buf(&mut self.buffer)).await;
+        let read =
+            timeout_at(self.heard + SILENCE_MAX, self.stream.read_buf(&mut self.buffer)).await;
+        self.heard = Instant::now();
         match read.context("the source is silent")?? {
             0 => bail!("the source closed the connection"),
             _ => Ok(()),

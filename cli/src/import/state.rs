@@ -2,15 +2,16 @@
 
 use super::control::Control;
 use super::lanes::Place;
-use super::marks::OWN;
+use super::marks::{OWN, StreamId};
 use super::source::Known;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 
 /// Where an import is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The snapshot goes in. What is there is of no use yet.
+    #[default]
     Filling,
     /// Every change follows within moments.
     Following,
@@ -36,13 +37,18 @@ impl Phase {
     }
 }
 
-/// The fields of the key [`OWN`] in database 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The fields of the key [`StreamId::state`] in database 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
+    pub(super) stream: StreamId,
+    /// The slots of the source, if it is one of a cluster.
+    pub(super) slots: String,
+    /// Whether fields of hashes expire; known from [`Phase::Finishing`] on.
+    pub(super) field_expiry: bool,
     /// Host and port.
     pub(super) source: String,
     pub(super) phase: Phase,
-    /// The source's history, and the place up to which everything is done.
+    /// The source's history, and the place up to which everything is done. Empty: there is no such place.
     pub(super) history: String,
     pub(super) place: Place,
     /// Which process does it, and when it last said so (ms of the cluster's clock).
@@ -56,13 +62,23 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn known(&self) -> Known {
-        Known { history: self.history.clone(), offset: self.place.offset }
+    /// Where to go on; `None`: with a snapshot.
+    pub(super) fn known(&self) -> Option<Known> {
+        let goes_on = self.phase == Phase::Following && !self.history.is_empty();
+        goes_on.then(|| Known { history: self.history.clone(), offset: self.place.offset })
     }
 
-    /// `None` if there is no import.
-    pub(super) async fn read(control: &mut Control) -> anyhow::Result<Option<Self>> {
-        let reply = control.call(0, &["HGETALL", OWN]).await?;
+    /// Of all streams; none if there is no import.
+    pub(super) async fn read_all(control: &mut Control) -> anyhow::Result<Vec<Self>> {
+        let mut states = Vec::new();
+        while let Some(state) = Self::read(control, StreamId(states.len())).await? {
+            states.push(state);
+        }
+        Ok(states)
+    }
+
+    async fn read(control: &mut Control, stream: StreamId) -> anyhow::Result<Option<Self>> {
+        let reply = control.call(0, &["HGETALL", &stream.state()]).await?;
         let fields = reply.as_array().unwrap_or_default();
         let text = |at: usize| String::from_utf8_lossy(fields[at].as_bytes().unwrap_or_default());
         let fields: BTreeMap<String, String> = (0..fields.len() / 2)
@@ -77,6 +93,9 @@ impl State {
         let text = |name: &str| fields.get(name).cloned().unwrap_or_default();
         let number = |name: &str| text(name).parse().unwrap_or_default();
         Ok(Some(Self {
+            stream: StreamId(number("stream") as usize),
+            slots: text("slots"),
+            field_expiry: text("field_expiry") == "true",
             source: text("source"),
             phase: known.context("the state of the import is not understood")?.0,
             history: text("history"),
@@ -89,8 +108,11 @@ impl State {
         }))
     }
 
-    fn fields(&self) -> [(&'static str, String); 10] {
+    fn fields(&self) -> [(&'static str, String); 13] {
         [
+            ("stream", self.stream.0.to_string()),
+            ("slots", self.slots.clone()),
+            ("field_expiry", self.field_expiry.to_string()),
             ("source", self.source.clone()),
             ("phase", self.phase.name().to_owned()),
             ("history", self.history.clone()),
@@ -104,8 +126,19 @@ impl State {
         ]
     }
 
+    /// Writes it with a sign of life, unless another process has taken the import over.
+    pub(super) async fn renew(&mut self, control: &mut Control) -> anyhow::Result<()> {
+        let owner = control.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
+        ensure!(
+            owner.as_bytes() == Some(self.owner.as_bytes()),
+            "another process has taken the import over, or a client has flushed the cluster"
+        );
+        self.heard_ms = control.time_ms().await?;
+        self.write(control).await
+    }
+
     pub(super) async fn write(&self, control: &mut Control) -> anyhow::Result<()> {
-        let mut words = vec!["HSET".to_owned(), OWN.to_owned()];
+        let mut words = vec!["HSET".to_owned(), self.stream.state()];
         for (name, value) in self.fields() {
             words.extend([name.to_owned(), value]);
         }
@@ -134,6 +167,9 @@ mod tests {
     #[test]
     fn a_state_survives_its_key() {
         let state = State {
+            stream: StreamId(2),
+            slots: "0-9".to_owned(),
+            field_expiry: true,
             source: "db:6379".to_owned(),
             phase: Phase::Following,
             history: "0a".to_owned(),

@@ -1,0 +1,138 @@
+//! Follows a server that refuses PSYNC: copies every key with DUMP, and again whenever an event names it.
+//!
+//! Not exact: keys are copied one by one, and some changes (flushes, SWAPDB, XACK) have no event.
+
+use super::control::Control;
+use super::events::Events;
+use super::live::SAVE_EVERY;
+use super::marks::is_own;
+use super::primaries::Source;
+use super::scan::{Scan, for_each};
+use super::state::{self, Phase, State};
+use crate::load::Target;
+use anyhow::bail;
+use holdfast_proto::resp::reply::Value;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What everybody is told about this way.
+pub(super) const INEXACT: &str =
+    "by SCAN and events, which is not exact: check with `holdfast compare --full`";
+const KEYS_AT_ONCE: usize = 200;
+/// A key that changes all the time is copied no more often.
+const COPY_EVERY: Duration = Duration::from_millis(50);
+
+/// The import of one primary's keys.
+pub(super) struct Copier {
+    pub(super) source: Source,
+    pub(super) state: State,
+    there: Control,
+    here: Control,
+    /// `None`: some may have been missed.
+    events: Option<Events>,
+    saved: Instant,
+}
+
+impl Copier {
+    pub(super) fn new(source: Source, target: Arc<Target>, mut state: State) -> Self {
+        state.history.clear();
+        INEXACT.clone_into(&mut state.note);
+        let there = Control::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone())));
+        Self {
+            source,
+            state,
+            there,
+            here: Control::new(target),
+            events: None,
+            saved: Instant::now(),
+        }
+    }
+
+    /// Until somebody wants the import to end.
+    pub(super) async fn follow(&mut self) -> anyhow::Result<()> {
+        loop {
+            if !self.catch_up().await? {
+                self.copy_all().await?;
+            } else if state::is_to_finish(&mut self.here).await? {
+                return Ok(());
+            }
+            tokio::time::sleep(COPY_EVERY).await;
+        }
+    }
+
+    /// Copies what has changed until now. False if that is not known.
+    pub(super) async fn catch_up(&mut self) -> anyhow::Result<bool> {
+        let Some(mut events) = self.events.take() else { return Ok(false) };
+        let Ok(changed) = events.take().await else { return Ok(false) };
+        self.events = Some(events);
+        let begun = Instant::now();
+        for (database, keys) in changed {
+            self.copy(database, &Vec::from_iter(keys)).await?;
+        }
+        self.state.behind_ms = begun.elapsed().as_millis() as u64;
+        self.show_life().await?;
+        Ok(true)
+    }
+
+    async fn copy_all(&mut self) -> anyhow::Result<()> {
+        self.state.phase = Phase::Filling;
+        self.state.renew(&mut self.here).await?;
+        self.events = Some(Events::subscribe(self.source.connect().await?).await?);
+        // What is here already may be gone there.
+        let mut scan = Scan::begin(&mut self.here, "*").await?;
+        while let Some((database, mut keys)) = scan.next(&mut self.here).await? {
+            keys.retain(|key| !is_own(key) && self.source.owns(key));
+            self.copy(database, &keys).await?;
+            self.catch_up().await?;
+        }
+        let mut scan = Scan::begin(&mut self.there, "*").await?;
+        while let Some((database, keys)) = scan.next(&mut self.there).await? {
+            self.copy(database, &keys).await?;
+            // A server drops subscribers that do not read.
+            self.catch_up().await?;
+        }
+        self.state.phase = Phase::Following;
+        Ok(())
+    }
+
+    async fn copy(&mut self, database: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
+        for keys in keys.chunks(KEYS_AT_ONCE) {
+            let answers = self.there.call_all(database, &for_each(keys, &["DUMP", "PTTL"])).await?;
+            let commands =
+                keys.iter().zip(answers.chunks(2)).map(|(key, found)| replacement(key, found));
+            let commands = commands.collect::<anyhow::Result<Vec<_>>>()?;
+            self.here.execute_all(database, &commands).await?;
+            self.show_life().await?;
+        }
+        Ok(())
+    }
+
+    async fn show_life(&mut self) -> anyhow::Result<()> {
+        if self.saved.elapsed() >= SAVE_EVERY {
+            self.saved = Instant::now();
+            self.state.renew(&mut self.here).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The command that makes a key what the answers to DUMP and PTTL say.
+fn replacement(key: &[u8], found: &[Value]) -> anyhow::Result<Vec<Vec<u8>>> {
+    Ok(match found {
+        [Value::Null, _] | [_, Value::Integer(-2 | 0)] => vec![b"DEL".into(), key.into()],
+        [Value::Bulk(dump), Value::Integer(ttl_ms)] => {
+            vec![
+                b"RESTORE".into(),
+                key.into(),
+                ttl_ms.max(&0).to_string().into(),
+                dump.to_vec(),
+                b"REPLACE".into(),
+            ]
+        }
+        _ => {
+            let error = found.iter().find(|answer| answer.is_error()).and_then(Value::as_bytes);
+            let [key, error] = [key, error.unwrap_or_default()].map(String::from_utf8_lossy);
+            bail!("the source does not give key {key:?}: {error}")
+        }
+    })
+}

@@ -1,0 +1,133 @@
+//! Keys and fields of hashes expire much later while an import runs, and get their moments back at its end.
+
+use super::control::Control;
+use super::scan::{Scan, for_each};
+use super::scratch::Scratch;
+use super::stream::Command;
+use bytes::Bytes;
+use holdfast_proto::resp::reply::Value;
+
+/// Added to every moment at which a key expires until the import is finished: 2^45 ms, a thousand years. A
+/// source's replica lets nothing expire by itself, it waits for the source to delete it: what came late would
+/// otherwise find the key gone.
+pub(super) const LATER_MS: u64 = 1 << 45;
+
+/// Gives a key back its moment, unless a client has given it another one meanwhile.
+const SETTLE_KEY: &str = "local at = redis.call('PEXPIRETIME', KEYS[1]) - tonumber(ARGV[1]) \
+     if at >= 0 then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at)) end";
+/// The same for some fields.
+const SETTLE_FIELDS: &str = "if redis.call('TYPE', KEYS[1]).ok ~= 'hash' then return end for i = 2, #ARGV do \
+     local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[i])[1] - tonumber(ARGV[1]) \
+     if at >= 0 then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end end";
+const FIELDS_AT_ONCE: usize = 200;
+
+/// Puts off the expiry that the command `name` sets.
+pub(super) fn delay(name: &str, command: &mut Command) {
+    let found = match name {
+        "pexpireat" | "hpexpireat" | "restore" => Some((2, 1)),
+        "expireat" | "hexpireat" => Some((2, 1000)),
+        "set" => option(command, 3),
+        "hsetex" | "hgetex" => option(command, 2),
+        "msetex" => number(command, 1)
+            .and_then(|keys| option(command, (keys as usize).checked_mul(2)?.checked_add(2)?)),
+        _ => None,
+    };
+    // 0 means "never" to RESTORE.
+    if let Some((at, unit_ms)) = found
+        && let Some(moment @ 1..) = number(command, at)
+    {
+        command[at] = moment.saturating_add(LATER_MS / unit_ms).to_string().into();
+    }
+}
+
+fn number(command: &Command, at: usize) -> Option<u64> {
+    std::str::from_utf8(command.get(at)?).ok()?.parse().ok()
+}
+
+/// Where among the options from `at` on an expiry is, and its unit in ms.
+fn option(command: &Command, mut at: usize) -> Option<(usize, u64)> {
+    loop {
+        let skipped = match command.get(at)?.to_ascii_uppercase().as_slice() {
+            b"PXAT" | b"PX" => return Some((at + 1, 1)),
+            b"EXAT" | b"EX" => return Some((at + 1, 1000)),
+            b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE" => 2,
+            b"FIELDS" => (number(command, at + 1)? as usize).checked_add(1)?.checked_mul(2)?,
+            _ => 1,
+        };
+        at = at.checked_add(skipped)?;
+    }
+}
+
+/// Gives back all moments, if `fields` those of fields too. Clients may write meanwhile.
+pub(super) async fn settle(control: &mut Control, fields: bool) -> anyhow::Result<()> {
+    let mut scan = Scan::begin(control, "*").await?;
+    while let Some((database, keys)) = scan.next(control).await? {
+        let mut changes = Vec::new();
+        for (key, at) in
+            keys.iter().zip(control.call_all(database, &for_each(&keys, &["PEXPIRETIME"])).await?)
+        {
+            if at.as_integer().is_some_and(|at| at >= LATER_MS as i64) {
+                changes.push(eval(SETTLE_KEY, key, &[]));
+            }
+        }
+        if fields {
+            for (key, names) in
+                keys.iter().zip(control.call_all(database, &for_each(&keys, &["HKEYS"])).await?)
+            {
+                changes.extend(settle_fields(key, &names));
+            }
+        }
+        control.execute_all(database, &changes).await?;
+    }
+    Ok(())
+}
+
+/// The DUMP of a hash as it will be after [`settle`].
+pub(super) fn settled(dump: &Bytes) -> anyhow::Result<Value> {
+    let (mut scratch, word) = (Scratch::new(1, 1), Bytes::from_static);
+    scratch.call(0, &[word(b"RESTORE"), word(b"hash"), word(b"0"), dump.clone()])?;
+    let names = scratch.call(0, &[word(b"HKEYS"), word(b"hash")])?;
+    for command in settle_fields(b"hash", &names) {
+        scratch.call(0, &command)?;
+    }
+    scratch.call(0, &[word(b"DUMP"), word(b"hash")])
+}
+
+/// `names`: the answer to HKEYS, which is an error for other types.
+fn settle_fields(key: &[u8], names: &Value) -> Vec<Command> {
+    let names = names.as_array().unwrap_or_default();
+    names.chunks(FIELDS_AT_ONCE).map(|names| eval(SETTLE_FIELDS, key, names)).collect()
+}
+
+fn eval(script: &str, key: &[u8], fields: &[Value]) -> Command {
+    let later = LATER_MS.to_string();
+    let words = [b"EVAL", script.as_bytes(), b"1", key, later.as_bytes()];
+    words
+        .into_iter()
+        .chain(fields.iter().filter_map(Value::as_bytes))
+        .map(Bytes::copy_from_slice)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::stream::tests::command;
+    use super::*;
+    use holdfast_engine::rdb::content_digest;
+
+    #[test]
+    fn fields_get_back_their_moments() {
+        let dump = |expire: &Command| {
+            let mut scratch = Scratch::new(1, 1000);
+            scratch.call(0, &command("HSET a f 1 g 2")).unwrap();
+            scratch.call(0, expire).unwrap();
+            Bytes::copy_from_slice(scratch.call(0, &command("DUMP a")).unwrap().as_bytes().unwrap())
+        };
+        let mut expire = command("HPEXPIREAT a 5000 FIELDS 1 f");
+        let there = content_digest(&dump(&expire)).unwrap();
+        delay("hpexpireat", &mut expire);
+        let here = dump(&expire);
+        assert_ne!(content_digest(&here).unwrap(), there);
+        assert_eq!(content_digest(settled(&here).unwrap().as_bytes().unwrap()).unwrap(), there);
+    }
+}

@@ -1,0 +1,180 @@
+//! A live import as a whole: a follower for each primary of the source, from the start to the cut-over.
+
+use super::control::Control;
+use super::copier::{Copier, INEXACT};
+use super::live::{Live, Plan};
+use super::marks::StreamId;
+use super::primaries::{self, SLOTS_MOVE, Source};
+use super::sender::FENCE;
+use super::state::{self, Phase, State};
+use super::{ImportArgs, events, finish};
+use crate::cluster::ClusterArgs;
+use crate::load::Target;
+use crate::operator::present_spec;
+use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
+use holdfast_proto::placement::{Placement, SETTING};
+use indicatif::{MultiProgress, ProgressBar};
+use std::sync::Arc;
+
+/// Brings one primary's keys.
+pub(super) enum Follower {
+    Replica(Box<Live>),
+    Copier(Box<Copier>),
+}
+
+impl Follower {
+    pub(super) fn source(&self) -> &Source {
+        match self {
+            Self::Replica(live) => &live.plan.source,
+            Self::Copier(copier) => &copier.source,
+        }
+    }
+
+    pub(super) fn state(&mut self) -> &mut State {
+        match self {
+            Self::Replica(live) => &mut live.state,
+            Self::Copier(copier) => &mut copier.state,
+        }
+    }
+
+    async fn follow(&mut self) -> anyhow::Result<()> {
+        match self {
+            Self::Replica(live) => live.follow().await,
+            Self::Copier(copier) => copier.follow().await,
+        }
+    }
+}
+
+pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let target = Arc::new(Target::of(cluster).await?);
+    let mut control = Control::new(Arc::clone(&target));
+    let mut states = State::read_all(&mut control).await?;
+    if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
+        return finish::complete(&mut control, state).await;
+    }
+    let sources = primaries::discover(uri, args.source_cacert.as_deref()).await?;
+    for (at, source) in sources.iter().enumerate() {
+        check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
+    }
+    let states = take_over(&mut control, states, &sources).await?;
+    let spec = present_spec(cluster).await?;
+    let rules = spec.settings.get(SETTING).map_or("", String::as_str);
+    // Holds only what is still to be done, which would come again from the source.
+    let folder = tempfile::Builder::new().prefix("holdfast-import-").tempdir_in(&args.work_dir)?;
+    let (bars, mut followers) = (MultiProgress::new(), Vec::new());
+    for (source, state) in sources.into_iter().zip(states) {
+        let target = Arc::clone(&target);
+        if args.scan {
+            eprintln!("holdfast: {} is followed {INEXACT}", source.name());
+            followers.push(Follower::Copier(Box::new(Copier::new(source, target, state))));
+            continue;
+        }
+        let plan = Plan {
+            source,
+            target,
+            placement: Placement::parse(rules).map_err(anyhow::Error::msg)?,
+            databases: u16::try_from(spec.databases)?,
+            folder: folder.path().join(state.stream.0.to_string()),
+            options: args.options.clone(),
+        };
+        let live = Live::begin(plan, state, bars.add(ProgressBar::new_spinner())).await?;
+        followers.push(Follower::Replica(Box::new(live)));
+    }
+    conduct(&mut control, followers, args).await
+}
+
+async fn conduct(
+    control: &mut Control,
+    mut followers: Vec<Follower>,
+    args: &ImportArgs,
+) -> anyhow::Result<()> {
+    let followed = async {
+        loop {
+            try_join_all(followers.iter_mut().map(Follower::follow)).await?;
+            if finish::cut_over(control, &mut followers, args).await? {
+                return anyhow::Ok(());
+            }
+        }
+    };
+    let Err(error) = followed.await else {
+        return finish::complete(control, followers[0].state()).await;
+    };
+    // What was done halfway cannot be gone on with.
+    for follower in &mut followers {
+        let state = follower.state();
+        (state.phase, state.note) = (Phase::Broken, format!("{error:#}"));
+        state.write(control).await?;
+    }
+    Err(error)
+}
+
+/// Refuses a server that cannot be followed, or not from `state` on.
+async fn check(source: &Source, state: Option<&State>, by_scan: bool) -> anyhow::Result<()> {
+    let info = source.info().await?;
+    ensure!(info.field("holdfast_version").is_empty(), "it is a Holdfast; use backups");
+    ensure!(
+        info.field("role") != "slave",
+        "it is a replica, whose writes cannot be paused; name its primary"
+    );
+    let mut server = source.connect().await?;
+    if by_scan {
+        events::check(&mut server).await?;
+    }
+    let Some(state) = state else { return Ok(()) };
+    ensure!(state.phase != Phase::Finished, "this import is finished; `import finish` ends it");
+    let histories = [info.field("master_replid"), info.field("master_replid2")];
+    let succeeds = !state.history.is_empty() && histories.contains(&state.history.as_str());
+    ensure!(
+        state.source == source.name() || succeeds,
+        "the cluster holds an import from {}; FLUSHALL removes it",
+        state.source
+    );
+    ensure!(state.slots == slots(source), SLOTS_MOVE);
+    Ok(())
+}
+
+fn slots(source: &Source) -> String {
+    let ranges = source.slots.iter().map(|slots| format!("{}-{}", slots.start(), slots.end()));
+    ranges.collect::<Vec<_>>().join(",")
+}
+
+/// The states to go on from, as this process's own.
+async fn take_over(
+    control: &mut Control,
+    mut states: Vec<State>,
+    sources: &[Source],
+) -> anyhow::Result<Vec<State>> {
+    match states.iter().map(|state| state.heard_ms).max() {
+        None => ensure!(
+            control.keyspace().await?.is_empty(),
+            "the cluster has keys already; it must be empty"
+        ),
+        Some(heard_ms)
+            if control.time_ms().await?.saturating_sub(heard_ms) < FENCE.as_millis() as u64 =>
+        {
+            // Another process does it, or did it until a moment ago, and requests of its are still held.
+            let asked_ms = control.time_ms().await?;
+            tokio::time::sleep(FENCE).await;
+            states = State::read_all(control).await?;
+            let is_silent =
+                !states.is_empty() && states.iter().all(|state| state.heard_ms <= asked_ms);
+            ensure!(is_silent, "another process does this import already");
+        }
+        Some(_) => {}
+    }
+    // Whoever asked an earlier process for it does not expect a pause of the source now.
+    state::forget_finish(control).await?;
+    states.resize_with(sources.len(), State::default);
+    let owner = hex::encode(holdfast_platform::random::bytes::<8>());
+    for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
+        if state.known().is_none() {
+            state.phase = Phase::Filling;
+        }
+        (state.stream, state.source, state.slots) =
+            (StreamId(number), source.name(), slots(source));
+        (state.owner, state.heard_ms) = (owner.clone(), control.time_ms().await?);
+        state.write(control).await?;
+    }
+    Ok(states)
+}
