@@ -6,9 +6,11 @@ WORKDIR /src
 COPY . .
 RUN host=$(rustc -vV | sed -n 's/^host: //p') \
     && CARGO_PROFILE_RELEASE_STRIP=debuginfo RUSTFLAGS="-C target-feature=+crt-static" \
-       cargo build --release --locked --bin holdfast --target "$host" \
+       cargo build --release --locked --bin holdfast --features holdfast-cli/s3 --target "$host" \
     && cp "target/$host/release/holdfast" /holdfast
 
 FROM scratch
 COPY --from=build /holdfast /holdfast
+# For buckets behind HTTPS.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 ENTRYPOINT ["/holdfast"]

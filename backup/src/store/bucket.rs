@@ -10,6 +10,7 @@ use object_store::{
     Certificate, ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig,
     WriteMultipart,
 };
+use std::collections::BTreeSet;
 use std::path::Path as FilePath;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -102,8 +103,24 @@ impl Bucket {
     pub(super) async fn folders(&self, name: &str) -> Result<Vec<String>, Failure> {
         let found =
             self.store.list_with_delimiter(Some(&self.path(name))).await.map_err(failure)?;
+        if found.common_prefixes.is_empty() {
+            return self.folders_of_objects(&self.path(name)).await;
+        }
         let name = |path: &Path| path.filename().map(str::to_owned);
         Ok(found.common_prefixes.iter().filter_map(name).collect())
+    }
+
+    /// Simple stores do not list a folder that has nothing but folders in it.
+    async fn folders_of_objects(&self, path: &Path) -> Result<Vec<String>, Failure> {
+        let (mut objects, mut names) = (self.store.list(Some(path)), BTreeSet::new());
+        while let Some(object) = objects.next().await {
+            let location = object.map_err(failure)?.location;
+            let mut below = location.parts().skip(path.parts().count());
+            if let (Some(folder), Some(_)) = (below.next(), below.next()) {
+                names.insert(folder.as_ref().to_owned());
+            }
+        }
+        Ok(names.into_iter().collect())
     }
 
     pub(super) async fn objects(&self, name: &str) -> Result<Vec<Object>, Failure> {

@@ -116,8 +116,13 @@ async fn pass(mut client: TcpStream, server: SocketAddr, fault: Option<Fault>) {
         Some(Fault::Full) => refuse(client, "507 Insufficient Storage", "NoRoomLeft").await,
         Some(Fault::Cut(len)) => {
             let mut server = TcpStream::connect(server).await.unwrap();
-            let mut request = client.take(len as u64);
-            let _ = tokio::io::copy(&mut request, &mut server).await;
+            let ((request, mut to_client), (mut answer, mut to_server)) =
+                (client.split(), server.split());
+            let mut request = request.take(len as u64);
+            tokio::select! {
+                _ = tokio::io::copy(&mut request, &mut to_server) => {}
+                _ = tokio::io::copy(&mut answer, &mut to_client) => {}
+            }
         }
         None => {
             let mut server = TcpStream::connect(server).await.unwrap();
