@@ -42,7 +42,7 @@ class Monitoring(unittest.TestCase):
 
     @unittest.skipUnless(shutil.which("promtool"), "needs prometheus")
     def test_alerts(self):
-        line = ["promtool", "test", "rules", "alerts.test.yml"]
+        line = ["promtool", "test", "rules", "alerts.test.yml", "backups.test.yml"]
         result = subprocess.run(line, cwd=FOLDER, capture_output=True, timeout=60)
         self.assertEqual(result.returncode, 0, result.stdout.decode() + result.stderr.decode())
         subprocess.run(["promtool", "check", "config", "prometheus.yml"], cwd=FOLDER, check=True,

@@ -9,14 +9,16 @@
 //!
 //! The cores do no input or output: [`seal`] encrypts, [`manifest`] says what a backup consists of, [`retention`]
 //! which ones have had their time, [`archive`] what lies between them. Around them, [`store`] is the folder or the bucket and [`transfer`] moves one
-//! object there or back.
+//! object there or back. [`rebuild`] makes a shard of them again, and [`drill`] proves that it can.
 
 #![forbid(unsafe_code)]
 
 pub mod archive;
 pub mod config;
+pub mod drill;
 pub mod error;
 pub mod manifest;
+pub mod rebuild;
 pub mod retention;
 pub mod seal;
 pub mod store;

@@ -8,7 +8,7 @@ pub const FORMAT: u32 = 1;
 const SLOT_COUNT: u32 = 16_384;
 
 /// A whole backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
     pub id: String,
@@ -29,7 +29,7 @@ pub struct Manifest {
 }
 
 /// A checkpoint of one shard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardPart {
     pub shard: u32,
     /// First and last slot of each range.
@@ -76,7 +76,7 @@ impl Manifest {
         ranges.sort_unstable();
         let mut next = 0;
         for (first, last) in ranges {
-            if first != next || last < first {
+            if first != next || last < first || last >= SLOT_COUNT {
                 return Err(format!("slot {next} is in no shard, or in two"));
             }
             next = last + 1;
@@ -87,6 +87,11 @@ impl Manifest {
     /// The text that [`Manifest::parse`] reads back.
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form")
+    }
+
+    /// The checkpoint of one shard.
+    pub fn part(&self, shard: u32) -> Option<&ShardPart> {
+        self.shards.iter().find(|part| part.shard == shard)
     }
 
     pub fn keys(&self) -> u64 {

@@ -50,7 +50,11 @@ impl Holds {
     }
 
     fn hold(&self, now_ms: u64) -> bool {
-        self.pinned || self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(ABANDONED_AFTER_MS))
+        self.pinned || self.is_read(now_ms)
+    }
+
+    fn is_read(&self, now_ms: u64) -> bool {
+        self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(ABANDONED_AFTER_MS))
     }
 }
 
@@ -152,6 +156,12 @@ pub async fn prune(
         if !store.holds(cluster_id, id).await?.hold(now_ms) {
             removed.bytes += store.delete_backup(cluster_id, id).await?;
             removed.backups.push(id.to_owned());
+        }
+    }
+    for backup in &finished {
+        // A restore reads the log after its backup too.
+        if store.holds(cluster_id, &backup.id).await?.is_read(now_ms) {
+            return Ok(removed);
         }
     }
     for (shard, index) in needless_log(&finished, keep) {

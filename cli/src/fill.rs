@@ -4,13 +4,51 @@
 //! for the whole.
 
 use crate::load::Target;
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use holdfast_proto::resp::reply::Value;
 
 const MARK: &str = "holdfast:restoring";
 
+/// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again.
+pub(crate) async fn run<T>(
+    target: &Target,
+    what: &str,
+    load: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    begin(target, what).await?;
+    match without_eviction(target, load).await {
+        Ok(loaded) => end(target).await.map(|()| loaded),
+        Err(error) => Err(error.context(match target.call(&["FLUSHALL"]).await {
+            Ok(_) => "the cluster was emptied again",
+            Err(_) => "the cluster is filled in part only",
+        })),
+    }
+}
+
+/// A cluster that may evict takes any amount without an error.
+pub(crate) async fn without_eviction<T>(
+    target: &Target,
+    load: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let before = target.figure("evicted_keys").await?;
+    let loaded = load.await?;
+    let evicted = target.figure("evicted_keys").await?.saturating_sub(before);
+    ensure!(evicted == 0, "there is no room for it within maxmemory: {evicted} keys were evicted");
+    Ok(loaded)
+}
+
+/// Refuses what is surely too large: data take more in memory than these bytes in a file.
+pub(crate) async fn check_room(target: &Target, bytes: u64) -> anyhow::Result<()> {
+    let limit = target.figure("maxmemory").await?;
+    ensure!(
+        limit == 0 || bytes <= limit,
+        "there is no room for it: it has {bytes} bytes, and maxmemory is {limit}"
+    );
+    Ok(())
+}
+
 /// Marks an empty cluster, or finds the mark of the same thing.
-pub(crate) async fn begin(target: &Target, what: &str) -> anyhow::Result<()> {
+async fn begin(target: &Target, what: &str) -> anyhow::Result<()> {
     let keys = target.key_count().await?;
     match target.call(&["GET", MARK]).await? {
         Value::Bulk(mark) if *mark == *what.as_bytes() => return Ok(()),

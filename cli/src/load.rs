@@ -76,6 +76,14 @@ impl Target {
         }
     }
 
+    /// A number in INFO.
+    pub(crate) async fn figure(&self, name: &str) -> anyhow::Result<u64> {
+        let text = lossy(self.call(&["INFO"]).await?.as_bytes().unwrap_or_default());
+        let value =
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());
+        value.with_context(|| format!("INFO has no {name}"))
+    }
+
     /// Keys of all databases.
     pub(crate) async fn key_count(&self) -> anyhow::Result<u64> {
         let info = self.call(&["INFO", "keyspace"]).await?;
@@ -186,14 +194,18 @@ impl Workers {
     /// Waits until everything is in the cluster. A connection's error goes before `read`, which it may have
     /// caused.
     pub(crate) async fn finish<T>(mut self, read: anyhow::Result<T>) -> anyhow::Result<T> {
-        let mut cut = None;
+        // All of them, also after an error: nothing may be under way when the caller cleans up.
+        let (mut cut, mut failed) = (None, None);
         while let Some(worker) = self.0.join_next().await {
-            cut = cut.max(worker.context("a connection's task")??);
+            match worker.context("a connection's task")? {
+                Ok(at) => cut = cut.max(at),
+                Err(error) => failed = Some(error),
+            }
         }
         if let Some(cut) = cut {
             tokio::time::sleep(FENCE.saturating_sub(cut.elapsed())).await;
         }
-        read
+        failed.map_or(read, Err)
     }
 }
 
@@ -258,6 +270,7 @@ async fn store(
         connection.push(&words[..if existing == Existing::Go { 6 } else { 5 }]);
     }
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
+    let mut stored = Ok(());
     for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
             Value::Error(text) if existing == Existing::Stay && text.starts_with(b"BUSYKEY") => {}
@@ -266,16 +279,16 @@ async fn store(
                     Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
                     None => anyhow!("database {}: {}", batch.database, lossy(&text)),
                 };
-                return Err(if passes(&text) {
+                stored = stored.and(Err(if passes(&text) {
                     Trouble::Passing(error)
                 } else {
                     Trouble::Lasting(error)
-                });
+                }));
             }
             _ => continue,
         }
     }
-    Ok(())
+    stored
 }
 
 fn lossy(bytes: &[u8]) -> String {

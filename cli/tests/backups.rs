@@ -216,3 +216,81 @@ async fn what_cannot_be_stored_is_told() {
     let error = refused(&cluster.folder, &["backup", "check"]).await;
     assert!(error.contains("bytes, not"), "{error}");
 }
+
+/// Writes a key and waits until it is archived. Returns its entry.
+async fn archived(cluster: &Cluster, key: &str) -> String {
+    call(&mut cluster.connect().await.unwrap(), &["SET", key, "1"]).await;
+    let log = find(&cluster.folder, &["--find", "set", "--key", key]).await;
+    log["found"][0]["entry"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn the_only_copy_of_a_shard_comes_back_by_itself() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    populate(&mut client).await;
+    // From the log alone, then from a backup and a log with different keys.
+    for round in ["first", "second"] {
+        archived(&cluster, round).await;
+        let before = content(&mut client).await;
+        crate::losses::lose_disks(&cluster, &["node-1".to_owned()]);
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while client.call(&["SET", round, "1"]).await.unwrap().is_error() {
+            assert!(Instant::now() < deadline, "{:?}", cluster.access().events_after(0).await);
+        }
+        assert!(content(&mut client).await == before);
+        json(&cluster.folder, &["backup", "create"]).await;
+        json(&cluster.folder, &["backup", "key", "rotate"]).await;
+    }
+    let keys = json(&cluster.folder, &["backup", "key", "export"]).await;
+    json(&cluster.folder, &["snapshot", "now.rdb"]).await;
+    assert!(cluster.folder.join("now.rdb").exists());
+    assert_eq!(
+        json(&cluster.folder, &["backup", "show"]).await["shards"][0]["key_id"],
+        keys["current"]
+    );
+    archived(&cluster, "third").await;
+    for backup in json(&cluster.folder, &["backup", "list"]).await.as_array().unwrap() {
+        let drilled =
+            json(&cluster.folder, &["backup", "drill", backup["id"].as_str().unwrap()]).await;
+        assert_eq!(drilled["compared"], 1, "{drilled}");
+    }
+    let error = refused(&cluster.folder, &["backup", "create", "--limit", "3"]).await;
+    assert!(error.contains("3 manual backups"), "{error}");
+}
+
+#[tokio::test]
+async fn what_cannot_be_restored_whole_is_not_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(2, 1)).await.unwrap();
+    let set =
+        async |setting| json_or_nothing(&cluster.folder, &["parameters", "set", setting]).await;
+    set("backup-log-interval=1").await;
+    let mut client = cluster.connect().await.unwrap();
+    for number in 0..200 {
+        call(&mut client, &["SET", &number.to_string(), &"x".repeat(100_000)]).await;
+    }
+    // On shard 1.
+    let entry = archived(&cluster, "b").await;
+    json(&cluster.folder, &["backup", "verify", "--before", &entry]).await;
+    call(&mut client, &["FLUSHALL"]).await;
+    set("maxmemory=4mb").await;
+    for policy in ["noeviction", "allkeys-random"] {
+        call(&mut client, &["CONFIG", "SET", "maxmemory-policy", policy]).await;
+        let error = refused(&cluster.folder, &["restore", "--before", &entry]).await;
+        assert!(error.contains("maxmemory") && error.contains("emptied again"), "{error}");
+        assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["0"]);
+    }
+
+    let id = hex::encode(cluster.access().topology().await.unwrap().cluster_id);
+    let folder = cluster.kill_all();
+    crate::losses::remove(&folder.join(format!("backups/{id}/log/2")));
+    let error = refused(&folder, &["backup", "download", "--before", &entry]).await;
+    assert!(error.contains("had 2 shards"), "{error}");
+    std::fs::create_dir(folder.join("backups/another")).unwrap();
+    let from = format!("file://{}/backups", folder.display());
+    let error = refused(&folder, &["backup", "download", "--from", &from]).await;
+    assert!(error.contains("several clusters"), "{error}");
+}

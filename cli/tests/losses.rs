@@ -49,7 +49,7 @@ pub(crate) fn remove(folder: &std::path::Path) {
 }
 
 /// The disks of these processes are replaced by empty ones.
-fn lose_disks(cluster: &Cluster, names: &[String]) {
+pub(crate) fn lose_disks(cluster: &Cluster, names: &[String]) {
     for name in names {
         // So that nothing is written meanwhile, and nobody starts it again.
         cluster.signal(name, Signal::STOP).unwrap();

@@ -93,6 +93,26 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk"
+      - alert: HoldfastBackupOverdue
+        expr: time() - max(holdfast_backup_last_success_timestamp_seconds > 0) > 26 * 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "the last backup is more than 26 hours old"
+      - alert: HoldfastLogNotArchived
+        expr: time() - max(holdfast_backup_restorable_until_timestamp_seconds > 0) > 900
+        labels: { severity: ticket }
+        annotations:
+          summary: "the archived log ends more than 15 minutes ago"
+      - alert: HoldfastDrillOverdue
+        expr: time() - max(holdfast_backup_last_verified_timestamp_seconds > 0) > 8 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "no backup was drilled for more than 8 days"
+      - alert: HoldfastBackupDamaged
+        expr: max(holdfast_backup_damaged) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "the last drill failed: see holdfast status"
       - alert: HoldfastWrongClock
         expr: abs(holdfast_clock_ahead_seconds) > 0.5
         for: 1m

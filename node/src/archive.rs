@@ -29,11 +29,12 @@ const ENOUGH: Duration = Duration::from_secs(10);
 
 type Place = (LogIndex, Term);
 
-/// Carries out an order.
+/// Carries out an order in a cluster of so many shards.
 pub(crate) async fn archive(
     backups: &Backups,
     node: &Arc<NodeShared>,
     handle: ShardHandle,
+    shards: u32,
     request: v1::ArchiveLogRequest,
 ) -> Result<v1::ArchiveLogReply, Status> {
     let (index, term) = (request.archived_index, request.archived_term);
@@ -48,7 +49,9 @@ pub(crate) async fn archive(
         let store = Store::open(&config)?;
         let keys = KeyRing::load(&config.key_file)?;
         let cluster_id = to_hex(&node.cluster_id);
-        Archiver { node: Arc::clone(node), handle, store, keys, cluster_id }.run(&request).await
+        Archiver { node: Arc::clone(node), handle, store, keys, cluster_id, shards }
+            .run(&request)
+            .await
     };
     archived.await.map_err(|error: anyhow::Error| Failure::from(error).into())
 }
@@ -59,6 +62,7 @@ struct Archiver {
     store: Store,
     keys: KeyRing,
     cluster_id: String,
+    shards: u32,
 }
 
 /// What follows on the archive.
@@ -70,9 +74,9 @@ struct Next {
 }
 
 /// A piece that is ready to be stored.
-struct Gathered {
-    piece: Piece,
-    content: Vec<u8>,
+pub(crate) struct Gathered {
+    pub(crate) piece: Piece,
+    pub(crate) content: Vec<u8>,
 }
 
 impl Archiver {
@@ -134,7 +138,8 @@ impl Archiver {
         let shared = &self.handle.shared;
         let (shard, ahead_ms) = (shared.shard, shared.clock_ahead_ms());
         let engine = shared.engine.get().context("the replica is being opened")?;
-        let heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
+        let mut heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
+        heading.shards = self.shards;
         let gathered = tokio::task::spawn_blocking(move || {
             let (mut found, end) = (Vec::new(), LogIndex(last.0 + 1));
             reader.entries(shard, LogIndex(before.0.0 + 1), end, PIECE_BYTES, &mut found)?;
@@ -155,7 +160,7 @@ impl Archiver {
 
 /// The entry after which this log goes on where the archive ends, and whether something is missing in between.
 /// `None`: this log does not go that far yet.
-fn follow(
+pub(crate) fn follow(
     shard: ShardId,
     stored: &StoredState,
     reader: &dyn LogReader,
@@ -190,7 +195,7 @@ pub(crate) fn term_at(
     found.first().map(|entry| Term(entry.term))
 }
 
-fn gathered(
+pub(crate) fn gathered(
     heading: &Heading,
     found: &[Entry],
     before: Place,

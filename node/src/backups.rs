@@ -14,7 +14,7 @@ use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::retention::{self, Keep};
 use holdfast_backup::{BackupError, KeyRing, Store, StoreConfig, transfer};
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_engine::{CheckpointSummary, rdb};
+use holdfast_engine::CheckpointSummary;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, random};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
@@ -31,8 +31,6 @@ use tonic::Status;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Ten steps behind everything else.
-const VERIFY_NICE: i32 = 10;
 /// A primary without reads has no lease; it gets one within a few ticks.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -159,60 +157,6 @@ impl Backups {
         }
         Ok(())
     }
-}
-
-impl Backups {
-    /// Reads a backup as a restore does, to its end. Returns what is wrong with it; an error is about the store.
-    pub(crate) async fn verify(&self, node: &NodeShared, backup: &str) -> Result<String, Status> {
-        let config = self.config()?.clone();
-        let (cluster_id, backup) = (to_hex(&node.cluster_id), backup.to_owned());
-        let (answer, damage) = oneshot::channel();
-        let runtime = tokio::runtime::Handle::current();
-        let reading = move || {
-            // Whatever else runs on this machine goes first.
-            let _ = rustix::process::nice(VERIFY_NICE);
-            // The asker may have given up.
-            let _ = answer.send(read_through(&runtime, &config, &cluster_id, &backup));
-        };
-        let thread = std::thread::Builder::new().name("verify-backup".to_owned());
-        thread.spawn(reading).map_err(|error| Status::internal(error.to_string()))?;
-        let damage = damage.await.map_err(|_| Status::internal("the thread ended by a panic"))?;
-        damage.map_err(|error| Failure::from(anyhow::Error::from(error)).into())
-    }
-}
-
-fn read_through(
-    runtime: &tokio::runtime::Handle,
-    config: &StoreConfig,
-    cluster_id: &str,
-    backup: &str,
-) -> Result<String, BackupError> {
-    let (store, keys) = (Store::open(config)?, KeyRing::load(&config.key_file)?);
-    let manifest = match runtime.block_on(store.manifest(cluster_id, backup)) {
-        Err(error @ (BackupError::Missing(_) | BackupError::Damaged { .. })) => {
-            return Ok(error.to_string());
-        }
-        manifest => manifest?,
-    };
-    for part in &manifest.shards {
-        let name = manifest.object_name(part);
-        let object = match runtime.block_on(transfer::open(&store, &keys, &name)) {
-            Err(error @ BackupError::Missing(_)) => return Ok(error.to_string()),
-            object => object?,
-        };
-        match rdb::count_keys(object) {
-            Ok(keys) if keys == part.keys => {}
-            Ok(keys) => return Ok(format!("{name} has {keys} keys, not {}", part.keys)),
-            // The reason has the name already, and may be the store's: that says nothing about the backup.
-            Err(rdb::Error::Io(error)) => match error.downcast::<BackupError>() {
-                Ok(error @ BackupError::Store { .. }) => return Err(error),
-                Ok(error) => return Ok(error.to_string()),
-                Err(error) => return Ok(format!("{name}: {error}")),
-            },
-            Err(error) => return Ok(format!("{name}: {error}")),
-        }
-    }
-    Ok(String::new())
 }
 
 async fn prune(

@@ -45,6 +45,7 @@ pub(crate) struct Control {
     pub(crate) data: Arc<DataDir>,
     pub(crate) events: UnboundedSender<HostEvent>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 
 impl Control {
@@ -144,7 +145,10 @@ impl NodeControl for Control {
         self.check(&request.secret)?;
         let handle = self.node.shards.get(ShardId(request.shard));
         let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
-        archive::archive(&self.backups, &self.node, handle, request).await.map(Response::new)
+        let shards = self.topology.borrow().shards.len() as u32;
+        archive::archive(&self.backups, &self.node, handle, shards, request)
+            .await
+            .map(Response::new)
     }
 
     async fn store_shard(

@@ -21,7 +21,7 @@
 //! In reading order: [`config`] and `identity`; `link_server` and `links` (the proxies' side);
 //! `consensus_loop` (all replicas), `log_writer`; `executor` (engine, reads, duties, checkpoints);
 //! `mark`, `page` and `watchdog` (what a process was doing when it ended);
-//! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups` and `archive`; `heartbeat`, `control`,
+//! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups`, `archive`, `drill` and `restore`; `heartbeat`, `control`,
 //! `metrics`; `node`
 //! puts it together. `messages`, `records`, `mailbox`, `shared` and `shard_shared` are what the threads have in common.
 //!
@@ -40,6 +40,7 @@ pub mod config;
 mod consensus_loop;
 mod control;
 mod core;
+mod drill;
 mod executor;
 mod footprint;
 mod heartbeat;
@@ -59,6 +60,7 @@ mod open;
 mod page;
 mod pull;
 mod records;
+mod restore;
 mod script_kill;
 mod shard_shared;
 mod shared;

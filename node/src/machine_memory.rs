@@ -31,6 +31,18 @@ pub(crate) fn available() -> Option<MachineMemory> {
     })
 }
 
+/// How much more this process could take now. `None`: not known.
+pub(crate) fn unused() -> Option<u64> {
+    let bytes = |file: &str, name: &str| {
+        let text = fs::read_to_string(file).ok()?;
+        let kibibytes =
+            text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
+        Some(kibibytes.parse::<u64>().ok()? * 1024)
+    };
+    let below_limit = available()?.bytes.saturating_sub(bytes("/proc/self/status", "VmRSS:")?);
+    Some(below_limit.min(bytes("/proc/meminfo", "MemAvailable:")?))
+}
+
 /// Limits of the groups that `/proc/self/cgroup` names and of those around them, each with its directory.
 fn limits(groups: &str, root: &Path) -> Vec<(u64, PathBuf)> {
     let mut limits = Vec::new();

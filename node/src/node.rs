@@ -427,10 +427,11 @@ impl Starter {
             disk: Arc::new(DataDisk {
                 data: Arc::clone(&self.data),
                 log: log.handle(),
+                backups: Arc::clone(&self.backups),
                 began: std::time::Instant::now(),
             }),
             hosting: Hosting::new(self.shared.node, stored),
-            topology: cluster.topology,
+            topology: cluster.topology.clone(),
             sentinels: cluster.sentinels,
             events: events.clone(),
             executors: BTreeMap::new(),
@@ -445,6 +446,7 @@ impl Starter {
             data: Arc::clone(&self.data),
             events,
             backups: Arc::clone(&self.backups),
+            topology: cluster.topology,
         };
         self.serve(control)?;
         let Self { shared, data, control, threads, .. } = self;

@@ -1,5 +1,6 @@
 //! Opening a replica from what is on disk: the checkpoint that the log records, and the log.
 
+use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
 use crate::consensus_loop::{TICK, recovery_of};
@@ -10,6 +11,7 @@ use crate::loads::{Advice, Loads};
 use crate::mailbox::Mailbox;
 use crate::mark::Life;
 use crate::messages::{GroupParts, ShardHandle};
+use crate::restore::{self, Restored};
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -19,6 +21,7 @@ use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
+use holdfast_platform::config_file::to_hex;
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
@@ -52,6 +55,11 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
 
+    /// Makes a checkpoint of what the store of backups has of a shard.
+    fn restore(&self, _cluster_id: &str, _shard: &v1::ShardInfo) -> anyhow::Result<Restored> {
+        anyhow::bail!("there is no store of backups")
+    }
+
     /// Removes everything of a replica.
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()>;
 
@@ -63,6 +71,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
 pub(crate) struct DataDisk {
     pub(crate) data: Arc<DataDir>,
     pub(crate) log: LogWriterHandle,
+    pub(crate) backups: Arc<Backups>,
     /// When this process began.
     pub(crate) began: Instant,
 }
@@ -106,6 +115,10 @@ impl ReplicaDisk for DataDisk {
             }
             Advice::LoadIn(left) => Err(Later { shard, seconds: left.as_secs() + 1 }.into()),
         }
+    }
+
+    fn restore(&self, cluster_id: &str, shard: &v1::ShardInfo) -> anyhow::Result<Restored> {
+        restore::run(self.backups.config()?, cluster_id, shard, &self.folder(ShardId(shard.id)))
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
@@ -179,6 +192,8 @@ pub(crate) fn open(
 ) -> Result<Opened, OpenError> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
     let engine_config = engine_config(&node.cluster_id, shard, &what.spec);
+    restore_if_due(node, disk, what)
+        .with_context(|| format!("{shard}: restore it from its backups"))?;
     let found = find(disk, shard, &what.replica, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, ..replica_config(what, seed) };
     config.log_tail_bytes = node.room.at_most(config.log_tail_bytes, LOG_TAIL_DISK_PART);
@@ -206,6 +221,30 @@ pub(crate) fn open(
     let persistence = what.spec.persistence();
     let parts = GroupParts { replica, handle: handle.clone(), seed, persistence };
     Ok(Opened { handle, executor, parts })
+}
+
+/// Gives a replica that goes on from no other one's data those of the backups, once.
+fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> {
+    let Some(origin) = what.replica.origin.filter(|origin| origin.raft_id == 0) else {
+        return Ok(());
+    };
+    let (shard, raft_id) = (what.shard(), what.raft_id());
+    match disk.load_log(shard)?.0 {
+        Some(stored) if stored.raft_id >= raft_id => return Ok(()),
+        Some(_) => disk.destroy(shard)?,
+        // It has run before, and made promises under this id.
+        None if !matches!(disk.decide(shard, raft_id, None), Decision::Fresh) => return Ok(()),
+        None => {}
+    }
+    let Restored { index, term, last_term } =
+        disk.restore(&to_hex(&node.cluster_id), &what.info)?;
+    tracing::warn!(%shard, %index, "the shard goes on from its backups");
+    let mut state = StoredState::founding(raft_id, &[raft_id]);
+    (state.checkpoint.index, state.checkpoint.term) = (index, term);
+    (state.hard_state.commit, state.hard_state.term) = (index, last_term);
+    let mut write = state.refounded(shard, raft_id, Term(origin.term));
+    write.reset = write.checkpoint.take();
+    disk.write_log(write)
 }
 
 fn find(

@@ -4,6 +4,8 @@
 //! Each part that has a thread of its own in the product takes turns when the simulation says so
 //! ([`SimNode::turn`]); what it wants from the world is gathered and taken by the simulation.
 
+mod archive;
+
 use crate::checkpoint_disk::{CheckpointDisk, Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::cluster_clock::ClusterClock;

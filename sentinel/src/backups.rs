@@ -78,10 +78,15 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     });
 }
 
-/// Has a node read the last backup through, if it is time for that.
+/// Has a node drill the last backup, if it is time for that.
 fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBool>) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
     let Some(backup) = group.metadata.backups().unverified(now_ms) else { return };
+    // A drill needs the log up to the backup.
+    let (log_until_ms, log_trouble) = sentinel.archivist().status();
+    if log_trouble.is_empty() && (1..backup.ended_ms).contains(&log_until_ms) {
+        return;
+    }
     let Some(node) = reader(sentinel, &group.topology) else { return };
     if verifying.swap(true, Ordering::Relaxed) {
         return;

@@ -58,11 +58,11 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     let help = "When a backup was last read through; 0: never.";
     page.gauge("holdfast_backup_last_verified_timestamp_seconds", help)
         .is(format_args!("{:.3}", backups.verified_ms() as f64 / 1e3));
-    if until_ms > 0 {
-        let help = "Up to when the archived log leads; only on the leader.";
-        page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
-            .is(format_args!("{:.3}", until_ms as f64 / 1e3));
-    }
+    let help = "Whether the last drill found a backup damaged.";
+    page.gauge("holdfast_backup_damaged", help).is(u8::from(backups.is_damaged()));
+    let help = "Up to when the archived log leads; 0: not known here, as on all but the leader.";
+    page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
+        .is(format_args!("{:.3}", until_ms as f64 / 1e3));
     write_view(&mut page, view, &topology.shards);
     write_copies(&mut page, view, &observer.copies());
     page.finish()

@@ -1,6 +1,8 @@
 //! Pieces of a shard's archived log, and in which order they are read. Their names say everything that is needed
 //! for that.
 
+use super::GENESIS;
+use crate::ShardPart;
 use serde::{Deserialize, Serialize};
 
 const SUFFIX: &str = ".log.zst.enc";
@@ -43,7 +45,7 @@ impl Piece {
         let [first, last, before, term, from_ms, until_ms] = numbers[..] else { return None };
         let sets_aside = plain.is_some();
         let piece = Self { first, last, before, term, from_ms, until_ms, sets_aside };
-        (first <= last).then_some(piece)
+        (1..=last).contains(&first).then_some(piece)
     }
 }
 
@@ -104,6 +106,12 @@ impl ShardLog {
             term = (part.last == part.piece.last).then_some(part.piece.term);
         }
         chain
+    }
+
+    /// The same after a checkpoint, or from the shard's beginning.
+    pub fn after_checkpoint(&self, checkpoint: Option<&ShardPart>) -> Vec<Part> {
+        let (index, term) = checkpoint.map_or(GENESIS, |part| (part.index, part.term));
+        self.after(index, Some(term).filter(|term| *term > 0))
     }
 
     /// Index and term of the last entry; `None`: nothing is archived.

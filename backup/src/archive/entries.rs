@@ -23,11 +23,14 @@ pub struct Heading {
     pub hash_seed: u64,
     /// How far the clock is ahead of the entries' time.
     pub clock_ahead_ms: i64,
+    /// How many shards the cluster had; 0: not known.
+    #[serde(default)]
+    pub shards: u32,
 }
 
 impl Heading {
     pub fn new(shard: u32, databases: u16, hash_seed: u64, clock_ahead_ms: i64) -> Self {
-        Self { format: FORMAT, shard, databases, hash_seed, clock_ahead_ms }
+        Self { format: FORMAT, shard, databases, hash_seed, clock_ahead_ms, shards: 0 }
     }
 
     /// Begins a piece.

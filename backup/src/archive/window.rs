@@ -43,8 +43,7 @@ fn of_backup(backup: &Manifest, logs: &BTreeMap<u32, ShardLog>) -> Base {
     let (mut log, mut until_ms) = (BTreeMap::new(), u64::MAX);
     for part in &backup.shards {
         let archived = logs.get(&part.shard).unwrap_or(&none);
-        let term = Some(part.term).filter(|term| *term > 0);
-        let chain = archived.after(part.index, term);
+        let chain = archived.after_checkpoint(Some(part));
         until_ms = until_ms.min(archived.until_ms(&chain, part.index, part.time_ms));
         log.insert(part.shard, chain);
     }

@@ -163,6 +163,20 @@ impl Store {
         Ok(manifest)
     }
 
+    /// The backups that are finished and understood, oldest first.
+    pub async fn manifests(&self, cluster_id: &str) -> Result<Vec<Manifest>, BackupError> {
+        let mut manifests = Vec::new();
+        for id in self.backups(cluster_id).await? {
+            match self.manifest(cluster_id, &id).await {
+                Ok(manifest) => manifests.push(manifest),
+                Err(BackupError::Missing(_) | BackupError::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        manifests.sort_by_key(|manifest| manifest.begun_ms);
+        Ok(manifests)
+    }
+
     /// The shards whose log is archived.
     pub async fn log_shards(&self, cluster_id: &str) -> Result<Vec<u32>, BackupError> {
         let names = self.folders(&archive::logs_folder(cluster_id)).await?;

@@ -107,10 +107,9 @@ async fn load_files(
     );
     let target = Arc::new(Target::of(cluster).await?);
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    fill::begin(&target, &format!("files {}", names.join(" "))).await?;
     let begun = Instant::now();
-    file::load(files, &target, 0).await?;
-    fill::end(&target).await?;
+    fill::run(&target, &format!("files {}", names.join(" ")), file::load(files, &target, 0))
+        .await?;
     let seconds = begun.elapsed().as_secs_f64();
     if cluster.json {
         let value = serde_json::json!({

@@ -95,6 +95,7 @@ pub(crate) enum OperatorCommand {
     /// Make backups; show, copy and delete those in the store.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    Snapshot(backup::snapshot::SnapshotArgs),
     Restore(restore::RestoreArgs),
     Import(Box<import::ImportArgs>),
     Compare(import::CompareArgs),
@@ -136,6 +137,7 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Report(args) => report::run(args, cluster).await,
             OperatorCommand::Colocation(command) => colocation::run(command, cluster).await,
             OperatorCommand::Backup(command) => backup::run(command, cluster).await,
+            OperatorCommand::Snapshot(args) => backup::snapshot::run(args, cluster).await,
             OperatorCommand::Restore(args) => restore::run(args, cluster).await,
             OperatorCommand::Import(args) => import::run(args, cluster).await,
             OperatorCommand::Compare(args) => import::compare(args, cluster).await,

@@ -4,7 +4,7 @@ use super::node::print;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_proto::parameters::Kind;
+use holdfast_proto::parameters::{ClusterSettings, Kind};
 use holdfast_proto::v1::{ClusterSpec, NodeHealth, PersistenceMode, SetPlanRequest, StatusReply};
 use holdfast_sentinel::core::metadata::copies::mode_name;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ enum PlanCommand {
 #[group(required = true, multiple = true)]
 struct What {
     /// hobbyist and startup: one copy; business: two, of which either goes on when the other is away; premium:
-    /// three.
+    /// three. They keep daily backups for 0, 1, 3 and 13 days.
     #[arg(conflicts_with = "copies")]
     name: Option<Name>,
     /// Copies of each shard, on as many nodes: 1, 2, 3 or 5.
@@ -49,6 +49,28 @@ enum Name {
 }
 
 impl Name {
+    /// The settings that give a cluster this plan's backups.
+    fn backups(self, spec: &ClusterSpec) -> Vec<(&'static str, String)> {
+        let days = match self {
+            Self::Hobbyist => {
+                return vec![
+                    ("backup-schedule", String::new()),
+                    ("backup-log-interval", "0".to_owned()),
+                ];
+            }
+            Self::Startup => 1,
+            Self::Business => 3,
+            Self::Premium => 13,
+        };
+        let mut settings = vec![("backup-keep-days", days.to_string())];
+        if spec.settings.get("backup-schedule").is_some_and(String::is_empty) {
+            let default = ClusterSettings::default();
+            settings.push(("backup-schedule", default.backup_schedule.to_string()));
+            settings.push(("backup-log-interval", default.backup_log_interval.to_string()));
+        }
+        settings
+    }
+
     fn copies(self) -> u32 {
         match self {
             Self::Hobbyist | Self::Startup => 1,
@@ -98,10 +120,20 @@ pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Resul
         dry_run: args.dry_run,
         ..SetPlanRequest::default()
     };
-    let reply = access.client().set_plan(wanted).await?;
+    let backups = match name {
+        Some(name) => name.backups(&super::parameters::present(cluster).await?),
+        None => Vec::new(),
+    };
+    let mut reply = access.client().set_plan(wanted).await?;
+    reply.steps.extend(backups.iter().map(|(name, value)| format!("{name} becomes {value:?}")));
     print(cluster, &reply.steps, &reply.obstacles);
     if !reply.obstacles.is_empty() {
         bail!("everything stays as it is");
+    }
+    if !args.dry_run && !backups.is_empty() {
+        access
+            .set_settings(backups.into_iter().map(|(name, value)| (name.to_owned(), value)))
+            .await?;
     }
     match persistence.filter(|_| !args.dry_run) {
         Some(mode) => wait_for_mode(&access, mode).await,

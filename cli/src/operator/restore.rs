@@ -61,7 +61,7 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         );
     }
     if !cluster.json {
-        say!("restoring {}: from {}", state.name, state.way());
+        say!("restoring {}: from {}; roughly {}", state.name, state.way(), state.duration());
     }
     let begun = Instant::now();
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
@@ -114,10 +114,10 @@ impl Filling<'_> {
         if self.args.replace.is_some() {
             return self.replace(source, state).await;
         }
-        fill::begin(&self.target, &state.identity()).await?;
-        let keys = self.load(source, state, None).await?;
-        fill::end(&self.target).await?;
-        Ok(keys)
+        if let Some(backup) = state.backup().filter(|_| state.is_backup()) {
+            fill::check_room(&self.target, backup.bytes()).await?;
+        }
+        fill::run(&self.target, &state.identity(), self.load(source, state, None)).await
     }
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
@@ -126,11 +126,14 @@ impl Filling<'_> {
         ensure!(!path.exists(), "{} exists already", path.display());
         let file = Temporary(path);
         download::to_file(source, state, &file.0).await?;
+        fill::check_room(&self.target, file.0.metadata()?.len()).await?;
         let former = create::make(self.cluster).await.context("back up what is there now")?;
         eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
         self.target.call(&["FLUSHALL"]).await?;
+        self.target.call(&["FUNCTION", "FLUSH"]).await?;
         fill::begin_anew(&self.target, &state.identity()).await?;
-        let keys = self.load(source, state, Some(&file.0)).await;
+        let keys =
+            fill::without_eviction(&self.target, self.load(source, state, Some(&file.0))).await;
         let keys = keys.with_context(|| {
             format!("the cluster is filled in part only; backup {} has what it had", former.id)
         })?;

@@ -5,7 +5,7 @@ use crate::output::say;
 use anyhow::{Context, bail};
 use comfy_table::Table;
 use holdfast_platform::config_file::to_hex;
-use holdfast_proto::v1::{BackupStatus, NodeDuty, NodeInfo, NodeStatus, StatusReply, Topology};
+use holdfast_proto::v1::{NodeDuty, NodeInfo, NodeStatus, StatusReply, Topology};
 use holdfast_sentinel::reports::condition::{self, Condition, Report};
 use holdfast_sentinel::reports::{
     self, health_text, names, replica_status, role_text, sentinel_state, slots_text,
@@ -64,7 +64,9 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
     say!("{}\n", proxies_table(status, topology));
     say!("{}\n", sentinels_table(status, topology));
     if let Some(backups) = &status.backups {
-        say!("last backup: {}\n", backup_text(backups, now_ms()));
+        let [backup, drill] =
+            [backups.last_ms, backups.verified_ms].map(|ms| age_text(ms, now_ms()));
+        say!("last backup: {backup}; last drill: {drill}\n");
     }
     say!("internal TLS: {}\n", reports::certificates::summary(&status.certificates));
     say!("cluster {}, version {}", to_hex(&topology.cluster_id), topology.version);
@@ -75,10 +77,10 @@ fn now_ms() -> u64 {
     now.as_millis() as u64
 }
 
-fn backup_text(backups: &BackupStatus, now_ms: u64) -> String {
-    let minutes = now_ms.saturating_sub(backups.last_ms) / 60_000;
+fn age_text(then_ms: u64, now_ms: u64) -> String {
+    let minutes = now_ms.saturating_sub(then_ms) / 60_000;
     match minutes {
-        _ if backups.last_ms == 0 => "none yet".to_owned(),
+        _ if then_ms == 0 => "none yet".to_owned(),
         0..120 => format!("{minutes} minutes ago"),
         120..2880 => format!("{} hours ago", minutes / 60),
         _ => format!("{} days ago", minutes / 1440),

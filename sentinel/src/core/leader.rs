@@ -304,6 +304,11 @@ impl Leader {
         }
         self.retire_proxies(now, config.proxy_silence_max, topology, out);
         self.forget_gone(now, topology, out);
+        for restore in
+            topology.shards.iter().filter_map(|shard| super::refounding::restore(view, shard))
+        {
+            self.propose(now, Command::RefoundShard(restore), out);
+        }
         for (shard, lost, node) in replicas_of_gone(view) {
             let reason = format!("node {} is gone", lost.node);
             self.replace(now, view, shard, RaftId(lost.raft_id), node, reason, out);

@@ -10,7 +10,9 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 
 use super::metadata::command::RefoundShard;
+use super::metadata::copies::places;
 use super::observer::NodeOrder;
+use super::sites;
 use super::view::{ClusterView, quorum};
 
 /// What an operator is shown. `lost` are replicas that have reported to have lost their data.
@@ -76,6 +78,22 @@ pub fn command(view: &ClusterView, shard: &v1::ShardInfo, from: v1::ShardCopy) -
     let (id, expected_epoch) = (shard.id, shard.epoch);
     let term = statuses(view, ShardId(id)).map(|status| status.term).fold(shard.term, u64::max);
     RefoundShard { shard: id, expected_epoch, from: Some(from), term }
+}
+
+/// The order to restore a shard from its backups, if its only copy is gone for good. A node that is merely away is
+/// waited for: it has writes that are not archived.
+pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard> {
+    let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
+    let is_gone = |replica: &v1::ReplicaInfo| {
+        node(replica.node()).is_none_or(|node| node.heartbeat_addr.is_empty())
+    };
+    if places(shard).count() != 1 || !shard.replicas.iter().all(is_gone) {
+        return None;
+    }
+    let heir = node(sites::choose(view, shard, None).ok()?).filter(|node| node.stores_backups)?;
+    // How far the backups go is for the node to find out; any log reaches this far.
+    let from = v1::ShardCopy { node: heir.id, last_term: 1, last_index: 1, ..Default::default() };
+    Some(command(view, shard, from))
 }
 
 /// The order was carried out already: whoever gives it has lost the answer, and asks again.

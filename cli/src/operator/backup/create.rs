@@ -1,9 +1,10 @@
 //! `holdfast backup create`: asks the sentinels for a backup and waits for it.
 
+use super::source::{Source, StoreArgs};
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use crate::progress;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use holdfast_platform::random;
 use holdfast_proto::v1::{Backup, BackupsReply};
 use indicatif::{HumanBytes, HumanCount};
@@ -13,7 +14,29 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The work goes on without whoever waits for it; this is only about asking.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
+#[derive(clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Refuse if so many backups that were asked for are in the store: nothing removes those by itself.
+    #[arg(long, value_name = "COUNT", default_value_t = 30)]
+    limit: usize,
+}
+
+impl CreateArgs {
+    pub(super) async fn check_limit(&self, cluster: &ClusterArgs) -> anyhow::Result<()> {
+        // Only the nodes need to reach the store.
+        let Ok(source) = Source::open(&StoreArgs::default(), cluster) else { return Ok(()) };
+        let backups = source.store.manifests(&cluster.file()?.cluster_id).await.unwrap_or_default();
+        let count = backups.iter().filter(|backup| !backup.scheduled).count();
+        ensure!(
+            count < self.limit,
+            "the store has {count} manual backups: delete one, or raise --limit"
+        );
+        Ok(())
+    }
+}
+
+pub(super) async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    args.check_limit(cluster).await?;
     report(&make(cluster).await?, cluster);
     Ok(())
 }

@@ -2,9 +2,11 @@
 
 use super::source::StoreArgs;
 use crate::cluster::ClusterArgs;
+use crate::deployment::files::{random_hex, write_secret};
 use crate::output::say;
 use anyhow::Context;
 use holdfast_backup::KeyRing;
+use std::os::unix::fs::{MetadataExt as _, chown};
 
 pub(super) fn export(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let path = store.config(cluster)?.key_file;
@@ -18,6 +20,27 @@ pub(super) fn export(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result
     }
     say!("# backup keys of Holdfast, the first one ({}) encrypts", ring.current().id());
     keys.iter().for_each(|key| say!("{key}"));
+    Ok(())
+}
+
+pub(super) fn rotate(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let path = store.config(cluster)?.key_file;
+    KeyRing::load(&path)?;
+    let (path, owner) = (path.canonicalize()?, path.metadata()?);
+    let text = format!("{}\n{}", random_hex::<32>(), std::fs::read_to_string(&path)?);
+    write_secret(&path, text.as_bytes())?;
+    // Nodes may run as another user than the operator.
+    chown(&path, Some(owner.uid()), Some(owner.gid()))?;
+    std::fs::set_permissions(&path, owner.permissions())?;
+    let id = KeyRing::load(&path)?.current().id();
+    if cluster.json {
+        say!("{}", serde_json::json!({ "current": id, "file": path }));
+    } else {
+        say!("key {id} is the first in {} now", path.display());
+        say!(
+            "export the keys again, and copy the file to each node that has its own; none needs a restart"
+        );
+    }
     Ok(())
 }
 

@@ -5,9 +5,11 @@ pub(super) mod download;
 mod key;
 mod list;
 mod log;
+mod mistake;
 mod past;
 mod record;
 mod schedule;
+pub(super) mod snapshot;
 pub(super) mod source;
 pub(super) mod state;
 mod time;
@@ -21,7 +23,7 @@ use std::path::PathBuf;
 #[derive(clap::Subcommand)]
 pub(crate) enum BackupCommand {
     /// Store the state of all shards as it is now.
-    Create,
+    Create(create::CreateArgs),
     /// Show the backups in the store.
     List(StoreArgs),
     /// Show what a backup consists of.
@@ -51,6 +53,13 @@ pub(crate) enum BackupCommand {
         backup: Option<String>,
         #[command(flatten)]
         moment: MomentArgs,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
+    /// Restore a backup into memory, then the one before it with the log between them, and compare the two.
+    Drill {
+        /// Which one [default: the newest].
+        backup: Option<String>,
         #[command(flatten)]
         store: StoreArgs,
     },
@@ -90,11 +99,13 @@ pub(crate) enum BackupCommand {
 pub(crate) enum KeyCommand {
     /// Print the keys: without them no backup can be read. Keep them where the cluster is not.
     Export(StoreArgs),
+    /// Make a new key, which encrypts from now on. The former ones stay in the file and decrypt.
+    Rotate(StoreArgs),
 }
 
 pub(super) async fn run(command: &BackupCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
-        BackupCommand::Create => create::run(cluster).await,
+        BackupCommand::Create(args) => create::run(args, cluster).await,
         BackupCommand::List(store) => list::list(&Source::open(store, cluster)?, cluster).await,
         BackupCommand::Show { backup, store } => {
             let source = Source::open(store, cluster)?;
@@ -109,6 +120,9 @@ pub(super) async fn run(command: &BackupCommand, cluster: &ClusterArgs) -> anyho
             let source = Source::open(store, cluster)?;
             let state = State::find(&source, backup.as_deref(), moment).await?;
             verify::verify(source, state, cluster).await
+        }
+        BackupCommand::Drill { backup, store } => {
+            verify::drill(&Source::open(store, cluster)?, backup.as_deref(), cluster).await
         }
         BackupCommand::Check(store) => verify::check(&Source::open(store, cluster)?, cluster).await,
         BackupCommand::Log(args) => log::run(args, cluster).await,
@@ -126,5 +140,6 @@ pub(super) async fn run(command: &BackupCommand, cluster: &ClusterArgs) -> anyho
         }
         BackupCommand::Schedule(args) => schedule::run(args, cluster).await,
         BackupCommand::Key(KeyCommand::Export(store)) => key::export(store, cluster),
+        BackupCommand::Key(KeyCommand::Rotate(store)) => key::rotate(store, cluster),
     }
 }

@@ -2,13 +2,12 @@
 
 use super::source::Source;
 use super::time::ZoneArgs;
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use holdfast_backup::archive::window::{base_for, bases, nearest, spans};
-use holdfast_backup::archive::{Base, Entry, EntryReader, Heading, Part, ShardLog, Span, folder};
-use holdfast_backup::{BackupError, KeyRing, transfer};
+use holdfast_backup::archive::{Base, Entry, Heading, Part, ShardLog, Span};
+use holdfast_backup::rebuild::ShardArchive;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tokio::runtime::Handle;
 
 /// What has just happened is archived within a minute, if nothing else is set.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(180);
@@ -39,8 +38,7 @@ impl Past {
         for shard in source.store.log_shards(cluster_id).await? {
             logs.insert(shard, source.store.log(cluster_id, shard).await?);
         }
-        let backups = source.all().await?.into_iter().filter_map(|(_, _, manifest)| manifest);
-        let backups: Vec<_> = backups.collect();
+        let backups = source.store.manifests(cluster_id).await?;
         Ok(Self { cluster_id: cluster_id.clone(), bases: bases(&backups, &logs), logs })
     }
 
@@ -98,33 +96,8 @@ impl Source {
         cluster_id: &str,
         shard: u32,
         parts: &[Part],
-        mut take: impl FnMut(&Heading, Entry) -> anyhow::Result<bool>,
+        take: impl FnMut(&Heading, Entry) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
-        let keys = KeyRing::load(&self.key_file)?;
-        let mut last: Option<(u64, u64)> = None;
-        for part in parts {
-            let name = format!("{}/{}", folder(cluster_id, shard), part.piece.name());
-            let opened = Handle::current().block_on(transfer::open(&self.store, &keys, &name));
-            let opened = opened.map_err(|error| match error {
-                BackupError::Missing(_) => anyhow!("{name} was removed meanwhile: try again"),
-                error => error.into(),
-            })?;
-            let mut reader = EntryReader::open(opened).with_context(|| name.clone())?;
-            let heading = reader.heading();
-            let before = (part.piece.first - 1, part.piece.before);
-            ensure!(
-                last.is_none_or(|last| last.0 != before.0 || last == before),
-                "{name} does not follow on what is archived before it"
-            );
-            while let Some(entry) = reader.next_entry().with_context(|| name.clone())? {
-                if (part.first..=part.last).contains(&entry.index) {
-                    last = Some((entry.index, entry.term));
-                    if !take(&heading, entry)? {
-                        return Ok(());
-                    }
-                }
-            }
-        }
-        Ok(())
+        ShardArchive { objects: &self.vault()?, cluster_id, shard }.read_log(parts, take)
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterArgs;
 use anyhow::{Context, anyhow, bail, ensure};
+use holdfast_backup::rebuild::Vault;
 use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, retention, transfer};
 use holdfast_engine::rdb::{self, FileItem, FileReader};
 use indicatif::ProgressBar;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 use tokio::runtime::Handle;
 
 /// Which store to use.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct StoreArgs {
     /// Where the backups are: `file:///folder` or `s3://bucket/prefix` [default: the cluster's store].
     #[arg(long, value_name = "URL")]
@@ -60,6 +61,15 @@ impl Source {
         Ok(Self { store: Store::open(&config)?, key_file: config.key_file, cluster_id })
     }
 
+    /// For a thread that may block.
+    pub(super) fn vault(&self) -> anyhow::Result<Vault> {
+        Ok(Vault {
+            store: self.store.clone(),
+            keys: KeyRing::load(&self.key_file)?,
+            runtime: Handle::current(),
+        })
+    }
+
     /// The clusters whose backups are meant.
     pub(super) async fn clusters(&self) -> anyhow::Result<Vec<String>> {
         match &self.cluster_id {
@@ -89,6 +99,12 @@ impl Source {
     pub(crate) async fn find(&self, name: Option<&str>) -> anyhow::Result<Manifest> {
         let url = self.store.url();
         let Some(name) = name else {
+            let clusters = self.clusters().await?;
+            ensure!(
+                clusters.len() <= 1,
+                "{url} has several clusters; name one with --of: {}",
+                clusters.join(", ")
+            );
             let finished = self.all().await?.into_iter().filter_map(|(_, _, manifest)| manifest);
             let newest = finished.max_by_key(|manifest| manifest.begun_ms);
             return newest.with_context(|| format!("there is no finished backup in {url}"));

@@ -1,4 +1,4 @@
-//! `holdfast backup check` and `verify`: whether what is stored can be restored.
+//! `holdfast backup check`, `verify` and `drill`: whether what is stored can be restored.
 
 use super::source::Source;
 use super::state::State;
@@ -6,6 +6,7 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_backup::Manifest;
+use holdfast_backup::drill::{self, Proof};
 use holdfast_backup::manifest::folder;
 use indicatif::HumanCount;
 use std::collections::BTreeMap;
@@ -23,6 +24,34 @@ pub(super) async fn verify(
         say!("{}", serde_json::json!({ "state": name, "keys": keys, "whole": true }));
     } else {
         say!("{name}: whole, {} keys, from {way}", HumanCount(keys));
+    }
+    Ok(())
+}
+
+pub(super) async fn drill(
+    source: &Source,
+    backup: Option<&str>,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
+    let (backup, vault) = (source.find(backup).await?, source.vault()?);
+    source.check_keys(&backup)?;
+    let id = backup.id.clone();
+    let drilling = move || {
+        backup
+            .shards
+            .iter()
+            .map(|part| drill::run(&vault, &backup, part))
+            .collect::<anyhow::Result<Vec<_>>>()
+    };
+    let proofs = tokio::task::spawn_blocking(drilling).await??;
+    let (shards, compared) =
+        (proofs.len(), proofs.iter().filter(|proof| **proof == Proof::Compared).count());
+    if cluster.json {
+        say!("{}", serde_json::json!({ "id": id, "shards": shards, "compared": compared }));
+    } else {
+        say!(
+            "backup {id}: all {shards} shards load; the archived log reaches {compared} of them, with equal digests"
+        );
     }
     Ok(())
 }

@@ -152,6 +152,11 @@ impl Backups {
         (is_due && self.under_way().is_none()).then_some(last)
     }
 
+    /// What the last drill found.
+    pub fn is_damaged(&self) -> bool {
+        !self.damage.is_empty()
+    }
+
     pub fn verified_ms(&self) -> u64 {
         self.verified_ms
     }

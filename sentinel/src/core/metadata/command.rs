@@ -301,7 +301,7 @@ pub struct RefoundShard {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub expected_epoch: u64,
-    /// The copy that the shard goes on from.
+    /// The copy that the shard goes on from; one without raft id is made of the backups, on that node.
     #[prost(message, optional, tag = "3")]
     pub from: Option<v1::ShardCopy>,
     /// The last term that the shard is known to have reached.

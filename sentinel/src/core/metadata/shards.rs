@@ -198,6 +198,11 @@ impl Metadata {
         let mut last_raft_id = self.last_raft_id;
         let topology = self.topology_mut()?;
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
+        let restores = from.raft_id == 0 && from.node != 0;
+        if restores {
+            shard.replicas = vec![v1::ReplicaInfo { node: from.node, ..Default::default() }];
+            shard.primary_node = 0;
+        }
         let is_it = |r: &v1::ReplicaInfo| r.raft_id == from.raft_id && r.node == from.node;
         if !shard.replicas.iter().any(is_it) {
             let (shard, raft_id) = (command.shard, from.raft_id);
@@ -227,6 +232,14 @@ impl Metadata {
         });
         shard.epoch += 1;
         self.last_raft_id = last_raft_id;
+        if restores {
+            let text = format!(
+                "the only copy of shard {} is gone; node {} restores it from the backups: what was not archived is lost",
+                command.shard, from.node
+            );
+            self.event("shard-restoring", command.shard, from.node, text);
+            return Ok(Outcome::Done);
+        }
         let lost = match from.last_entry_ms {
             0 => "what only the others had is lost".to_owned(),
             ms => format!("writes answered after {} UTC may be lost", date_and_time(ms)),

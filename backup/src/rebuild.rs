@@ -1,0 +1,150 @@
+//! A shard as it was at some entry of its log: its checkpoint in a backup, and the archived log applied to that.
+//! Restores, drills and the simulation all go this way. Everything here blocks.
+
+use crate::archive::{Entry, EntryReader, Heading, Part, folder};
+use crate::{BackupError, KeyRing, Manifest, Store, StoreConfig, transfer};
+use anyhow::{Context, ensure};
+use holdfast_engine::replay::{Record, Replay};
+use holdfast_engine::{Engine, EngineConfig};
+use holdfast_proto::frame::sets_aside;
+use std::io::{self, Read};
+use tokio::runtime::Handle;
+
+/// Where objects are read from.
+pub trait Objects {
+    /// The plain content of one.
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>>;
+}
+
+/// A store with its keys, for a thread that may block.
+pub struct Vault {
+    pub store: Store,
+    pub keys: KeyRing,
+    /// Does the input and output.
+    pub runtime: Handle,
+}
+
+impl Vault {
+    /// To be called within a runtime.
+    pub fn new(config: &StoreConfig) -> Result<Self, BackupError> {
+        Ok(Self {
+            store: Store::open(config)?,
+            keys: KeyRing::load(&config.key_file)?,
+            runtime: Handle::current(),
+        })
+    }
+}
+
+impl Objects for Vault {
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(self.runtime.block_on(transfer::open(&self.store, &self.keys, name))?))
+    }
+}
+
+/// What is stored of one shard.
+pub struct ShardArchive<'a> {
+    pub objects: &'a dyn Objects,
+    pub cluster_id: &'a str,
+    pub shard: u32,
+}
+
+impl ShardArchive<'_> {
+    /// The shard as a backup has it.
+    pub fn load(&self, backup: &Manifest) -> anyhow::Result<Engine> {
+        let part = backup
+            .part(self.shard)
+            .with_context(|| format!("backup {} has no shard {}", backup.id, self.shard))?;
+        let name = backup.object_name(part);
+        let mut object = self.objects.open(&name)?;
+        let engine =
+            Engine::load(EngineConfig::default(), &mut object).with_context(|| name.clone())?;
+        // Only its end says that it was whole.
+        io::copy(&mut object, &mut io::sink()).context(name)?;
+        Ok(engine)
+    }
+
+    /// Applies `parts` to a backup, or to the empty shard, up to the first record that `stop` names by its entry's
+    /// index and moment.
+    pub fn rebuild(
+        &self,
+        backup: Option<&Manifest>,
+        parts: &[Part],
+        mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+    ) -> anyhow::Result<Replay> {
+        let mut replay = Replay::new(match backup {
+            Some(backup) => {
+                self.check_history(backup, parts)?;
+                self.load(backup)?
+            }
+            None => {
+                let Heading { databases, hash_seed, .. } = self.heading(parts)?;
+                Engine::new(EngineConfig { databases, hash_seed, ..EngineConfig::default() })
+            }
+        });
+        // These are read twice: what an entry says about earlier ones must be known when they are applied.
+        let telling: Vec<Part> =
+            parts.iter().filter(|part| part.piece.sets_aside).copied().collect();
+        self.read_log(&telling, |_, entry| {
+            if sets_aside(&entry.data) {
+                replay.look_ahead(&entry.data);
+            }
+            Ok(true)
+        })?;
+        self.read_log(parts, |_, Entry { index, data, .. }| {
+            Ok(!replay.apply(index, &data, |at_ms, record| stop(index, at_ms, record))?)
+        })?;
+        Ok(replay)
+    }
+
+    /// A shard that lost entries goes on with others in their places. Names of pieces tell that only at their ends.
+    fn check_history(&self, backup: &Manifest, parts: &[Part]) -> anyhow::Result<()> {
+        let checkpoint = backup.part(self.shard).filter(|part| part.term > 0);
+        let Some((checkpoint, first)) = checkpoint.zip(parts.first()) else { return Ok(()) };
+        self.read_log(&[Part { first: first.piece.first, last: checkpoint.index, ..*first }], |_, entry| {
+            ensure!(entry.term <= checkpoint.term, "backup {} has writes that shard {} lost afterwards: the log does not follow on it", backup.id, self.shard);
+            Ok(true)
+        })
+    }
+
+    /// Of the first of these parts.
+    pub fn heading(&self, parts: &[Part]) -> anyhow::Result<Heading> {
+        let first = parts
+            .first()
+            .with_context(|| format!("nothing is archived of shard {}", self.shard))?;
+        let name = self.name(first);
+        Ok(EntryReader::open(self.objects.open(&name)?).context(name)?.heading())
+    }
+
+    /// Hands over the entries of some parts of the log, until `take` answers false.
+    pub fn read_log(
+        &self,
+        parts: &[Part],
+        mut take: impl FnMut(&Heading, Entry) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let mut last: Option<(u64, u64)> = None;
+        for part in parts {
+            let name = self.name(part);
+            let mut reader =
+                EntryReader::open(self.objects.open(&name)?).with_context(|| name.clone())?;
+            let heading = reader.heading();
+            let before = (part.piece.first - 1, part.piece.before);
+            ensure!(
+                last.is_none_or(|last| last.0 != before.0 || last == before),
+                "{name} does not follow on what is archived before it"
+            );
+            while let Some(entry) = reader.next_entry().with_context(|| name.clone())? {
+                if (part.first..=part.last).contains(&entry.index) {
+                    last = Some((entry.index, entry.term));
+                    if !take(&heading, entry)? {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn name(&self, part: &Part) -> String {
+        format!("{}/{}", folder(self.cluster_id, self.shard), part.piece.name())
+    }
+}
