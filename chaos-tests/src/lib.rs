@@ -18,6 +18,7 @@ pub mod nemesis;
 pub mod peer;
 pub mod random;
 pub mod report;
+pub mod restore;
 pub mod run;
 pub mod sim;
 pub mod target;

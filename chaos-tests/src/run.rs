@@ -129,14 +129,7 @@ fn judge(
         let file = std::io::BufWriter::new(std::fs::File::create(path)?);
         check::history::write(file, &recording.operations)?;
     }
-    let turns_clocks = options.plan.kinds.iter().any(|kind| {
-        use crate::nemesis::FaultKind;
-        matches!(kind, FaultKind::ClockOffset | FaultKind::ClockRate)
-    });
-    let off = if turns_clocks { options.plan.clock_offset_ms } else { 0 };
-    let limits =
-        Limits { expiry_slack: EXPIRY_SLACK + Duration::from_millis(off), ..Limits::default() };
-    let verdict = check::check(&recording.operations, &limits);
+    let verdict = check::check(&recording.operations, &limits(options));
     let end_ns = end.as_nanos() as u64;
     let mut timeline = report::seconds(&recording.operations, end_ns);
     for (second, count) in held {
@@ -177,6 +170,17 @@ fn judge(
         timeline,
         strict: options.strict,
     })
+}
+
+/// What the checkers allow under the run's faults.
+pub(crate) fn limits(options: &RunOptions) -> Limits {
+    let turns_clocks = options.plan.kinds.iter().any(|kind| {
+        use crate::nemesis::FaultKind;
+        matches!(kind, FaultKind::ClockOffset | FaultKind::ClockRate)
+    });
+    let off = if turns_clocks { options.plan.clock_offset_ms } else { 0 };
+
+    Limits { expiry_slack: EXPIRY_SLACK + Duration::from_millis(off), ..Limits::default() }
 }
 
 /// Whether EVAL works.

@@ -8,6 +8,7 @@ use crate::target::{
     Ability, ClusterEvent, Death, Endpoint, ErrorMeaning, Later, Role, Subject, Target, meaning,
 };
 use anyhow::{Context, bail};
+use holdfast_backup::StoreConfig;
 use holdfast_cli::Authority;
 use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
@@ -43,6 +44,8 @@ pub struct Shape {
     pub internal_tls: bool,
     /// The programs between which upgrades go to and fro.
     pub builds: [String; 2],
+    /// Where its backups go, if anywhere.
+    pub backup: Option<StoreConfig>,
 }
 
 /// A running cluster. Dropped, its processes are killed.
@@ -104,6 +107,9 @@ impl LocalCluster {
                 if shape.internal_tls {
                     value["internal-tls"] = json!(certify(name)?);
                 }
+                if let Some(store) = shape.backup.as_ref().filter(|_| role == "node") {
+                    value["backup"] = json!(store);
+                }
                 std::fs::write(&path, toml::to_string(&value)?)?;
                 processes.add(Spec {
                     name: name.clone(),
@@ -138,7 +144,7 @@ impl LocalCluster {
             dashboards: Vec::new(),
             ca_cert: tls_folder.join("ca.crt"),
             internal_tls: shape.internal_tls.then(|| certify(Authority::OPERATOR)).transpose()?,
-            backup: None,
+            backup: shape.backup.clone(),
         };
         std::fs::write(&access_file, toml::to_string(&file)?)?;
         let by_link_addr = nodes

@@ -28,6 +28,9 @@ pub struct SimArgs {
     /// A minute without faults but with too little CPU time for every process.
     #[arg(long, conflicts_with_all = ["rush", "staged", "messages"])]
     starved: bool,
+    /// With any kind: archive the logs meanwhile, restore random moments, and compare them with the replicas.
+    #[arg(long)]
+    archived: bool,
     /// All machines lose power at once, with what was not synced.
     #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved"])]
     blackout: bool,
@@ -116,7 +119,7 @@ fn misbehave(args: &SimArgs) {
 
 fn one(seed: u64, args: &SimArgs) -> bool {
     misbehave(args);
-    let plan = kind(args).plan(seed);
+    let plan = plan(args, seed);
     if !args.quiet {
         describe(&plan);
     }
@@ -131,6 +134,10 @@ fn one(seed: u64, args: &SimArgs) -> bool {
         print_short(&plan);
     }
     false
+}
+
+fn plan(args: &SimArgs, seed: u64) -> Plan {
+    Plan { archived: args.archived, ..kind(args).plan(seed) }
 }
 
 fn describe(plan: &Plan) {
@@ -158,11 +165,11 @@ fn print_short(plan: &Plan) {
 fn many(args: &SimArgs) -> bool {
     let ((from, to), kind) = (args.seeds, kind(args));
     let limit = args.seconds.map(Duration::from_secs);
-    let found = search(from, to, args.jobs, args.failures, limit, |seed| kind.plan(seed));
+    let found = search(from, to, args.jobs, args.failures, limit, |seed| plan(args, seed));
     for (seed, violation) in &found.failures {
         println!("seed {seed}: {}: {}", violation.invariant, violation.text);
         if !args.no_shorten {
-            print_short(&kind.plan(*seed));
+            print_short(&plan(args, *seed));
         }
         println!("  replay: chaos sim --seed {seed}{}", kind.option());
     }

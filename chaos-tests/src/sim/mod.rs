@@ -11,6 +11,7 @@
 //! into it, `messages` has subscribers, `moves` nodes and copies that come and go, `machine` has disks and clocks, [`oracle`] checks after every step, `search` runs many seeds
 //! and shortens failures, [`cli`] is the subcommand.
 
+mod archive;
 mod bugs;
 pub mod cli;
 mod clients;

@@ -559,8 +559,9 @@ impl World {
 
     fn check_digest(&mut self, at: usize, shard: ShardId, always: bool) {
         let Some(process) = &self.machines[at].process else { return };
-        let Some((_, index)) = process.engine(shard) else { return };
-        if !always && !index.0.is_multiple_of(DIGEST_EVERY) {
+        let Some((engine, index)) = process.engine(shard) else { return };
+        self.archive.clock_was_set |= engine.clock_ahead_ms() != 0;
+        if !always && !self.plan.archived && !index.0.is_multiple_of(DIGEST_EVERY) {
             return;
         }
         let id = process.replicas().find(|(s, _)| *s == shard).map(|(_, id)| id);

@@ -293,6 +293,36 @@ impl Oracle {
         }
     }
 
+    /// The states in which some replica was seen: index, digest, and the shard's time if no later entry has it too.
+    pub fn states(&self, shard: ShardId) -> Vec<(u64, [u8; 16], Option<u64>)> {
+        let Some(known) = self.shards.get(&shard) else { return Vec::new() };
+        let time = |entry: &Known| {
+            let batch = BatchHeader::decode(&entry.data).ok();
+            batch.filter(|_| SetAside::of_entry(&entry.data).is_none()).map(|batch| batch.time_ms)
+        };
+        let states = known
+            .digests
+            .iter()
+            .filter(|(index, _)| !known.overruled.iter().any(|entries| entries.contains(index)));
+        let states = states.map(|(index, (_, digest))| {
+            let next = known.committed.range(index + 1..).find_map(|(_, entry)| time(entry));
+            (
+                *index,
+                *digest,
+                known.committed.get(index).and_then(time).filter(|own| Some(*own) != next),
+            )
+        });
+        states.collect()
+    }
+
+    /// Whether this entry is part of the shard's history, and was not lost or overruled.
+    pub fn stands(&self, shard: ShardId, index: u64, term: u64) -> bool {
+        self.shards.get(&shard).is_some_and(|known| {
+            known.committed.get(&index).is_some_and(|entry| entry.term == term)
+                && !known.overruled.iter().any(|entries| entries.contains(&index))
+        })
+    }
+
     /// Committed entries of a shard.
     pub fn committed(&self, shard: ShardId) -> u64 {
         self.shards

@@ -365,6 +365,8 @@ pub struct Plan {
     pub listeners: usize,
     /// Nothing fails, everything is only slow: no shard may change its primary.
     pub starved: bool,
+    /// Logs and checkpoints go to a store, and moments are restored from it at the end.
+    pub archived: bool,
     /// Every write is synced before it is acknowledged.
     pub synced: bool,
     /// Seconds without a node until it is copied, and until it is replaced; `None`: beyond the run.
@@ -411,6 +413,7 @@ impl Plan {
             clients: 2 + rng.below(4) as usize,
             listeners: 0,
             starved: false,
+            archived: false,
             synced: rng.chance(60),
             patience_s: None,
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },

@@ -146,12 +146,16 @@ impl Found {
         let cpu_hours = seconds * self.jobs as f64 / 3600.0;
         let faults: Vec<String> =
             totals.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+        let restored = match totals.restored {
+            0 => String::new(),
+            all => format!("{all} moments restored, "),
+        };
         let messages = match totals.messages {
             0 => String::new(),
             all => format!("{all} messages to hear, {} lost, ", totals.messages_lost),
         };
         format!(
-            "{} seeds, {} failed; {} operations ({} answered, {} refused or unknown), {messages}{} entries, \
+            "{} seeds, {} failed; {} operations ({} answered, {} refused or unknown), {messages}{restored}{} entries, \
              {} elections, {} checkpoints, {} states loaded, {} replicas replaced, \
              {} recoveries that lost {} entries; faults: {}; {:.0} \
              seeds/minute, {:.0} simulated hours per CPU hour",

@@ -24,6 +24,15 @@ fn a_few_seeds_run_clean() {
     }
 }
 
+#[test]
+fn moments_are_restored_from_what_was_archived_under_faults() {
+    for kind in [PlanKind::Plain, PlanKind::Blackout, PlanKind::Deadly] {
+        let found = search(0, 3, 2, 3, None, |seed| Plan { archived: true, ..kind.plan(seed) });
+        assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
+        assert!(found.totals.restored > 0, "{kind:?}: {}", found.summary());
+    }
+}
+
 /// The invariant of [`Plan::starved`] sees a failover.
 #[test]
 fn a_death_in_a_starved_cluster_is_noticed() {

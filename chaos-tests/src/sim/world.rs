@@ -11,6 +11,7 @@ use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_sentinel::core::metadata::Metadata;
 
+use super::archive::Archive;
 use super::clients::{Clients, Violations};
 use super::links::{Conn, Proxy, Seat};
 use super::machine::{Clock, Machine, ROOM};
@@ -156,6 +157,8 @@ pub(crate) enum Event {
     Start {
         proc: Proc,
     },
+    /// The logs are archived.
+    Archive,
     Heal,
     /// Looks whether everything is answered and equal.
     Settled,
@@ -183,6 +186,8 @@ pub struct Totals {
     pub entries: u64,
     pub checkpoints: u64,
     pub snapshots: u64,
+    /// Moments that were restored from the archive and compared.
+    pub restored: u64,
     pub replaced: u64,
     /// Shards that went on after a loss of power, and how many entries that cost.
     pub recoveries: u64,
@@ -206,6 +211,7 @@ impl Totals {
         self.entries += other.entries;
         self.checkpoints += other.checkpoints;
         self.snapshots += other.snapshots;
+        self.restored += other.restored;
         self.replaced += other.replaced;
         self.recoveries += other.recoveries;
         self.lost += other.lost;
@@ -240,6 +246,7 @@ pub(crate) struct World {
     pub(crate) next_conn: u64,
     pub(crate) clients: Clients,
     pub(crate) oracle: Oracle,
+    pub(crate) archive: Archive,
     pub(crate) totals: Totals,
     /// How many faults cut each direction.
     pub(crate) cuts: BTreeMap<(Proc, Proc), u32>,
@@ -287,6 +294,7 @@ impl World {
             conns: BTreeMap::new(),
             next_conn: 0,
             oracle: Oracle::default(),
+            archive: Archive::default(),
             totals: Totals::default(),
             cuts: BTreeMap::new(),
             stuck: Vec::new(),
@@ -325,6 +333,9 @@ impl World {
         }
         for fault in 0..self.plan.faults.len() {
             self.at(self.plan.faults[fault].0, Event::Begin { fault });
+        }
+        if self.plan.archived {
+            self.at(BOOT, Event::Archive);
         }
         self.at(BOOT + self.plan.length, Event::Heal);
     }
@@ -496,6 +507,7 @@ impl World {
             Event::Begin { fault } => self.begin(fault),
             Event::End { fault } => self.end(fault),
             Event::Start { proc } => self.start(proc),
+            Event::Archive => self.archive_logs(),
             Event::Heal => self.heal(),
             Event::Settled => self.check_settled(),
         }
@@ -550,6 +562,9 @@ impl World {
         }
         for node in 0..self.machines.len() {
             self.check_digests(node);
+        }
+        if self.plan.archived {
+            self.check_archive();
         }
         let mut found = Violations::default();
         let stale_allowed = self.plan.clocks == super::plan::Clocks::Wild;

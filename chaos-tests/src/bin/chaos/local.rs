@@ -4,6 +4,7 @@ use crate::shared::{self, Defaults, LoadArgs};
 use anyhow::Context;
 use holdfast_chaos_tests::local::cluster::{LocalCluster, Shape};
 use holdfast_chaos_tests::local::network;
+use holdfast_chaos_tests::restore;
 use holdfast_chaos_tests::run::{RunOptions, run as run_on};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +25,9 @@ pub(crate) struct LocalArgs {
     proxies: usize,
     #[arg(long, default_value = "aof-everysec")]
     persistence: String,
+    /// End with a FLUSHALL amid the work, and judge what comes back in new clusters of so many shards, like 1,2,5.
+    #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
+    restore: Vec<u32>,
     /// Use this machine's loopback and leave the links whole.
     #[arg(long)]
     no_namespaces: bool,
@@ -50,6 +54,7 @@ impl LocalArgs {
             replicas: 3.min(self.nodes as u32),
             persistence: self.persistence.clone(),
             internal_tls: !self.no_internal_tls,
+            backup: None,
         }
     }
 
@@ -73,6 +78,10 @@ pub(crate) fn run(args: &LocalArgs) -> anyhow::Result<bool> {
         Some(binary) => binary.clone(),
         None => std::env::current_exe()?.with_file_name("holdfast"),
     };
+    if !args.restore.is_empty() {
+        let verdicts = restore::run(&options, args.shape(&binary), &binary, &args.restore)?;
+        return Ok(shared::print_verdicts(&verdicts));
+    }
     let data = tempfile::Builder::new().prefix("holdfast-chaos-").tempdir()?;
     let logs = options.report.join("logs");
     let started = Instant::now();

@@ -1,5 +1,6 @@
 //! What the subcommands that run clusters share: arguments, and how they end.
 
+use holdfast_chaos_tests::check::Verdict;
 use holdfast_chaos_tests::nemesis::{FaultKind, Plan};
 use holdfast_chaos_tests::report::Report;
 use holdfast_chaos_tests::run::RunOptions;
@@ -109,12 +110,7 @@ fn kinds(names: &[String]) -> anyhow::Result<Vec<FaultKind>> {
 /// Everything that is wrong, then one line of totals.
 #[allow(clippy::print_stdout, reason = "the verdict is the command's output")]
 pub(crate) fn print(report: &Report, folder: &Path) {
-    for fault in report.verdict.faults.iter().take(10) {
-        println!("{:?}: {}: {}", fault.kind, fault.key, fault.text);
-        for line in &fault.evidence {
-            println!("    {line}");
-        }
-    }
+    print_faults(&report.verdict);
     for error in report.errors.iter().take(10) {
         println!(
             "client error at {:.3} s (sent at {:.3} s) via {}: {:?}: {}",
@@ -133,4 +129,24 @@ pub(crate) fn print(report: &Report, folder: &Path) {
     }
     println!("report: {}", folder.join("report.html").display());
     println!("{}", report.totals());
+}
+
+#[allow(clippy::print_stdout, reason = "the verdict is the command's output")]
+fn print_faults(verdict: &Verdict) {
+    for fault in verdict.faults.iter().take(10) {
+        println!("{:?}: {}: {}", fault.kind, fault.key, fault.text);
+        for line in &fault.evidence {
+            println!("    {line}");
+        }
+    }
+}
+
+/// A line for each; true if all are fine.
+#[allow(clippy::print_stdout, reason = "the verdict is the command's output")]
+pub(crate) fn print_verdicts(verdicts: &[(String, Verdict)]) -> bool {
+    for (name, verdict) in verdicts {
+        print_faults(verdict);
+        println!("{name}: {}", verdict.totals());
+    }
+    verdicts.iter().all(|(_, verdict)| verdict.is_fine())
 }
