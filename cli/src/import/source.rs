@@ -24,8 +24,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const READ_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: usize = 1024;
 /// The version that it takes us for. A source that sends the snapshot directly chooses a form that this one
-/// understands.
-const VERSION: &str = "7.2.5";
+/// understands, and Valkey sends none at all to an older one if fields of hashes expire.
+const VERSION: &str = "9.0.0";
 
 /// Where to go on: the source's history, and how much of it is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
