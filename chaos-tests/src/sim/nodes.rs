@@ -561,7 +561,9 @@ impl World {
         let Some(process) = &self.machines[at].process else { return };
         let Some((engine, index)) = process.engine(shard) else { return };
         self.archive.clock_was_set |= engine.clock_ahead_ms() != 0;
-        if !always && !self.plan.archived && !index.0.is_multiple_of(DIGEST_EVERY) {
+        // Any state may be restored.
+        let is_wanted = self.plan.archived && !self.oracle.has_digest(shard, index);
+        if !always && !is_wanted && !index.0.is_multiple_of(DIGEST_EVERY) {
             return;
         }
         let id = process.replicas().find(|(s, _)| *s == shard).map(|(_, id)| id);

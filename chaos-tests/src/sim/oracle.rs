@@ -293,6 +293,11 @@ impl Oracle {
         }
     }
 
+    /// Whether some replica's state after `index` was seen.
+    pub fn has_digest(&self, shard: ShardId, index: LogIndex) -> bool {
+        self.shards.get(&shard).is_some_and(|known| known.digests.contains_key(&index.0))
+    }
+
     /// The states in which some replica was seen: index, digest, and the shard's time if no later entry has it too.
     pub fn states(&self, shard: ShardId) -> Vec<(u64, [u8; 16], Option<u64>)> {
         let Some(known) = self.shards.get(&shard) else { return Vec::new() };
