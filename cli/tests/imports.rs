@@ -170,6 +170,10 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
     // One in the snapshot and one in the stream, in a database that is not flushed.
     call(&mut source, &["SELECT", "1"]).await;
     let has_field_expiry = expire_field(&mut source, "fields:0").await;
+    if has_field_expiry {
+        let set = run(&cluster.folder, &["parameters", "set", "compatibility=8"]).await;
+        assert!(set.status.success(), "{set:?}");
+    }
     let mut import = Import::start(&cluster, &[&redis.uri]);
     for round in 0..100 {
         write(&mut source, round).await;

@@ -121,7 +121,7 @@ mod tests {
         };
         let step = |step: &Step| match step {
             Step::Slot { slot, database: 3, command } => {
-                assert_eq!(*slot, Slot::of_key(&command[1]));
+                assert_eq!(*slot, Slot::of_key(&keys(command).next().unwrap()));
                 text(command)
             }
             Step::All { command, .. } => format!("all: {}", text(command)),
