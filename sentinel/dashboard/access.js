@@ -20,7 +20,7 @@ const shown = (answer) => html`
   ${answer.uris.map((uri) => html`<${Secret} key=${uri} label="URI" value=${uri} />`)}`;
 
 function Users() {
-  const answer = useAnswer('users');
+  const answer = useAnswer('users', 2000);
   const edit = (user) => ask({
     title: user ? `What ${user.name} may do` : 'New user',
     text: user ? 'This replaces all rules. Passwords stay, and so do open connections, under the new rules.' : 'It gets a password afterwards.',

@@ -92,7 +92,7 @@ export function Backups({ cluster }) {
 }
 
 export function Settings({ cluster }) {
-  const answer = useAnswer('parameters');
+  const answer = useAnswer('parameters', 2000);
   const [wanted, setWanted] = useState('');
   const change = ({ name, value, values, default: initial }) => ask({
     title: name,

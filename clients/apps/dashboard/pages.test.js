@@ -37,6 +37,9 @@ async function close(page) {
 const go = (page, path) => page.goto(`${DASHBOARD}/#/${path}`);
 const api = (page, path) => page.evaluate(async (path) => (await fetch('/api/v1/' + path)).json(), path);
 
+// A dialog is hidden a moment before it is gone, and takes along one that is opened meanwhile.
+const noDialog = (page) => page.locator('dialog').waitFor({ state: 'detached' });
+
 async function until(what, check) {
   for (const end = Date.now() + PATIENCE_MS; Date.now() < end; await new Promise((done) => setTimeout(done, 100))) {
     if (await check()) return;
@@ -136,27 +139,33 @@ test('users, credentials and operators are made and deleted', async () => {
   const dialog = page.getByRole('dialog');
   const remove = async (name) => {
     const button = page.getByRole('button', { name: `Delete ${name}` });
+    await noDialog(page);
     await button.click();
     await dialog.getByRole('button', { name: 'Delete' }).click();
     await button.waitFor({ state: 'detached' });
   };
 
+  await noDialog(page);
   await page.getByRole('button', { name: 'New user' }).click();
   await dialog.getByLabel('Name').fill('shop');
   await dialog.getByRole('button', { name: 'Create' }).click();
+  await noDialog(page);
   await page.getByLabel('New password for shop').click();
   await dialog.getByRole('button', { name: 'Make one' }).click();
   assert.match(await dialog.locator('code').first().innerText(), /^[0-9a-f]{64}$/);
   await dialog.getByRole('button', { name: 'Done' }).click();
-  assert.equal((await api(page, 'users')).find((user) => user.name === 'shop').passwords, 1);
+  await until('a password', async () => (await api(page, 'users')).find((user) => user.name === 'shop').passwords === 1);
+  await noDialog(page);
   await page.getByRole('button', { name: 'New group' }).click();
   await dialog.getByLabel('Name').fill('readers');
   await dialog.getByLabel('Members').fill('shop');
   await dialog.getByRole('button', { name: 'Save' }).click();
   await page.locator('tr', { hasText: 'readers' }).getByText('shop').waitFor();
+  await until('known to this sentinel', async () => (await api(page, 'users')).find((user) => user.name === 'shop').rules.includes('~*'));
   await remove('shop');
   await remove('readers');
 
+  await noDialog(page);
   await page.getByRole('button', { name: 'New credential' }).click();
   await dialog.getByLabel('Name').fill('till');
   await dialog.getByRole('button', { name: 'Create' }).click();
@@ -164,6 +173,7 @@ test('users, credentials and operators are made and deleted', async () => {
   await dialog.getByRole('button', { name: 'Done' }).click();
   await remove('till');
 
+  await noDialog(page);
   await page.getByRole('button', { name: 'New operator' }).click();
   await dialog.getByLabel('Name').fill('guest');
   await dialog.getByRole('button', { name: 'Create' }).click();
@@ -179,6 +189,7 @@ test('a backup is made and comes to its end', async () => {
   await page.getByRole('button', { name: 'Back up now' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Begin' }).click();
   await page.locator('tbody tr').first().getByText('complete').waitFor();
+  await noDialog(page);
   await page.getByRole('button', { name: 'Restore' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Show the command' }).click();
   await page.getByRole('dialog').getByText('holdfast restore --at').waitFor();
@@ -193,9 +204,11 @@ test('a node is drained after a preview and resumes; a plan that cannot be is re
   await page.getByRole('button', { name: 'Drain' }).first().click();
   await press('Preview');
   await press('Confirm');
+  await noDialog(page);
   await page.getByRole('button', { name: 'Resume' }).click();
   await press('Resume');
   await page.getByText('is about to restart').waitFor({ state: 'detached' });
+  await noDialog(page);
   await page.getByRole('button', { name: 'Change plan' }).click();
   await page.getByLabel('Copies of each shard').selectOption('5');
   await press('Preview');
