@@ -317,7 +317,7 @@ impl Target for ComposeCluster {
     }
 
     fn can(&self, ability: Ability) -> bool {
-        matches!(ability, Ability::HandOver | Ability::Isolate)
+        matches!(ability, Ability::HandOver | Ability::Reshard | Ability::Isolate)
     }
 
     fn kill(&self, name: &str) -> anyhow::Result<()> {
@@ -400,6 +400,11 @@ impl Target for ComposeCluster {
 
     fn shards(&self) -> u32 {
         self.options.shards
+    }
+
+    fn reshard(&self, shards: u32) -> Option<String> {
+        let result = self.ask(move |access| Box::pin(crate::harness::reshard(access, shards)));
+        result.err().map(|error| format!("{error:#}"))
     }
 
     fn hand_over(&self, shard: u32) -> anyhow::Result<()> {

@@ -4,7 +4,8 @@ use anyhow::{Context, bail};
 use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::faults;
-use holdfast_proto::v1::{NodeHealth, ReplicaRole, StatusReply};
+use holdfast_proto::v1::reshard_request::Order;
+use holdfast_proto::v1::{NodeHealth, ReplicaRole, ReshardRequest, ShardList, StatusReply};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -279,4 +280,22 @@ pub(crate) fn unhealthy(status: &StatusReply, replicas: usize) -> Option<String>
         }
     }
     None
+}
+
+/// See [`crate::target::Target::reshard`]. The newest shards go first.
+pub(crate) async fn reshard(access: ClusterAccess, wanted: u32) -> anyhow::Result<()> {
+    let status = access.status().await?;
+    let topology =
+        status.topology.filter(|_| status.sentinel_leader != 0).context("no sentinel leads")?;
+    anyhow::ensure!(topology.resharding.is_none(), "slots move: {:?}", status.resharding);
+    let order = match wanted.checked_sub(topology.shards.len() as u32) {
+        Some(0) => return Ok(()),
+        Some(missing) => Order::AddShards(missing),
+        None => Order::RemoveShards(ShardList {
+            shards: topology.shards[wanted as usize..].iter().map(|shard| shard.id).collect(),
+        }),
+    };
+    let request =
+        ReshardRequest { order: Some(order), nonce: topology.version, ..Default::default() };
+    bail!("ordered: {:?}", access.client().reshard(request).await?)
 }

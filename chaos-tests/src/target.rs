@@ -34,7 +34,10 @@ pub trait Endpoint: Send + Sync {
 
 /// What Holdfast's errors say.
 pub fn meaning(error: &str) -> ErrorMeaning {
-    if ["CLUSTERDOWN", "EXECABORT", "MISCONF"].iter().any(|code| error.starts_with(code)) {
+    if ["CLUSTERDOWN", "EXECABORT", "MISCONF", "TRYAGAIN"]
+        .iter()
+        .any(|code| error.starts_with(code))
+    {
         ErrorMeaning::NotExecuted
     } else {
         ErrorMeaning::Unknown
@@ -101,7 +104,13 @@ pub trait Target: Send + Sync {
     /// The process that is the primary of a shard.
     fn primary(&self, shard: u32) -> anyhow::Result<String>;
 
+    /// How many it was founded with. These always stay.
     fn shards(&self) -> u32;
+
+    /// Orders that there be so many shards, unless that is under way; says why there are not yet.
+    fn reshard(&self, _shards: u32) -> Option<String> {
+        Some("shards cannot be added".to_owned())
+    }
 
     /// A planned hand-over.
     fn hand_over(&self, shard: u32) -> anyhow::Result<()>;
@@ -124,6 +133,7 @@ pub enum Ability {
     Inject,
     CutPower,
     HandOver,
+    Reshard,
     /// There are more nodes than copies.
     LoseMachine,
 }

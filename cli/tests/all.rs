@@ -12,6 +12,7 @@ mod losses;
 mod outages;
 mod power;
 mod push;
+mod resharding;
 mod scripts;
 mod spares;
 mod startup_errors;

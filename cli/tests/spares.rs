@@ -67,7 +67,7 @@ async fn cluster(folder: &std::path::Path) -> (Cluster, Spare) {
     (cluster, spare)
 }
 
-async fn until(cluster: &Cluster, wanted: impl Fn(&Topology) -> bool) {
+pub(crate) async fn until(cluster: &Cluster, wanted: impl Fn(&Topology) -> bool) {
     let begun = Instant::now();
     loop {
         let status = cluster.status().await.unwrap_or_default();

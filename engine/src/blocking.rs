@@ -176,16 +176,17 @@ impl Waiters {
 
     /// Removes all waiters of a worker; returns them in the order in which they blocked.
     pub(crate) fn remove_worker(&mut self, worker: WorkerId) -> Vec<Waiter> {
-        self.remove_all(|name| name.worker == worker)
+        self.remove_where(|waiter| waiter.name.worker == worker)
     }
 
     /// Removes all waiters; returns them in the order in which they blocked.
     pub(crate) fn remove_everyone(&mut self) -> Vec<Waiter> {
-        self.remove_all(|_| true)
+        self.remove_where(|_| true)
     }
 
-    fn remove_all(&mut self, wanted: impl Fn(&WaiterName) -> bool) -> Vec<Waiter> {
-        let found = self.waiters.iter().filter(|(_, waiter)| wanted(&waiter.name));
+    /// Removes some; returns them in the order in which they blocked.
+    pub(crate) fn remove_where(&mut self, wanted: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
+        let found = self.waiters.iter().filter(|(_, waiter)| wanted(waiter));
         let orders: Vec<u64> = found.map(|(&order, _)| order).collect();
         orders.into_iter().filter_map(|order| self.remove(order)).collect()
     }

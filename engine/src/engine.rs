@@ -12,6 +12,7 @@ use crate::growth::OUT_OF_MEMORY;
 use crate::hash;
 use crate::keyspace::{Clock, DueFields, Keyspace};
 use crate::lane::{Admission, Kept, Lanes};
+use crate::migration::{Gate, Migration};
 use crate::outcome::Outcomes;
 use crate::random::Rng;
 use crate::reply::Reply;
@@ -36,6 +37,7 @@ pub struct Engine {
     pub(crate) cfg: EngineConfig,
     pub(crate) space: Keyspace,
     pub(crate) lanes: Lanes,
+    pub(crate) migration: Migration,
     /// Cluster time of the last applied batch, milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
     commands: u64,
@@ -108,6 +110,7 @@ impl Engine {
             cfg,
             space,
             lanes: Lanes::default(),
+            migration: Migration::default(),
             time_ms: 0,
             commands: 0,
             read_rng,
@@ -139,7 +142,10 @@ impl Engine {
         let mut position = 0;
         if header.worker == WorkerId::SHARD {
             self.apply_own(batch, index, header, body, out);
-        } else if self.admit(header, out) && !self.put_off(header, body, out) {
+        } else if self.admit(header, out)
+            && let Some(body) = self.pass(header, body, out)
+            && !self.put_off(header, body, out)
+        {
             let place = Place {
                 db: header.db,
                 resp3: header.flags & flags::RESP3 != 0,
@@ -515,6 +521,7 @@ impl Engine {
         digest.number(self.space.clock_ahead_ms as u64);
         digest.number(self.space.level.into());
         digest.bytes(&self.cfg.limits.to_bytes());
+        self.migration.digest(digest);
     }
 
     // ---- records ---------------------------------------------------------------------------------
@@ -523,6 +530,10 @@ impl Engine {
     fn admit(&mut self, header: &RecordHeader, out: &mut Outcomes) -> bool {
         let RecordHeader { slot, worker, seq, first_unacked, tag, .. } = *header;
         let start = out.buf.len();
+        if self.gate_of_slot(slot) != Gate::Open {
+            out.finish(worker, tag, AnswerStatus::Moving, start);
+            return false;
+        }
         let status = match self.lanes.admit(slot, worker, seq, first_unacked) {
             Admission::Execute => return true,
             Admission::Kept(reply) => {
@@ -545,6 +556,21 @@ impl Engine {
         };
         out.finish(worker, tag, status, start);
         false
+    }
+
+    /// The body of an admitted record, unless it has to come again because slots move.
+    #[inline]
+    fn pass<'a>(
+        &self,
+        header: &RecordHeader,
+        body: &'a [u8],
+        out: &mut Outcomes,
+    ) -> Option<&'a [u8]> {
+        let body = self.migration.pass(header, body);
+        if body.is_none() {
+            out.finish(header.worker, header.tag, AnswerStatus::Moving, out.buf.len());
+        }
+        body
     }
 
     /// Puts off an admitted script that has to wait, or what its client sent behind one.
@@ -789,6 +815,12 @@ impl Engine {
             RecordOp::Unblock => {
                 self.unblock(header.slot, WorkerId(header.tag), body, out);
             }
+            RecordOp::MoveSlots => {
+                let result = self.take_step(body, out);
+                out.steps.push((header.tag, result));
+            }
+            // The next owner may have the keys already, and will tell of their end.
+            RecordOp::Expire | RecordOp::ExpireFields if self.is_frozen(header.slot) => {}
             RecordOp::Expire | RecordOp::Evict => self.delete_keys(header, body),
             RecordOp::ExpireFields => self.delete_fields(header, body),
             RecordOp::RetireWorker => {
@@ -826,7 +858,7 @@ impl Engine {
         }
     }
 
-    fn retire(&mut self, workers: RangeInclusive<WorkerId>, out: &mut Outcomes) {
+    pub(crate) fn retire(&mut self, workers: RangeInclusive<WorkerId>, out: &mut Outcomes) {
         if workers.is_empty() {
             return;
         }
@@ -977,7 +1009,7 @@ impl Engine {
     }
 
     /// Keeps and sends the final reply of a blocked command, which stands from `start` on.
-    fn answer_waiter(&mut self, waiter: &Waiter, start: usize, out: &mut Outcomes) {
+    pub(crate) fn answer_waiter(&mut self, waiter: &Waiter, start: usize, out: &mut Outcomes) {
         let WaiterName { worker, slot, seq } = waiter.name;
         self.lanes.unblocked(slot, worker, seq, Kept::from_bytes(&out.buf[start..]));
         out.finish(worker, waiter.tag, AnswerStatus::Reply, start);

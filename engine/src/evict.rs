@@ -38,7 +38,7 @@ impl Default for EvictionConfig {
 /// When and how often a key was used, as Redis keeps it: the last use in seconds (24 bits, which wrap
 /// after 194 days) and a logarithmic counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Access(u32);
+pub(crate) struct Access(pub(crate) u32);
 
 /// The counter of a new key, so that it is not the first to go.
 const COUNTER_INIT: u32 = 5;
@@ -65,6 +65,11 @@ impl Access {
     #[inline]
     pub(crate) fn at(self, now_s: u32) -> Self {
         Self(now_s << 8 | self.0 & 0xff)
+    }
+
+    /// As it is in a time that is so much ahead.
+    pub(crate) fn shifted(self, by_ms: i64) -> Self {
+        Self(self.0.wrapping_add(((by_ms / 1000) as u32) << 8))
     }
 
     /// As RESTORE says: not used for so long, or with this counter.

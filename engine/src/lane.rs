@@ -252,6 +252,28 @@ impl Lanes {
         self.retired.iter()
     }
 
+    /// The lanes of one slot.
+    pub(crate) fn of_slot(&self, slot: Slot) -> &[Lane] {
+        self.slots.get(slot.index()).map_or(&[], Vec::as_slice)
+    }
+
+    /// Takes a lane that has come with its slot.
+    pub(crate) fn move_in(&mut self, slot: Slot, lane: Lane) {
+        if !self.retired.contains(lane.worker.0) {
+            self.preserve(slot);
+            self.restore(slot, lane);
+        }
+    }
+
+    /// Drops the lanes of a slot that has left.
+    pub(crate) fn move_out(&mut self, slot: Slot) {
+        self.preserve(slot);
+        for lane in std::mem::take(self.slot_mut(slot)) {
+            self.count -= 1;
+            self.kept -= lane.kept_memory();
+        }
+    }
+
     /// Puts back a lane from a checkpoint.
     pub(crate) fn restore(&mut self, slot: Slot, lane: Lane) {
         let kept = lane.kept_memory();

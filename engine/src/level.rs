@@ -15,6 +15,7 @@
 //! | --- | --- |
 //! | 1 | the first |
 //! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM` |
+//! | 2 | slots move between shards (`migration`) |
 
 /// The highest level that this build knows.
 pub const LEVEL: u16 = 2;

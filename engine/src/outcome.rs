@@ -1,6 +1,7 @@
 //! What applying records produces.
 
 use crate::effect::Effect;
+use crate::migration::MoveError;
 use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::ids::WorkerId;
 use std::ops::Range;
@@ -27,6 +28,8 @@ pub struct Outcomes {
     /// What others are to be told, in the order in which it happened; empty unless
     /// [`Engine::watch`](crate::Engine::watch) asked for it.
     pub effects: Vec<Effect>,
+    /// What came of steps of moves, by the tags of their records.
+    pub steps: Vec<(u64, Result<(), MoveError>)>,
 }
 
 impl Outcomes {
@@ -39,6 +42,7 @@ impl Outcomes {
         self.completions.clear();
         self.buf.clear();
         self.effects.clear();
+        self.steps.clear();
     }
 
     pub fn payload(&self, completion: &Completion) -> &[u8] {

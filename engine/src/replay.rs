@@ -23,6 +23,12 @@ pub enum ReplayError {
     Newer { index: u64, level: u16 },
     #[error("log entry {index} is not understood")]
     Unreadable { index: u64 },
+    /// The logs of two shards, each cut at one moment, may both have a slot, or neither.
+    #[error(
+        "slots moved between shards at log entry {index}: choose a moment before the resharding, or one after the \
+         backup that followed it"
+    )]
+    Resharded { index: u64 },
 }
 
 /// A record of the log on its own.
@@ -103,12 +109,16 @@ impl Replay {
                 return Ok(true);
             }
             let Record { number, header, body } = record;
+            let slots_epoch = self.engine.slots_epoch();
             if aside.is_some_and(|aside| aside == number || aside == ALL) {
                 self.engine.refuse(&batch, &header, REFUSED, &mut self.outcomes);
             } else {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
             }
             self.outcomes.clear();
+            if self.engine.has_frozen_slots() || self.engine.slots_epoch() != slots_epoch {
+                return Err(ReplayError::Resharded { index });
+            }
         }
         Ok(false)
     }

@@ -98,6 +98,8 @@ pub(crate) enum ToExecutor {
     Reads(ReadBatch),
     /// A record with [`holdfast_proto::frame::flags::LONG`].
     LongScript(Bytes),
+    /// An order of the sentinels.
+    MoveSlots(Box<v1::MoveStep>, OrderAsker),
     /// Reads parked under this token may be served once `index` is applied.
     ReadPoint {
         token: u64,

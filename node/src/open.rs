@@ -191,7 +191,8 @@ pub(crate) fn open(
     tune: fn(&mut ReplicaConfig),
 ) -> Result<Opened, OpenError> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
-    let engine_config = engine_config(&node.cluster_id, shard, &what.spec);
+    let seeded_as = if what.info.common_seed { ShardId(1) } else { shard };
+    let engine_config = engine_config(&node.cluster_id, seeded_as, &what.spec);
     restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let found = find(disk, shard, &what.replica, engine_config.clone())?;

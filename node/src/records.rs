@@ -4,6 +4,7 @@ use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, EncodingLimits};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN, RecordHeader,
     RecordOp, UnblockReason, flags,
@@ -11,6 +12,8 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::{ShardId, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use prost::Message;
 
 /// A chunk is closed when it has this much: the bound of a log entry (which a single larger
 /// record may exceed).
@@ -104,6 +107,16 @@ impl InternalRecord {
     /// Ends a recovery; see [`RecordOp::Recover`].
     pub(crate) fn recover() -> Self {
         Self::new(RecordOp::Recover, 0, Slot::default(), 0, &[])
+    }
+
+    /// A step of a move of slots.
+    pub(crate) fn move_slots(tag: u64, step: &v1::MoveStep) -> Self {
+        Self::new(RecordOp::MoveSlots, 0, Slot::default(), tag, &step.encode_to_vec())
+    }
+
+    /// Another shard acts on it: a loss of power must not take it back, as it may the last writes.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.0[0] == RecordOp::MoveSlots as u8 && !bugs::active(Bug::MoveNotSynced)
     }
 
     /// Deletes all data.

@@ -74,11 +74,31 @@ pub enum Bug {
     VoteBeforeCopy = 40,
     /// Nodes are replaced however many are away.
     NoMassGuard = 41,
+    /// A slot moves without its lanes.
+    LanesLeftBehind = 60,
+    /// A slot moves without the commands that wait in it.
+    WaitersLeftBehind = 61,
+    /// What changes while a slot is copied is not sent again.
+    TailNotSent = 62,
+    /// A frozen slot goes on serving.
+    FrozenSlotServes = 63,
+    /// A move is committed before the target has everything.
+    CommitBeforeSeal = 64,
+    /// The target installs the slots as soon as it has everything.
+    ActivateBeforeCommit = 65,
+    /// The source takes frozen slots back when it has heard nothing for a while.
+    TimerThaws = 66,
+    /// Checkpoints do not say which slots are owned, frozen or staged.
+    MoveNotInCheckpoint = 67,
+    /// The steps of a move reach the disk when other writes do.
+    MoveNotSynced = 68,
+    /// A client's next request does not wait for those that were under way when their slot moved.
+    OrderLostInMove = 69,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 42] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -111,6 +131,16 @@ impl Bug {
         Self::AmnesiaIgnored,
         Self::VoteBeforeCopy,
         Self::NoMassGuard,
+        Self::LanesLeftBehind,
+        Self::WaitersLeftBehind,
+        Self::TailNotSent,
+        Self::FrozenSlotServes,
+        Self::CommitBeforeSeal,
+        Self::ActivateBeforeCommit,
+        Self::TimerThaws,
+        Self::MoveNotInCheckpoint,
+        Self::MoveNotSynced,
+        Self::OrderLostInMove,
     ];
 }
 

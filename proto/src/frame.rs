@@ -67,6 +67,8 @@ pub enum RecordOp {
     /// Deletes fields of a hash whose time has come. Body: RESP array of the key and the fields. Each is
     /// deleted only if it is due at the entry's time. Worker 0.
     ExpireFields = 12,
+    /// A step of a move of slots, from behaviour level 2 on. Body: [`crate::v1::MoveStep`]. Worker 0.
+    MoveSlots = 13,
 }
 
 impl RecordOp {
@@ -85,6 +87,7 @@ impl RecordOp {
             10 => Self::SetLimits,
             11 => Self::SetAside,
             12 => Self::ExpireFields,
+            13 => Self::MoveSlots,
             _ => return None,
         })
     }
@@ -301,6 +304,17 @@ impl BatchHeader {
 /// Where the marks stand in an encoded [`BatchHeader`].
 const BATCH_MARKS_AT: usize = 1;
 const SETS_ASIDE: u8 = 1;
+const DURABLE: u8 = 2;
+
+/// Has every replica sync a log entry before it acknowledges it, whatever the persistence mode.
+pub fn make_durable(entry: &mut [u8]) {
+    entry[BATCH_MARKS_AT] |= DURABLE;
+}
+
+/// See [`make_durable`].
+pub fn is_durable(entry: &[u8]) -> bool {
+    entry.get(BATCH_MARKS_AT).is_some_and(|marks| marks & DURABLE != 0)
+}
 
 /// Whether a log entry says that a record of an earlier one is not to be executed. Replicas look for such entries
 /// ahead of those that they apply.
@@ -444,10 +458,9 @@ pub enum AnswerStatus {
     SessionExpired = 3,
     /// Not executed, seq not used, because others have to come first. Send again later.
     Busy = 4,
-    /// The slot is frozen by a move; not executed, seq not used. Hold and send again.
-    Frozen = 5,
-    /// The slot belongs to another shard. Payload: `shard: u32, shard_epoch: u64`.
-    Moved = 6,
+    /// A slot is frozen by a move, or the request was routed by a map that is not the shard's; not executed, seq not
+    /// used. Send again, where the topology says then.
+    Moving = 5,
     /// [`ReadOp::WatchVersions`]: payload as said there.
     WatchVersions = 7,
     /// The command blocks: it is registered in the state machine, the final answer comes later
@@ -463,8 +476,7 @@ impl AnswerStatus {
             2 => Self::Gap,
             3 => Self::SessionExpired,
             4 => Self::Busy,
-            5 => Self::Frozen,
-            6 => Self::Moved,
+            5 => Self::Moving,
             7 => Self::WatchVersions,
             8 => Self::Blocked,
             _ => return None,

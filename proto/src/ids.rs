@@ -92,4 +92,5 @@ typed_fields! {
     HeartbeatReply { node: NodeId }
     SentinelInfo { id: SentinelId }
     ProxyInfo { id: ProxyId }
+    SlotTransfer { from: ShardId, to: ShardId }
 }

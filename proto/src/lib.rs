@@ -19,6 +19,7 @@ pub mod frame;
 pub mod glob;
 pub mod ids;
 pub mod internal;
+pub mod migration;
 pub mod networks;
 pub mod parameters;
 pub mod placement;

@@ -207,6 +207,12 @@ settings! {
     notify_keyspace_events: EventClasses = cluster("notify-keyspace-events", Events, "");
     /// The longest argument, bytes.
     proto_max_bulk_len: usize = cluster("proto-max-bulk-len", Memory(MIB, BYTES_MAX), "536870912");
+    /// Bytes per second at which an automatic rebalance moves slots; 0: there is none.
+    rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "20971520");
+    /// The hour (UTC) from which on an automatic rebalance may begin.
+    rebalance_from_hour: u64 = operator("rebalance-from-hour", Integer(0, 23), "0");
+    /// For how many hours from then on.
+    rebalance_hours: u64 = operator("rebalance-hours", Integer(0, 24), "24");
     /// Seconds without a node after which other nodes begin to copy what it had.
     replace_copy_after: u64 = operator("replace-copy-after", Integer(1, INT_MAX), "30");
     /// Seconds without a node after which those copies take the places of its own.

@@ -66,8 +66,13 @@ impl Placement {
         if self.rules.is_empty() {
             return Slot::of_key(key);
         }
+        self.pinned_slot(db, key).unwrap_or_else(|| Slot::of_key(key))
+    }
+
+    /// Where a key lives, if a rule says so.
+    pub fn pinned_slot(&self, db: u16, key: &[u8]) -> Option<Slot> {
         if let Some(slot) = self.slot_of_database(db) {
-            return slot;
+            return Some(slot);
         }
         let mut longest: Option<(usize, Slot)> = None;
         for rule in &self.rules {
@@ -78,7 +83,7 @@ impl Placement {
                 longest = Some((prefix.len(), rule.slot));
             }
         }
-        longest.map_or_else(|| Slot::of_key(key), |(_, slot)| slot)
+        longest.map(|(_, slot)| slot)
     }
 
     /// The slot of a whole database, if a rule pins it.

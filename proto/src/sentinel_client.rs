@@ -167,7 +167,8 @@ impl SentinelClient {
         tls: Option<v1::InternalTls>,
     ) -> Result<v1::ProxyHeartbeatReply, ClientError> {
         let secret = self.shared.secret.clone();
-        let request = v1::ProxyHeartbeatRequest { proxy_id, failovers, secret, tls };
+        let request =
+            v1::ProxyHeartbeatRequest { proxy_id, failovers, secret, tls, knows_moves: true };
         self.change(request, |mut stub, r| async move { stub.proxy_heartbeat(r).await }).await
     }
 
@@ -287,6 +288,20 @@ impl SentinelClient {
         let (secret, author) = (self.shared.secret.clone(), self.author());
         let request = v1::SetPlanRequest { secret, author, ..plan };
         self.change(request, |mut stub, r| async move { stub.set_plan(r).await }).await
+    }
+
+    /// Has shards added or removed or slots moved, or steers that; or only asks what it would do.
+    pub async fn reshard(
+        &self,
+        order: v1::ReshardRequest,
+    ) -> Result<v1::ReshardReply, ClientError> {
+        let (secret, author) = (self.shared.secret.clone(), self.author());
+        let request = v1::ReshardRequest { secret, author, ..order };
+        // The primaries are asked first, and one of them may be changing.
+        self.call(FAILOVER_TIMEOUT, FAILOVER_TIMEOUT, request, |mut stub, r| async move {
+            stub.reshard(r).await
+        })
+        .await
     }
 
     /// What is left of a shard; founds it anew from the copy `from_raft_id` if that is not 0.

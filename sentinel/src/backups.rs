@@ -31,7 +31,10 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
         let group = published.borrow_and_update().clone();
         let active = group.leads && group.metadata.backups().under_way().is_some();
         if active {
-            step(&sentinel, &group);
+            // No other move begins before the backup has ended.
+            if group.topology.slot_move.is_none() {
+                step(&sentinel, &group);
+            }
         } else if group.leads {
             begin_scheduled(&sentinel, &group);
             verify(&sentinel, &group, &verifying);
@@ -64,6 +67,9 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
     let settings = settings(&group.topology);
     let (backups, gap_ms) = (group.metadata.backups(), sentinel.archivist().gap_ms());
+    // The archived log cannot be replayed across a resharding either.
+    let archives = settings.backup_log_interval > 0;
+    let gap_ms = gap_ms.max(if archives { group.topology.resharded_ms } else { 0 });
     let after_gap = || Some(gap_ms).filter(|ms| *ms > 0).and_then(|ms| backups.wanted(ms, now_ms));
     let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
         return;

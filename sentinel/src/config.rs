@@ -188,6 +188,7 @@ impl Config {
             users: std::collections::HashMap::new(),
             // Only that of the sentinel which founds the cluster is taken.
             hash_seed: random::number(),
+            memory_shares: 0,
         }
     }
 

@@ -110,6 +110,7 @@ async fn serve(
     let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
     tokio::spawn(control::run(Arc::clone(&sentinel)));
     tokio::spawn(backups::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::resharding::run(Arc::clone(&sentinel)));
     tokio::spawn(expiry::run(sentinel.group.clone()));
     tokio::spawn(archive::run(Arc::clone(&sentinel)));
     if let Some(listener) = metrics {

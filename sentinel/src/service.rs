@@ -27,10 +27,12 @@ use crate::core::metadata::command::{
     AmendFailover, ChangeUsers, RecordEvent, RegisterNode, RegisterProxy, RemoveNode, SetDuty,
     SetPlan, SetSettings,
 };
+use crate::core::metadata::resharding::ReshardStep;
 use crate::core::metadata::{Command, Outcome, Rejection};
 use crate::core::observer::Input;
 use crate::core::quorum::Verdict;
 use crate::core::refounding;
+use crate::core::resharding::plan;
 use crate::core::view::Primary;
 use crate::shared::Sentinel;
 use crate::{backups, certificates, now, roles};
@@ -271,6 +273,9 @@ impl Api for Service {
             self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note(Role::Proxy, id, request.tls);
+        if !request.knows_moves {
+            self.sentinel.observer().note_old_proxy(ProxyId(id));
+        }
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {
@@ -338,7 +343,9 @@ impl Api for Service {
             return Err(self.not_leader());
         }
         let sentinels = self.sentinel.observer().sentinels(clock::monotonic());
+        let resharding = self.sentinel.observer().resharding();
         Ok(Response::new(v1::StatusReply {
+            resharding,
             topology: Some(self.topology()),
             nodes: self.node_statuses(),
             sentinels,
@@ -462,6 +469,32 @@ impl Api for Service {
         if memory_bytes > 0 {
             let settings = BTreeMap::from([("maxmemory".to_owned(), memory_bytes.to_string())]);
             self.propose_for(author, Command::SetSettings(SetSettings { settings })).await?;
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn reshard(&self, request: Request<v1::ReshardRequest>) -> Answer<v1::ReshardReply> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        self.check_leader()?;
+        let mut reply = v1::ReshardReply::default();
+        let mut step = request.order.as_ref().and_then(plan::steering);
+        if step.is_none()
+            && self.sentinel.group.published().topology.last_reshard_nonce == Some(request.nonce)
+        {
+            reply.steps.push("the resharding has begun".to_owned());
+        } else if step.is_none() {
+            match crate::resharding::make_plan(&self.sentinel, &request).await {
+                Ok(Some(begin)) => {
+                    reply.steps = plan::describe(self.sentinel.observer().view(), &begin);
+                    step = Some(ReshardStep::Begin(begin));
+                }
+                Ok(None) => {}
+                Err(obstacle) => reply.obstacles.push(obstacle),
+            }
+        }
+        if let Some(step) = step.filter(|_| !request.dry_run) {
+            self.propose_for(request.author, step.into()).await?;
         }
         Ok(Response::new(reply))
     }

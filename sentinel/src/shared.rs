@@ -167,7 +167,10 @@ impl Sentinel {
                 Some(addr) => sentinel.orders.order(&addr, &order).await,
                 None => Err(tonic::Status::not_found("its address is not known")),
             };
-            tracing::debug!(?order, ?reply, "order answered");
+            // Those have the data of clients in them.
+            if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
+                tracing::debug!(?order, ?reply, "order answered");
+            }
             sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
         });
     }

@@ -206,7 +206,10 @@ impl NodeControl for FakeNode {
                 (Ok(()), Some(shard.elect(self.id)))
             }
             Order::TransferLeader(order) => (self.transfer(order.to_raft_id), None),
-            Order::ChangeMembership(_) | Order::SetAside(_) | Order::VoteFor(_) => return unused(),
+            Order::ChangeMembership(_)
+            | Order::SetAside(_)
+            | Order::VoteFor(_)
+            | Order::MoveSlots(_) => return unused(),
         };
         if let Some(term) = elected {
             report_primary(&self.service, term, self.id).await;

@@ -350,7 +350,7 @@ impl Target for LocalCluster {
     fn can(&self, ability: Ability) -> bool {
         match ability {
             Ability::CutLinks | Ability::SlowLinks => self.network.cuts(),
-            Ability::Inject | Ability::CutPower | Ability::HandOver => true,
+            Ability::Inject | Ability::CutPower | Ability::HandOver | Ability::Reshard => true,
             Ability::LoseMachine => self.shape.nodes > self.shape.replicas as usize,
             // A cut from everybody is the same here.
             Ability::Isolate => false,
@@ -444,6 +444,11 @@ impl Target for LocalCluster {
 
     fn shards(&self) -> u32 {
         self.shape.shards
+    }
+
+    fn reshard(&self, shards: u32) -> Option<String> {
+        let result = self.ask(move |access| Box::pin(crate::harness::reshard(access, shards)));
+        result.err().map(|error| format!("{error:#}"))
     }
 
     fn hand_over(&self, shard: u32) -> anyhow::Result<()> {

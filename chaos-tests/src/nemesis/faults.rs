@@ -55,6 +55,8 @@ pub enum FaultKind {
     ReplicaRestart,
     /// A planned hand-over.
     HandOver,
+    /// A shard is added and removed again, while the other lanes go on.
+    Reshard,
     /// Most nodes die at once. Not part of the mix.
     Majority,
     /// All sentinels die, then a node. Not part of the mix, but no excuse for an error either: the
@@ -81,7 +83,7 @@ const CLOCK_RATE_PPM_MAX: u64 = 20_000;
 
 impl FaultKind {
     /// All that a run may do without taking more than a minority.
-    pub const MIX: [Self; 28] = [
+    pub const MIX: [Self; 29] = [
         Self::Kill,
         Self::PowerCut,
         Self::MachineLost,
@@ -110,6 +112,7 @@ impl FaultKind {
         Self::ProxyPause,
         Self::ProxyCut,
         Self::Starve,
+        Self::Reshard,
     ];
 
     pub(super) fn lane(self) -> &'static str {
@@ -120,6 +123,7 @@ impl FaultKind {
             | Self::SentinelIsolate => "sentinels",
             Self::ProxyKill | Self::ProxyPause | Self::ProxyCut => "proxies",
             Self::Starve => "machine",
+            Self::Reshard => "shards",
             _ => "nodes",
         }
     }
@@ -131,6 +135,7 @@ impl FaultKind {
             }
             Self::SentinelCut | Self::ProxyCut => target.can(Ability::CutLinks),
             Self::Isolate | Self::SentinelIsolate => target.can(Ability::Isolate),
+            Self::Reshard => target.can(Ability::Reshard),
             Self::PowerCut => target.can(Ability::CutPower),
             Self::MachineLost => target.can(Ability::LoseMachine),
             Self::Slow | Self::Lossy => target.can(Ability::SlowLinks),
@@ -272,6 +277,16 @@ impl Lane {
                 let shard = 1 + self.random.below(u64::from(target.shards())) as u32;
                 episode.detail = format!("shard {shard}");
                 target.hand_over(shard)?;
+            }
+            FaultKind::Reshard => {
+                for shards in [target.shards() + 1, target.shards()] {
+                    let missing = self.shared.wait_until_none(|| target.reshard(shards));
+                    ensure!(
+                        missing.is_none(),
+                        "not {shards} shards: {}",
+                        missing.unwrap_or_default()
+                    );
+                }
             }
             FaultKind::Majority => {
                 episode.majority = true;

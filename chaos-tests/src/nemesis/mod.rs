@@ -1,6 +1,6 @@
 //! What goes wrong during a run, and when.
 //!
-//! Faults come in *lanes*: one for nodes, one for sentinels, one for proxies, one for the machine. Each
+//! Faults come in *lanes*: one for nodes, one for sentinels, one for proxies, one for the machine, one for shards. Each
 //! lane has one fault at a time and chooses from the seed alone what comes next; the lanes overlap. So
 //! at most one node, one sentinel and one proxy are hurt at any time, which is a minority of each; the
 //! node lane also waits until the cluster is in full health before it hurts the next node. Only the
@@ -142,7 +142,9 @@ impl Nemesis {
             links: Mutex::default(),
         });
         let mut lanes = Vec::new();
-        for (part, lane) in ["nodes", "sentinels", "proxies", "machine"].into_iter().enumerate() {
+        for (part, lane) in
+            ["nodes", "sentinels", "proxies", "machine", "shards"].into_iter().enumerate()
+        {
             let kinds: Vec<FaultKind> = shared
                 .plan
                 .kinds

@@ -52,6 +52,7 @@ impl Run {
         let kinds = match bug {
             Bug::DeadlyRecordRetried => &[PlanKind::Deadly],
             Bug::VoteBeforeCopy | Bug::NoMassGuard => &[PlanKind::Moves],
+            _ if matches!(known(bug), Self::Cluster(PlanKind::Reshard, _)) => &[PlanKind::Reshard],
             _ => kinds,
         };
         (0..SEEDS_MAX).flat_map(move |seed| {
@@ -65,7 +66,7 @@ impl Run {
 /// The run that noticed each bug when the table in docs/simulation.md was made. The quick gate tries it
 /// first; any change of the code may make it another one, so the gate then goes on with others.
 const fn known(bug: Bug) -> Run {
-    use PlanKind::{Deadly, Moves, Plain, Rush, Staged};
+    use PlanKind::{Deadly, Moves, Plain, Reshard, Rush, Staged};
     use Run::{Cluster, Replicas};
     match bug {
         Bug::ReplyBeforeCommit
@@ -99,6 +100,16 @@ const fn known(bug: Bug) -> Run {
         }
         Bug::VoteBeforeCopy | Bug::NoMassGuard => Cluster(Moves, 0),
         Bug::LeadAfterRemoval => Replicas(66),
+        Bug::LanesLeftBehind => Cluster(Reshard, 4),
+        Bug::WaitersLeftBehind => Cluster(Reshard, 1),
+        Bug::TailNotSent => Cluster(Reshard, 0),
+        Bug::FrozenSlotServes => Cluster(Reshard, 1),
+        Bug::CommitBeforeSeal => Cluster(Reshard, 0),
+        Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
+        Bug::TimerThaws => Cluster(Reshard, 0),
+        Bug::MoveNotInCheckpoint => Cluster(Reshard, 0),
+        Bug::MoveNotSynced => Cluster(Reshard, 0),
+        Bug::OrderLostInMove => Cluster(Reshard, 0),
     }
 }
 

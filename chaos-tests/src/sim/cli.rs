@@ -40,6 +40,9 @@ pub struct SimArgs {
     /// Nodes are drained or lost for good, and copies come and go.
     #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly"])]
     moves: bool,
+    /// Shards come and go, and slots move.
+    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly", "moves"])]
+    reshard: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -104,6 +107,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.blackout, PlanKind::Blackout),
         (args.deadly, PlanKind::Deadly),
         (args.moves, PlanKind::Moves),
+        (args.reshard, PlanKind::Reshard),
     ];
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }

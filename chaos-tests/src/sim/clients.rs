@@ -34,6 +34,8 @@ pub(crate) enum Ask {
     Incr(Key),
     Count(Key),
     Set(Key, u64),
+    /// MSET of keys that may be on one shard or on two.
+    SetBoth([Key; 2], u64),
     Get(Key),
     /// A value that expires after so many milliseconds.
     SetFor(Key, u64, u64),
@@ -96,6 +98,10 @@ impl Ask {
             Self::Incr(key) => vec![words(&["INCR", &key.name()])],
             Self::Count(key) | Self::Get(key) => vec![words(&["GET", &key.name()])],
             Self::Set(key, value) => vec![words(&["SET", &key.name(), &value.to_string()])],
+            Self::SetBoth([one, two], value) => {
+                let value = value.to_string();
+                vec![words(&["MSET", &one.name(), &value, &two.name(), &value])]
+            }
             Self::SetFor(key, value, ms) => {
                 let (value, ms) = (value.to_string(), ms.to_string());
                 vec![words(&["SET", &key.name(), &value, "PX", &ms])]
@@ -128,6 +134,7 @@ impl Ask {
             | Self::Incr(key)
             | Self::Count(key)
             | Self::Set(key, _)
+            | Self::SetBoth([key, _], _)
             | Self::Get(key)
             | Self::SetFor(key, ..)
             | Self::Pop(key)
@@ -197,7 +204,8 @@ pub(crate) struct Clients {
     publishing: bool,
     /// So many of the next requests are deadly.
     deadly: u64,
-    shards: u32,
+    /// `None`: any slot may be on any shard.
+    shards: Option<u32>,
 }
 
 /// Broken promises found in a history.
@@ -232,7 +240,7 @@ impl Clients {
             first_listener: plan.clients,
             publishing: plan.listeners > 0,
             deadly: 0,
-            shards: plan.shards,
+            shards: plan.ambush_percent.is_none().then_some(plan.shards),
         }
     }
 
@@ -337,6 +345,9 @@ impl Clients {
                 38..=44 => Ask::PushBoth(two_lists(tag, token, self.shards), token),
                 45..=57 => Ask::Incr(Key::Counter(tag)),
                 58..=63 => Ask::Count(Key::Counter(tag)),
+                64..=67 if self.shards.is_none() => {
+                    Ask::SetBoth([tag, rng.below(TAGS)].map(Key::Register), token)
+                }
                 64..=70 => Ask::Set(Key::Register(tag), token),
                 71..=77 => Ask::Get(Key::Register(tag)),
                 78..=80 => Ask::SetFor(Key::Expiring(tag), token, 20 + rng.below(800)),
@@ -371,7 +382,8 @@ fn shard_of_tag(tag: u64, shards: u32) -> u32 {
 }
 
 /// A list of the tag, and one of it or of another tag on the same shard.
-fn two_lists(tag: u64, token: u64, shards: u32) -> [Key; 2] {
+fn two_lists(tag: u64, token: u64, shards: Option<u32>) -> [Key; 2] {
+    let Some(shards) = shards else { return [Key::List(tag, 0), Key::List(tag, 1)] };
     let shard = shard_of_tag(tag, shards);
     let together: Vec<u64> = (0..TAGS).filter(|tag| shard_of_tag(*tag, shards) == shard).collect();
     [Key::List(tag, 0), Key::List(together[token as usize % together.len()], 1)]
@@ -557,7 +569,8 @@ const SET_ASIDE: &[u8] = b"ERR This command was not executed";
 
 fn is_outage(value: &Value) -> bool {
     let Value::Error(text) = value else { return false };
-    let codes = [&b"CLUSTERDOWN"[..], b"OUTCOMEUNKNOWN", b"EXECABORT", b"MISCONF", SET_ASIDE];
+    let codes =
+        [&b"CLUSTERDOWN"[..], b"OUTCOMEUNKNOWN", b"EXECABORT", b"MISCONF", b"TRYAGAIN", SET_ASIDE];
     codes.iter().any(|code| text.starts_with(code))
 }
 
@@ -588,7 +601,7 @@ fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
         Ask::Count(_) | Ask::Get(_) | Ask::Pop(_) | Ask::Take(_) => {
             matches!(value, Value::Bulk(_) | Value::Null)
         }
-        Ask::Set(..) | Ask::SetFor(..) => value.is_ok(),
+        Ask::Set(..) | Ask::SetBoth(..) | Ask::SetFor(..) => value.is_ok(),
         Ask::PopWaiting(_) => matches!(value, Value::Array(_) | Value::NullArray | Value::Null),
     };
     if ok { Ok(()) } else { Err("not such an answer") }
@@ -616,12 +629,14 @@ struct Seen<'a> {
 impl Clients {
     /// What was asked before its shard went on after a loss, and answered after the first lost entry was
     /// committed, may be lost: nobody knows any more.
-    pub(crate) fn excuse(&mut self, losses: &[Loss], shards: u32) {
+    pub(crate) fn excuse(&mut self, losses: &[Loss]) {
         for op in &mut self.ops {
             let Some(tag) = op.ask.tag() else { continue };
-            let shard = shard_of_tag(tag, shards);
+            let shard = self.shards.map(|shards| shard_of_tag(tag, shards));
             let is_lost = |loss: &Loss| {
-                loss.shard.0 == shard && op.returned >= loss.from && op.invoked <= loss.recovered
+                shard.is_none_or(|shard| loss.shard.0 == shard)
+                    && op.returned >= loss.from
+                    && op.invoked <= loss.recovered
             };
             if matches!(op.outcome, Outcome::Done(_)) && losses.iter().any(is_lost) {
                 op.outcome = Outcome::Unknown;
@@ -773,11 +788,11 @@ impl Clients {
     fn check_register(&self, key: Key, stale_allowed: bool, found: &mut Violations) {
         let mut writes: BTreeMap<u64, &Op> = BTreeMap::new();
         for op in &self.ops {
-            if let Ask::Set(of, value) = &op.ask
-                && *of == key
-            {
-                writes.insert(*value, op);
-            }
+            match &op.ask {
+                Ask::Set(of, value) if *of == key => writes.insert(*value, op),
+                Ask::SetBoth(keys, value) if keys.contains(&key) => writes.insert(*value, op),
+                _ => None,
+            };
         }
         for op in &self.ops {
             if op.ask != Ask::Get(key) {

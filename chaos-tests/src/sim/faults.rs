@@ -132,6 +132,7 @@ impl World {
             Fault::Replace { shard, node } => return self.order_replacement(shard, node),
             Fault::Drain { node, duty } => return self.order_drain(node, duty),
             Fault::Copies { copies } => return self.order_copies(copies),
+            Fault::Reshard { choice } => return self.order_resharding(choice),
             Fault::MachineLost { node } => return self.lose_machine(node),
             Fault::Scene(ref scene) => return self.play(scene),
         }
@@ -236,6 +237,7 @@ impl World {
                 machine.rested = led
                     && follows
                     && self.plan.shards == 1
+                    && self.plan.ambush_percent.is_none()
                     && self.plan.clocks == Clocks::WithinMargin
                     && heard < Duration::from_millis(150);
             } else {

@@ -76,7 +76,7 @@ impl Plan {
 }
 
 impl World {
-    fn leading_sentinel(&self) -> Option<usize> {
+    pub(crate) fn leading_sentinel(&self) -> Option<usize> {
         self.sentinels.iter().position(|sentinel| !sentinel.paused && sentinel.leads())
     }
 

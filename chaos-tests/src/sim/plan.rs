@@ -193,6 +193,10 @@ pub enum Fault {
     Copies {
         copies: u32,
     },
+    /// An operator has slots moved, or steers that; which follows from the number and from what there is.
+    Reshard {
+        choice: u64,
+    },
     /// The machine and its disk are gone for good.
     MachineLost {
         node: usize,
@@ -234,6 +238,7 @@ impl Fault {
             Self::Reopen { .. } => "replica restart",
             Self::Replace { .. } => "replacement",
             Self::Drain { .. } => "drain",
+            Self::Reshard { .. } => "resharding",
             Self::Copies { .. } => "number of copies",
             Self::MachineLost { .. } => "machine lost",
             Self::Scene(scene) => scene.name(),
@@ -301,11 +306,13 @@ pub enum PlanKind {
     Deadly,
     /// [`Plan::moves`].
     Moves,
+    /// [`Plan::reshard`].
+    Reshard,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -314,6 +321,7 @@ impl PlanKind {
         Self::Blackout,
         Self::Deadly,
         Self::Moves,
+        Self::Reshard,
     ];
     /// Those that look for deliberate bugs.
     pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
@@ -329,6 +337,7 @@ impl PlanKind {
             Self::Blackout => Plan::blackout(seed),
             Self::Deadly => Plan::deadly(seed),
             Self::Moves => Plan::moves(seed),
+            Self::Reshard => Plan::reshard(seed),
         };
         plan.lose_sentinels();
         plan
@@ -345,6 +354,7 @@ impl PlanKind {
             Self::Blackout => " --blackout",
             Self::Deadly => " --deadly",
             Self::Moves => " --moves",
+            Self::Reshard => " --reshard",
         }
     }
 }
@@ -371,6 +381,8 @@ pub struct Plan {
     pub synced: bool,
     /// Seconds without a node until it is copied, and until it is replaced; `None`: beyond the run.
     pub patience_s: Option<(u64, u64)>,
+    /// How many of the steps of moves meet a fault; `None`: no slots move.
+    pub ambush_percent: Option<u64>,
     pub clocks: Clocks,
     /// One way.
     pub latency: (Duration, Duration),
@@ -416,6 +428,7 @@ impl Plan {
             archived: false,
             synced: rng.chance(60),
             patience_s: None,
+            ambush_percent: None,
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },
             latency: if slow { (ms(1), ms(30)) } else { (Duration::from_micros(50), ms(2)) },
             far: Duration::ZERO,

@@ -431,6 +431,9 @@ impl World {
     }
 
     fn order_node(&mut self, at: usize, order: NodeOrder) {
+        if let Order::MoveSlots(step) = &order.order {
+            self.ambush(at, order.node.0 as usize - 1, step);
+        }
         if let Order::ChangeMembership(change) = &order.order {
             self.check_new_voters(order.shard.0, &change.add_voters);
         }
@@ -648,6 +651,7 @@ impl World {
             heartbeat_addr: format!("heartbeat:{id}"),
             control_addr: format!("control:{id}"),
             metrics_addr: format!("metrics:{id}"),
+            level: self.plan.ambush_percent.map_or(0, |_| holdfast_proto::migration::LEVEL.into()),
             ..Default::default()
         };
         let command = Command::RegisterNode(RegisterNode { node: Some(node) });

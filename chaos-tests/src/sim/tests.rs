@@ -17,9 +17,11 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
-        let found = search(0, 20, 2, 3, None, |seed| kind.plan(seed));
+        // Those take several times as long.
+        let seeds = if kind == PlanKind::Reshard { 8 } else { 20 };
+        let found = search(0, seeds, 2, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
-        assert_eq!(found.seeds, 20);
+        assert_eq!(found.seeds, seeds);
         assert!(found.totals.answered > 1_000, "{kind:?}: {}", found.summary());
     }
 }

@@ -568,7 +568,7 @@ impl World {
         }
         let mut found = Violations::default();
         let stale_allowed = self.plan.clocks == super::plan::Clocks::Wild;
-        self.clients.excuse(&self.oracle.losses, self.plan.shards);
+        self.clients.excuse(&self.oracle.losses);
         self.clients.verify(stale_allowed, &mut found);
         let (messages, lost) = self.clients.verify_messages(&mut found);
         (self.totals.messages, self.totals.messages_lost) = (messages, lost);
@@ -584,6 +584,9 @@ impl World {
             && let Some(unmoved) = self.unmoved()
         {
             return Some(unmoved);
+        }
+        if let Some(unresharded) = self.unresharded() {
+            return Some(unresharded);
         }
         let unconnected = || self.unconnected().filter(|_| self.plan.listeners > 0);
         let unregistered = || self.unregistered();

@@ -21,6 +21,7 @@ mod recover;
 mod replica;
 mod report;
 mod restore;
+mod shard;
 mod slowlog;
 mod span;
 mod status;
@@ -50,6 +51,11 @@ pub(crate) enum OperatorCommand {
     Replica(replica::ReplicaCommand),
     /// Show or change how many copies the shards have, how much memory, and when writes reach the disk.
     Plan(plan::PlanArgs),
+    /// Add or remove shards, or move slots, while clients work; watch and steer that.
+    #[command(subcommand)]
+    Shard(shard::ShardCommand),
+    /// Move slots until the shards hold equal amounts of data.
+    Rebalance(shard::How),
     /// Go on from what is left of a shard, or of the sentinels, whose majority is gone for good. First shows
     /// what would be lost.
     Recover(recover::RecoverArgs),
@@ -117,6 +123,8 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Status(args) => status::run(args, cluster).await,
             OperatorCommand::Failover(args) => failover::run(args, cluster).await,
             OperatorCommand::Plan(args) => plan::run(args, cluster).await,
+            OperatorCommand::Shard(command) => shard::run(command, cluster).await,
+            OperatorCommand::Rebalance(how) => shard::rebalance(how, cluster).await,
             OperatorCommand::Recover(args) => recover::run(args, cluster).await,
             OperatorCommand::Replica(command) => replica::run(command, cluster).await,
             OperatorCommand::Events(args) => events::run(args, cluster).await,

@@ -59,6 +59,9 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
     for finding in &report.findings {
         say!("  {finding}");
     }
+    if let Some(progress) = reports::resharding::Progress::of(status) {
+        say!("resharding {progress}");
+    }
     say!("\n{}\n", nodes_table(status, topology));
     say!("{}\n", shards_table(status, topology));
     say!("{}\n", proxies_table(status, topology));

@@ -6,6 +6,7 @@ use crate::engine::Engine;
 use crate::entry::{Deadline, Entry};
 use crate::hash;
 use crate::level::LEVEL;
+use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
 use crate::rdb::{self, kind, opcode};
 use holdfast_proto::slot::Slot;
@@ -207,6 +208,9 @@ impl<R: Read> Loader<R> {
                 for (body, loaded) in Section::open(value)?.scripts()? {
                     self.engine.space.scripting.cache.insert(&body, loaded);
                 }
+            }
+            sections::MIGRATION => {
+                self.engine.migration = Migration::read(Section::open(value)?, &self.engine.cfg)?;
             }
             sections::LANES => {
                 let (slot, lanes) = Section::open(value)?.lanes()?;

@@ -22,7 +22,7 @@
 
 pub(crate) mod lanes;
 mod load;
-mod sections;
+pub(crate) mod sections;
 mod summary;
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::level::LEVEL;
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::ops::RangeInclusive;
@@ -30,6 +31,8 @@ pub(super) const RETIRED: &[u8] = b"holdfast-retired-workers";
 pub(super) const SCRIPTS: &[u8] = b"holdfast-scripts";
 /// Blocked commands in the order in which they blocked.
 pub(super) const WAITERS: &[u8] = b"holdfast-waiters";
+/// Which slots are owned, frozen and staged, once the shard has taken part in a move.
+pub(super) const MIGRATION: &[u8] = b"holdfast-migration";
 /// The lanes of one slot.
 pub(super) const LANES: &[u8] = b"holdfast-lanes";
 /// Database, slot, and about how many keys it has: only a hint.
@@ -102,6 +105,9 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
         }
     });
     engine.space.scripting.libraries.write(out);
+    if !engine.migration.is_unused() && !bugs::active(Bug::MoveNotInCheckpoint) {
+        section(MIGRATION, out, |out| engine.migration.write(out));
+    }
     section(WAITERS, out, |out| {
         length(engine.space.waiters.len() as u64, out);
         for waiter in engine.space.waiters.iter() {
@@ -145,7 +151,7 @@ fn section(name: &[u8], out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     encode::aux(name, &content, out);
 }
 
-fn write_lane(lane: &Lane, out: &mut Vec<u8>) {
+pub(crate) fn write_lane(lane: &Lane, out: &mut Vec<u8>) {
     length(lane.worker.0, out);
     length(lane.next, out);
     length(lane.replies.len() as u64, out);
@@ -181,7 +187,7 @@ fn write_kept(kept: Option<&Kept>, out: &mut Vec<u8>) {
     }
 }
 
-fn write_waiter(waiter: &Waiter, out: &mut Vec<u8>) {
+pub(crate) fn write_waiter(waiter: &Waiter, out: &mut Vec<u8>) {
     let WaiterName { worker, slot, seq } = waiter.name;
     length(worker.0, out);
     length(slot.get().into(), out);
@@ -211,7 +217,7 @@ fn write_waiter(waiter: &Waiter, out: &mut Vec<u8>) {
 pub(super) type ScriptBody = (Box<[u8]>, bool);
 
 /// A section's content, checked.
-pub(super) struct Section<'a>(Decoder<Slice<'a>>);
+pub(crate) struct Section<'a>(pub(crate) Decoder<Slice<'a>>);
 
 impl<'a> Section<'a> {
     /// Takes the value of an auxiliary field.
@@ -220,7 +226,12 @@ impl<'a> Section<'a> {
         if crc32fast::hash(content) != u32::from_le_bytes(*crc) {
             return Err(LoadError::Section);
         }
-        Ok(Self(Decoder::new(Slice(content))))
+        Ok(Self::of(content))
+    }
+
+    /// Takes content that was checked otherwise.
+    pub(crate) fn of(content: &'a [u8]) -> Self {
+        Self(Decoder::new(Slice(content)))
     }
 
     pub(super) fn head(mut self) -> Result<Head, LoadError> {
@@ -286,7 +297,7 @@ impl<'a> Section<'a> {
         Ok((slot, lanes))
     }
 
-    fn lane(&mut self) -> Result<Lane, LoadError> {
+    pub(crate) fn lane(&mut self) -> Result<Lane, LoadError> {
         let (worker, next) = (WorkerId(self.number()?), self.number()?);
         let replies: Replies = (0..self.0.count(1)?)
             .map(|_| self.kept()?.ok_or(LoadError::Section))
@@ -315,7 +326,7 @@ impl<'a> Section<'a> {
         }))
     }
 
-    fn waiter(&mut self) -> Result<Waiter, LoadError> {
+    pub(crate) fn waiter(&mut self) -> Result<Waiter, LoadError> {
         let name = WaiterName {
             worker: WorkerId(self.number()?),
             slot: self.slot()?,
@@ -338,7 +349,7 @@ impl<'a> Section<'a> {
         Ok(Waiter { name, db, resp3, tag, request, command: self.bytes()? })
     }
 
-    fn number(&mut self) -> Result<u64, LoadError> {
+    pub(crate) fn number(&mut self) -> Result<u64, LoadError> {
         Ok(self.0.length()?)
     }
 
@@ -346,11 +357,11 @@ impl<'a> Section<'a> {
         u16::try_from(self.number()?).map_err(|_| LoadError::Section)
     }
 
-    fn slot(&mut self) -> Result<Slot, LoadError> {
+    pub(crate) fn slot(&mut self) -> Result<Slot, LoadError> {
         Slot::new(self.narrow()?).ok_or(LoadError::Section)
     }
 
-    fn bytes(&mut self) -> Result<Box<[u8]>, LoadError> {
+    pub(crate) fn bytes(&mut self) -> Result<Box<[u8]>, LoadError> {
         Ok(self.0.string()?.into())
     }
 }

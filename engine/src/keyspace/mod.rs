@@ -18,6 +18,7 @@ use crate::hash;
 use crate::level;
 use crate::lookahead::prefetch;
 use crate::memory::allocated;
+use crate::migration::Export;
 use crate::random::Rng;
 use crate::script::Scripting;
 use crate::table::{Keyed, Table};
@@ -65,6 +66,8 @@ pub(crate) struct Keyspace {
     pub(crate) stats: KeyStats,
     /// The checkpoint under way, which has a look at each entry before it changes.
     pub(crate) checkpoint: Option<Box<Checkpoint>>,
+    /// Slots that are being copied to another shard. What changes all keys at once ends that.
+    pub(crate) export: Option<Box<Export>>,
     /// Number of the last checkpoint, 0 before the first.
     checkpoint_number: u16,
     /// What others than the client are to be told.
@@ -135,6 +138,7 @@ impl Keyspace {
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),
             checkpoint: None,
+            export: None,
             checkpoint_number: 0,
             effects: Effects::default(),
             cardinalities: Cardinalities::default(),
@@ -226,12 +230,41 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
     ) -> Option<&mut Entry> {
+        self.note_change(db, key);
         let slots = self.dbs[usize::from(db)].slot_for_lookup(slot)?;
         let entry = slots.entries.get_mut_hashed(hash, key)?;
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.preserve(db, entry);
         }
         Some(entry)
+    }
+
+    /// To be called for every change of a key, also for those that WATCH does not see.
+    #[inline]
+    fn note_change(&mut self, db: u16, key: &[u8]) {
+        if let Some(export) = &mut self.export {
+            export.note(db, key);
+        }
+    }
+
+    /// Takes a key that has come with its slot.
+    pub(crate) fn move_in(&mut self, db: u16, entry: Entry) {
+        let (slot, hash) = self.vacate(db, entry.key());
+        self.insert_entry(db, slot, hash, entry);
+    }
+
+    /// Drops a key that has left with its slot.
+    pub(crate) fn move_out(&mut self, db: u16, key: &[u8]) {
+        self.vacate(db, key);
+    }
+
+    /// No event tells of a move. But a watch must not hold for a key that was away and came back.
+    fn vacate(&mut self, db: u16, key: &[u8]) -> (usize, u64) {
+        let (slot, hash) = (Slot::of_key(key).index(), hash::hash(self.seed, key));
+        self.remove_entry(db, slot, hash, key);
+        let version = &mut self.versions[watch_index(db, hash)];
+        *version = version.wrapping_add(1);
+        (slot, hash)
     }
 
     /// Adds an entry read from a file; `false` if its key is there already. If its slot is the one
@@ -261,6 +294,7 @@ impl Keyspace {
 
     /// Adds an entry whose key is not there.
     pub(crate) fn insert_entry(&mut self, db: u16, slot: usize, hash: u64, mut entry: Entry) {
+        self.note_change(db, entry.key());
         if let Some(checkpoint) = &self.checkpoint {
             entry.set_checkpoint(checkpoint.number());
         }
@@ -286,6 +320,7 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
     ) -> Option<Entry> {
+        self.note_change(db_number, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slot_mut(slot)?;
         let before = keys.memory();
@@ -324,6 +359,7 @@ impl Keyspace {
         key: &[u8],
         at: Option<Deadline>,
     ) -> bool {
+        self.note_change(db_number, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slots.get_mut(slot).and_then(Option::as_deref_mut);
         let Some(keys) = keys else { return false };
@@ -357,6 +393,7 @@ impl Keyspace {
     /// The clock was set: it is so far ahead of the shard's time from now on. Keys whose expiry was given
     /// as a moment of the clock are gone at that moment, times to live are as long as they were.
     pub(crate) fn set_clock(&mut self, ahead_ms: i64) {
+        self.export = None;
         let by = ahead_ms - std::mem::replace(&mut self.clock_ahead_ms, ahead_ms);
         let moved = |at: Deadline| Deadline::moment(at.ms().saturating_add_signed(-by));
         for db in 0..self.dbs.len() {
@@ -402,6 +439,7 @@ impl Keyspace {
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
     pub(crate) fn flush(&mut self, db: u16) {
+        self.export = None;
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }
@@ -433,6 +471,7 @@ impl Keyspace {
 
     /// Two databases trade their contents. Signalling that is the caller's part.
     pub(crate) fn swap(&mut self, a: u16, b: u16) {
+        self.export = None;
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }

@@ -79,6 +79,11 @@ impl Cache {
         *self = Self::default();
     }
 
+    /// Name, body, and whether SCRIPT LOAD asked for it.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Sha, &[u8], bool)> {
+        self.scripts.iter().map(|(sha, script)| (sha, &*script.body, script.loaded))
+    }
+
     /// Names in order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Sha> {
         self.scripts.keys()

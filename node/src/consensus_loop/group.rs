@@ -22,7 +22,9 @@ use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs;
-use holdfast_proto::frame::{AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, SetAside};
+use holdfast_proto::frame::{
+    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, SetAside, is_durable,
+};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
@@ -557,6 +559,9 @@ impl Group {
             self.answers.extend(unsent.filter_map(|message| deputy::answer(&message)));
         }
         shell.send(shard, &mut out.messages);
+        for write in &mut out.writes {
+            write.sync |= write.entries.iter().any(|entry| is_durable(&entry.data));
+        }
         shell.writes.append(&mut out.writes);
         if let Some(meta) = out.restored.take() {
             self.handle.executor.send(ToExecutor::Restore(meta.index));

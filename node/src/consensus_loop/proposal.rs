@@ -2,7 +2,7 @@
 
 use crate::records::{CHUNK_BYTES_MAX, InternalRecord, WriteChunk};
 use bytes::Bytes;
-use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader};
+use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, is_durable, make_durable};
 use holdfast_proto::ids::ShardId;
 use std::collections::VecDeque;
 
@@ -31,6 +31,9 @@ impl Pending {
         let mut data = WriteChunk::begin(len);
         for record in records {
             data.extend_from_slice(&record.0);
+        }
+        if records.iter().any(InternalRecord::is_durable) {
+            make_durable(&mut data);
         }
         self.push(WriteChunk { shard, data, count: records.len() as u32 });
     }
@@ -63,6 +66,7 @@ impl Pending {
             len += next.records().len();
             more += 1;
         }
+        let durable = self.chunks.iter().take(more).chain([&chunk]).any(|c| is_durable(&c.data));
         if more > 0 {
             chunk.data.reserve(len - chunk.data.len());
             for next in self.chunks.drain(..more) {
@@ -72,6 +76,9 @@ impl Pending {
         }
         BatchHeader { count: chunk.count, ..header }
             .encode(&mut &mut chunk.data[..BATCH_HEADER_LEN]);
+        if durable {
+            make_durable(&mut chunk.data);
+        }
         self.count -= chunk.count;
         Some(NextEntry { data: chunk.data.freeze(), count: chunk.count })
     }

@@ -10,6 +10,7 @@ mod checkpoint;
 mod duties;
 mod info;
 mod memory;
+mod moves;
 mod publish;
 mod reads;
 mod slot_usage;
@@ -42,6 +43,7 @@ use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use memory::MemoryLimit;
+use moves::Moves;
 use reads::Reads;
 use slot_usage::SlotUsage;
 use slowlog::Slowlog;
@@ -90,6 +92,7 @@ pub(crate) struct Executor {
     outcomes: Outcomes,
     reads: Reads,
     trials: Trials,
+    moves: Moves,
     duties: Duties,
     audits: Audits,
     memory: MemoryLimit,
@@ -130,6 +133,7 @@ impl Executor {
             outcomes: Outcomes::new(),
             reads: Reads::default(),
             trials: Trials::default(),
+            moves: Moves::default(),
             duties: Duties::default(),
             audits: Audits::default(),
             memory: MemoryLimit::default(),
@@ -262,6 +266,7 @@ impl Executor {
             ToExecutor::Committed(entries) => self.apply(entries),
             ToExecutor::Reads(batch) => self.take_reads(batch),
             ToExecutor::LongScript(record) => self.take_long_script(record),
+            ToExecutor::MoveSlots(step, asker) => self.take_move_step(&step, asker),
             ToExecutor::ReadPoint { token, index } => self.take_read_point(token, index),
             ToExecutor::RoleChanged => self.take_role(),
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
@@ -394,6 +399,7 @@ impl Executor {
         self.mark.record(Place::ALL);
         self.mark.reach(reached.max(entry.index));
         self.slowlog.note_ends(&self.outcomes.completions);
+        self.answer_move_steps();
         self.answer_outcomes();
         self.ask_for_slow_clients();
         self.mark.leave(entry.index);
@@ -450,6 +456,7 @@ impl Executor {
         if !self.primary {
             self.refuse_parked();
             self.refuse_trials();
+            self.refuse_move_steps();
             self.duties = Duties::default();
         }
     }
@@ -491,7 +498,7 @@ impl Executor {
         self.slowlog.configure(&self.settings);
         self.slot_usage.enable(self.settings.cluster_slot_stats_enabled);
         self.checkpoint.configure(spec);
-        self.configure_memory(spec.shards);
+        self.configure_memory(spec.memory_divisor());
         self.limits = EncodingLimits::of_settings(&self.settings);
         self.events = self.settings.notify_keyspace_events.effective();
         self.watch();

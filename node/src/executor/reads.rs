@@ -10,7 +10,7 @@ use crate::links::{abandon_answer, begin_answer, finish_answer};
 use crate::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::records::InternalRecord;
 use bytes::Bytes;
-use holdfast_engine::{Coming, Engine, Lookahead, ReadOutcome, reads_by_script};
+use holdfast_engine::{Coming, Engine, Gate, Lookahead, ReadOutcome, reads_by_script};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::bugs;
 use holdfast_proto::frame::push::{SlowClient, push_slow};
@@ -54,6 +54,8 @@ enum Condition {
     Written,
     /// The cluster time is at least this: a key is due that no entry has made expired yet.
     Time(u64),
+    /// A move of slots is settled. Reads wait for that here, where they keep their order.
+    Settled,
 }
 
 enum Served {
@@ -180,9 +182,34 @@ impl Executor {
         self.reads.waiting.push((condition, parked));
     }
 
+    /// Whether the slots are here that a read looks at, and the lane that it waits for.
+    #[inline]
+    fn gate(&self, read: &ReadHeader, body: &[u8]) -> Gate {
+        let lane = match read.depends_on_seq {
+            0 => Gate::Open,
+            _ => self.engine.gate_of_slot(read.depends_on_slot),
+        };
+        // INFO and its kin are wanted most when a move is stuck.
+        let is_about_node =
+            || read.flags & flags::KEYLESS != 0 && super::info::NodeCommand::parse(body).is_some();
+        match self.engine.gate_of_read(read, body) {
+            Gate::Open => lane,
+            _ if is_about_node() => lane,
+            keys => keys.max(lane),
+        }
+    }
+
     /// Answers one read, unless it must wait.
     fn serve(&mut self, worker: WorkerId, read: &ReadHeader, body: &[u8], now_ms: u64) -> Served {
         self.mark.turn();
+        match self.gate(read, body) {
+            Gate::Open => {}
+            Gate::Later => return Served::Later(Condition::Settled),
+            Gate::Closed => {
+                self.replies.answer(worker, read.tag, AnswerStatus::Moving, &[]);
+                return Served::Yes;
+            }
+        }
         let waits = read.depends_on_seq > 0 && !bugs::active(bugs::Bug::ReadBeforeOwnWrite);
         if waits && !is_written(&self.engine, worker, read) {
             return Served::Later(Condition::Written);
@@ -277,16 +304,19 @@ impl Executor {
 
     pub(super) fn give_up_old_reads(&mut self) {
         let replies = &mut self.replies;
-        let mut keep = |read: &Parked| {
+        let mut keep = |read: &Parked, status| {
             let keep = clock::since(read.since) < PARKED_MAX;
             if !keep {
-                replies.answer(read.worker, read.header.tag, AnswerStatus::Busy, &[]);
+                replies.answer(read.worker, read.header.tag, status, &[]);
             }
             keep
         };
-        self.reads.waiting.retain(|(_, read)| keep(read));
+        self.reads.waiting.retain(|(condition, read)| match condition {
+            Condition::Settled => keep(read, AnswerStatus::Moving),
+            _ => keep(read, AnswerStatus::Busy),
+        });
         self.reads.rounds.retain_mut(|(_, reads)| {
-            reads.retain(&mut keep);
+            reads.retain(|read| keep(read, AnswerStatus::Busy));
             !reads.is_empty()
         });
     }

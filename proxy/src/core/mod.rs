@@ -35,8 +35,8 @@ use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
-    LatencyMonitor, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters, Scripts, Sleepers,
-    SlowRequests, TrackingTable, Users,
+    LatencyMonitor, Locator, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters, Scripts,
+    Sleepers, SlowRequests, TrackingTable, Users,
 };
 use holdfast_platform::usage::Usage;
 use holdfast_proto::frame::push::Topic;
@@ -241,7 +241,8 @@ impl WorkerCore {
     /// Takes over newer metadata.
     pub fn topology(&mut self, topology: Arc<v1::Topology>, now: Now) {
         self.set_now(now);
-        self.upstream.topology(&topology);
+        let rules = &self.settings.colocation_rules;
+        self.upstream.topology(&topology, |map, request| Locator { rules, map }.holds(request));
         self.topology = topology;
         self.take_settings();
         self.take_users();
@@ -512,6 +513,9 @@ impl WorkerCore {
             self.take_events();
         }
         if let Some(request) = ended {
+            if request.outdated && respond::is_outdated(answer.payload) {
+                return self.route_again(&request);
+            }
             self.count_answer(&request, answer.payload);
             self.note_if_slow(answer.tag, &request);
             self.deliver(&request, answer.status, answer.payload);
@@ -529,6 +533,7 @@ impl WorkerCore {
                     }
                     self.deliver(&request, AnswerStatus::Reply, &respond::error_bytes(error));
                 }
+                Event::Outdated(request) => self.route_again(&request),
                 Event::Greeted { link } => {
                     self.register_everything(link);
                     self.upstream.open(link);
@@ -567,7 +572,7 @@ impl WorkerCore {
         }
         match (request.kind, status) {
             (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
-                self.take_watches(index, request.shard, request.slot, payload);
+                self.take_watches(index, request, payload);
                 self.clients.answer(index, reply, encode::OK);
             }
             (Kind::Write(RecordOp::Exec), _) => {

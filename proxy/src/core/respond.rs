@@ -14,7 +14,10 @@ pub(crate) const NOPROTO: &str = "NOPROTO unsupported protocol version";
 pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(crate) const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
-pub(crate) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const CROSSSLOT: &str = holdfast_proto::migration::CROSSSLOT;
+/// What comes of a request that was routed by a map which holds no more. Mostly the proxy routes it again itself.
+pub(crate) const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
+pub(crate) const SWAPDB_RESHARDING: &str = "TRYAGAIN SWAPDB is not possible during a resharding";
 pub(crate) const SLOT_NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 pub(crate) const EXECABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 pub(crate) const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
@@ -55,4 +58,9 @@ pub(crate) fn error_bytes(text: &str) -> Bytes {
 pub(crate) fn not_supported(spec: &CommandSpec) -> String {
     command::support_error(spec)
         .unwrap_or_else(|| format!("ERR {} is not supported yet", spec.name.to_ascii_uppercase()))
+}
+
+/// Whether a reply is the error [`OUTDATED`].
+pub(crate) fn is_outdated(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(OUTDATED.as_bytes()))
 }

@@ -271,6 +271,7 @@ impl Sentinel for FakeSentinel {
         remove_node(RemoveNodeRequest) -> RemoveNodeReply;
         drain_node(DrainNodeRequest) -> DrainNodeReply;
         set_plan(SetPlanRequest) -> SetPlanReply;
+        reshard(ReshardRequest) -> ReshardReply;
     }
 }
 

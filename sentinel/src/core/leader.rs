@@ -33,6 +33,7 @@ use super::placement::{Site, place};
 use super::policy::{self, Policy};
 use super::recovery::{self, Recoveries};
 use super::repair::{self, Step};
+use super::resharding::Mover;
 use super::sites::{self, Traffic};
 use super::view::ClusterView;
 
@@ -61,6 +62,7 @@ pub struct Leader {
     alone: Alone,
     copies: Copies,
     levels: Levels,
+    mover: Mover,
     recoveries: Recoveries,
     /// When each proxy was last heard.
     proxies: BTreeMap<ProxyId, Duration>,
@@ -98,6 +100,7 @@ impl Leader {
             alone: Alone::default(),
             copies: Copies::default(),
             levels: Levels::default(),
+            mover: Mover::default(),
             recoveries: Recoveries::default(),
             proxies: BTreeMap::new(),
             hand_overs: BTreeMap::new(),
@@ -122,7 +125,7 @@ impl Leader {
         let hand_overs = self.hand_overs.values().filter_map(|h| h.again_at);
         let alone = self.alone.next_wake();
         let due = self.policy.next_wake().into_iter().chain(hand_overs).chain(alone);
-        due.fold(self.next_round, Duration::min)
+        due.chain(self.mover.next_wake()).fold(self.next_round, Duration::min)
     }
 
     /// The metadata changed: the next step may be possible.
@@ -138,6 +141,11 @@ impl Leader {
     /// What is being done about the shards' copies.
     pub fn copies(&self, view: &ClusterView) -> Vec<v1::ShardCopies> {
         self.copies.report(view)
+    }
+
+    /// How slots move.
+    pub fn resharding(&self) -> v1::ReshardingProgress {
+        self.mover.progress()
     }
 
     pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
@@ -174,6 +182,9 @@ impl Leader {
                 alone::Step::Order(order) => out.push(Effect::Order(order)),
             }
         }
+        if let Some(step) = self.mover.next(now.monotonic, view, out) {
+            self.propose(now.monotonic, step.into(), out);
+        }
         if now.monotonic >= self.next_round {
             self.next_round = now.monotonic + ROUND;
             self.round(now.monotonic, config, view, out);
@@ -198,6 +209,10 @@ impl Leader {
             }
             // What came of it shows in the heartbeats.
             Order::VoteFor(_) => return None,
+            Order::MoveSlots(step) => {
+                self.mover.answered(now.monotonic, shard, (node, step), reply);
+                return None;
+            }
             Order::TransferLeader(_) => {
                 self.transferred(now, node, shard, reply, out);
                 return None;

@@ -7,7 +7,7 @@
 //! [`policy`] decides when a shard is failed over and [`election`] does it; [`placement`], [`copies`] with their
 //! [`sites`], [`repair`], [`alone`] for shards of two copies, [`levels`], [`recovery`] from power cuts, [`balance`] and the
 //! [`archive`] of the logs are its slow work; [`backups`] wait for their hour or an operator, [`checks`] and
-//! [`refounding`] for him alone. [`history`] is what the dashboard draws.
+//! [`refounding`] for him alone. [`resharding`] moves slots. [`history`] is what the dashboard draws.
 
 use std::time::Duration;
 
@@ -37,6 +37,7 @@ pub mod quorum;
 pub mod recovery;
 pub mod refounding;
 pub mod repair;
+pub mod resharding;
 pub mod sites;
 pub mod view;
 

@@ -107,6 +107,9 @@ impl NodeOrder {
             Order::TransferLeader(_) => Duration::from_secs(5),
             // Waits for its commit.
             Order::ChangeMembership(_) => Duration::from_secs(10),
+            Order::MoveSlots(v1::MoveStep { patience_s, .. }) => {
+                Duration::from_secs(patience_s.into())
+            }
         }
     }
 }
@@ -133,8 +136,12 @@ impl Observer {
         // A restarted sentinel's opinions have greater numbers than its former ones, unless its clock
         // was set back; then they count when the old ones have aged.
         let sequence = now.unix_ms * 1000;
-        let opinion =
-            v1::SentinelOpinion { sentinel: config.own.0, sequence, ..Default::default() };
+        let opinion = v1::SentinelOpinion {
+            sentinel: config.own.0,
+            sequence,
+            knows_moves: true,
+            ..Default::default()
+        };
         Self {
             view: ClusterView::default(),
             opinions: Opinions::new(config.sentinels.len()),
@@ -174,6 +181,16 @@ impl Observer {
     /// What is being done about the shards' copies; only the leader knows.
     pub fn copies(&self) -> Vec<v1::ShardCopies> {
         self.leader.as_ref().map(|(_, leader)| leader.copies(&self.view)).unwrap_or_default()
+    }
+
+    /// How the resharding goes, or the last one went; only the leader knows.
+    pub fn resharding(&self) -> Option<v1::ReshardingProgress> {
+        self.leader.as_ref().map(|(_, leader)| leader.resharding())
+    }
+
+    /// A proxy could not follow slots that move.
+    pub fn note_old_proxy(&mut self, proxy: ProxyId) {
+        self.view.old_proxies.insert(proxy);
     }
 
     /// When a proxy was last heard, by the leader.
@@ -220,6 +237,9 @@ impl Observer {
             Input::Seen(seen) => self.see(now.monotonic, seen, &mut news, out),
             Input::Group(published) => self.follow(now.monotonic, &published, out),
             Input::Opinion(opinion) => {
+                let sender = SentinelId(opinion.sentinel);
+                self.view.old_sentinels.remove(&sender);
+                self.view.old_sentinels.extend((!opinion.knows_moves).then_some(sender));
                 if Some(SentinelId(opinion.sentinel)) == self.known_leader
                     && !opinion.stored.is_empty()
                 {
@@ -292,6 +312,7 @@ impl Observer {
 
     fn follow(&mut self, now: Duration, group: &Published, out: &mut Vec<Effect>) {
         self.view.adopt(now, &group.topology);
+        self.view.backing_up = group.metadata.backups().under_way().is_some();
         self.known_leader = group.leader;
         self.voters.clone_from(&group.voters);
         self.opinion.waits_for.clone_from(&group.waits_for);

@@ -16,10 +16,24 @@ pub struct Site {
 
 /// Nodes of each shard, the preferred primary first. `None` while there are too few sites.
 pub fn place(sites: &[Site], shards: u32, replicas: u32) -> Option<Vec<Vec<NodeId>>> {
+    place_beside(sites, &[], shards, replicas)
+}
+
+/// The same for further shards; `present` has the nodes of those that there are.
+pub fn place_beside(
+    sites: &[Site],
+    present: &[Vec<NodeId>],
+    shards: u32,
+    replicas: u32,
+) -> Option<Vec<Vec<NodeId>>> {
     if replicas == 0 || sites.len() < replicas as usize {
         return None;
     }
     let mut load = Load::new(sites);
+    for (at, node) in present.iter().flat_map(|nodes| nodes.iter().enumerate()) {
+        *load.primaries.entry(*node).or_default() += u32::from(at == 0);
+        *load.replicas.entry(*node).or_default() += 1;
+    }
     Some((0..shards).map(|_| load.place_shard(replicas)).collect())
 }
 

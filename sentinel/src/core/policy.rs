@@ -95,6 +95,9 @@ impl Policy {
             Input::Election { shard, input } => self.run(now, view, shard, input, out),
         }
         self.record_health(now, view, out);
+        // Shards may have been removed.
+        self.elections.retain(|shard, _| view.shard(*shard).is_some());
+        self.leaderless.retain(|shard, _| view.shard(*shard).is_some());
         for shard in &view.topology.shards {
             self.look_after(now, view, shard, out);
         }

@@ -146,7 +146,11 @@ pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
 }
 
 /// What a node has too little of for so many bytes more.
-fn lacks_room(view: &ClusterView, node: &v1::NodeInfo, needed: u64) -> Option<&'static str> {
+pub(super) fn lacks_room(
+    view: &ClusterView,
+    node: &v1::NodeInfo,
+    needed: u64,
+) -> Option<&'static str> {
     let known = view.nodes.get(&node.id())?;
     if known.short_of_room || known.disk_left_bytes < DISK_PER_DATA * needed {
         return Some("disk");

@@ -2,8 +2,8 @@
 //!
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
-use std::collections::BTreeMap;
+use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,6 +65,11 @@ pub struct ClusterView {
     pub topology: Arc<v1::Topology>,
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub audits: Audits,
+    /// A backup is under way.
+    pub backing_up: bool,
+    /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.
+    pub old_proxies: BTreeSet<ProxyId>,
+    pub old_sentinels: BTreeSet<SentinelId>,
 }
 
 impl NodeView {
@@ -99,6 +104,7 @@ impl ClusterView {
             return;
         }
         self.topology = Arc::clone(topology);
+        self.old_proxies.retain(|id| topology.proxies.iter().any(|proxy| proxy.id() == *id));
         self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id() == *id));
         for node in &topology.nodes {
             self.nodes.entry(node.id()).or_insert_with(|| NodeView::unheard(now));
@@ -311,7 +317,7 @@ pub(crate) mod testing {
             term: 5,
             slots: vec![],
             epoch: 1,
-            recovery: None,
+            ..Default::default()
         };
         let info = |id| v1::NodeInfo {
             id,

@@ -4,6 +4,7 @@
 pub mod certificates;
 pub mod condition;
 pub mod names;
+pub mod resharding;
 
 mod access;
 mod backups;

@@ -388,6 +388,28 @@ pub(crate) struct Groups {
     memory: usize,
 }
 
+impl Groups {
+    /// The stream comes into a shard whose time is so far ahead of the last one's.
+    pub(super) fn shift_times(&mut self, by_ms: i64) {
+        let shifted = |ms: u64| ms.saturating_add_signed(by_ms);
+        for group in &mut self.list {
+            for rank in 0..group.pending.len() {
+                if let Some(pending) = group.pending.get(rank) {
+                    group.set_pending(Pending {
+                        delivered_ms: shifted(pending.delivered_ms),
+                        ..pending
+                    });
+                }
+            }
+            for consumer in group.consumers.iter_mut().flatten() {
+                consumer.seen_ms = shifted(consumer.seen_ms);
+                consumer.active_ms = consumer.active_ms.map(shifted);
+            }
+        }
+        self.memory = self.list.iter().map(Group::memory).sum();
+    }
+}
+
 impl Clone for Groups {
     fn clone(&self) -> Self {
         let list = self.list.clone();

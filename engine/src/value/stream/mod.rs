@@ -44,6 +44,13 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// See [`Groups::shift_times`].
+    pub(crate) fn shift_times(&mut self, by_ms: i64) {
+        if let Some(groups) = self.groups.as_mut().filter(|_| by_ms != 0) {
+            groups.shift_times(by_ms);
+        }
+    }
+
     /// What is remembered of producers; `None` while that is nothing, whoever has asked or said so (Redis 8.6 says it
     /// of every stream).
     pub(crate) fn producers(&self) -> Option<&Producers> {

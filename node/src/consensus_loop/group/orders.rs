@@ -1,7 +1,7 @@
 //! What the sentinels and the host order a replica to do, and when each order is answered.
 
 use super::{Group, Shell};
-use crate::messages::OrderAsker;
+use crate::messages::{OrderAsker, ToExecutor};
 use holdfast_consensus::{
     CampaignError, Committed, EntryKind, ForgetError, MembershipChange, PeerProgress,
 };
@@ -39,6 +39,9 @@ impl Group {
             }
             Order::Campaign(order) if self.replica.status().term == order.term => {
                 self.campaign(now)
+            }
+            Order::MoveSlots(step) => {
+                return self.handle.executor.send(ToExecutor::MoveSlots(Box::new(step), asker));
             }
             Order::VoteFor(order) => self.vote_for(now, shell, order.lost),
             Order::Campaign(_) => refused("at another term".to_owned()),
@@ -103,7 +106,13 @@ impl Group {
         let retry_after_us = retry_after.as_micros() as u64;
         let status = Some(self.status());
         // The asker may have given up.
-        let _ = asker.send(Some(v1::OrderReply { done, reason, retry_after_us, status }));
+        let _ = asker.send(Some(v1::OrderReply {
+            done,
+            reason,
+            retry_after_us,
+            status,
+            ..Default::default()
+        }));
     }
 
     /// The live voter that has most of the log; `None` unless this replica leads others.

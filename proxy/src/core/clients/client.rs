@@ -56,6 +56,8 @@ pub(crate) struct Watches {
     pub(crate) shard: ShardIndex,
     pub(crate) slot: Slot,
     pub(crate) list: Vec<Watch>,
+    /// Of the keys: the versions mean nothing on another shard.
+    pub(crate) slots: Vec<Slot>,
 }
 
 /// Names and numbers that CLIENT LIST shows; boxed, only few clients set any.
@@ -123,6 +125,8 @@ pub(crate) struct Client {
     /// first of it is: the deadline is not the sum of many.
     pub(crate) held_since_us: Option<u64>,
     pub(crate) last_writes: SmallVec<[LastWrite; 1]>,
+    /// The low bits of the epoch of the map by which its requests were routed.
+    pub(crate) map_epoch: u32,
     /// What its writes must not overtake.
     open_reads: OpenReads,
     /// The blocking command it waits for.
@@ -198,6 +202,7 @@ impl Client {
             parked: None,
             held_since_us: None,
             last_writes: SmallVec::new(),
+            map_epoch: 0,
             open_reads: OpenReads::default(),
             blocked: None,
             quitting: false,

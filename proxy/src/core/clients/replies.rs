@@ -46,6 +46,11 @@ impl Client {
         number
     }
 
+    /// Whether nothing was asked after the request with this reply.
+    pub(crate) fn is_last_reply(&self, number: u32) -> bool {
+        number.wrapping_sub(self.first_reply) as usize + 1 == self.replies.len()
+    }
+
     /// The last place in the reply order that waits for something.
     pub(crate) fn last_outstanding(&self) -> Option<u32> {
         let waits = |item: &Item| matches!(item, Item::Waiting | Item::Muted);

@@ -6,13 +6,16 @@
 //! authentication, transaction, then routing.
 
 mod local;
+mod locator;
 mod monitor;
+mod moves;
 mod peers;
 mod profile;
 mod proposals;
 mod pubsub;
 mod redirect;
 mod routing;
+mod scan;
 mod scatter;
 mod script;
 mod slow;
@@ -21,6 +24,7 @@ mod transaction;
 mod users;
 
 pub(crate) use local::{LatencyMonitor, Sleepers};
+pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
 pub(crate) use peers::PeerAsk;
 pub(crate) use profile::refused;
@@ -72,6 +76,9 @@ impl WorkerCore {
     }
 
     fn dispatch_checked(&mut self, index: ClientIndex, request: RawRequest) {
+        if let Some(reply) = self.follow_map(index) {
+            return self.clients.park(index, request, Stall::Reply(reply));
+        }
         let Some(client) = self.clients.get_mut(index) else { return };
         let resolved = match Self::resolve(self.settings.compatibility, &request) {
             Err(_) if client.account.is_internal() => Self::resolve(Edition::Valkey, &request),
@@ -137,6 +144,15 @@ impl WorkerCore {
     }
 
     fn run(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
+        let goes_alone =
+            self.topology.resharding.is_some() && moves::goes_alone(&resolved, &request);
+        self.run_handler(index, resolved, request);
+        if goes_alone {
+            self.stall_for_last_reply(index);
+        }
+    }
+
+    fn run_handler(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         match resolved.handler {
             Handler::Data => self.route_data(index, resolved, request),
             Handler::Spread(spread) => self.route_spread(index, resolved, spread, request),

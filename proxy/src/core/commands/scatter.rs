@@ -6,6 +6,7 @@
 use super::Resolved;
 use super::local::Gather;
 use super::routing::Route;
+use super::scan::{self, ScanStep};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Owner};
 use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
@@ -42,6 +43,16 @@ pub(crate) enum Spread {
     RandomKey,
 }
 
+impl Spread {
+    /// It is split by its keys; the others are about all that a shard has.
+    pub(super) fn has_keys(self) -> bool {
+        matches!(self, Self::Values | Self::Pairs | Self::Count)
+    }
+}
+
+/// What goes to one shard: that shard, the slot of the lane, the command, flags.
+pub(super) type Part = (ShardIndex, Slot, Bytes, u8);
+
 /// One split command.
 pub(crate) struct Scatter {
     pub(crate) client: ClientIndex,
@@ -55,12 +66,18 @@ pub(crate) struct Scatter {
     write: bool,
     /// The request, if its client tracks what it reads.
     tracked: Option<Bytes>,
+    /// A command about all slots, which is repeated as a whole if some move between its parts.
+    whole: Option<(Resolved, Spread, RawRequest)>,
+    /// What a shard has answered before it was repeated: the second time a library "exists already".
+    answered: Option<Bytes>,
 }
 
 #[derive(Clone, Copy)]
-enum ReplyPlace {
+pub(super) enum ReplyPlace {
     Reply(u32),
     Queued(u32),
+    /// Of another split command: its index, and the part whose keys a move has parted.
+    Part(u32, u32),
 }
 
 /// How the parts become one reply.
@@ -75,10 +92,7 @@ enum Merge {
     AnyOf,
     Kill,
     /// SCAN on one of several shards: the cursor is made one over all of them.
-    Cursor {
-        ordinal: u64,
-        shards: u64,
-    },
+    Cursor(ScanStep),
     Gather(Gather, RawRequest),
 }
 
@@ -88,9 +102,6 @@ pub(crate) struct Scatters {
     pub(crate) slab: Slab<Scatter>,
 }
 
-/// Low bits of a cursor that name the shard; 64 shards are the most a cluster has.
-const CURSOR_SHARD_BITS: u32 = 6;
-
 impl WorkerCore {
     pub(crate) fn route_spread(
         &mut self,
@@ -99,25 +110,104 @@ impl WorkerCore {
         spread: Spread,
         request: RawRequest,
     ) {
-        if !self.upstream.map().has_several_shards() {
+        let continues = || spread == Spread::Scan && scan::is_by_slot(&request);
+        if !self.upstream.map().has_several_shards() && !continues() {
             return self.route_data(index, resolved, request);
         }
-        if resolved.spec.name == "swapdb" && self.swaps_pinned(&request) {
-            return self.reject(index, resolved.index, respond::SWAPDB_PINNED);
+        if spread == Spread::Pairs && request.len().is_multiple_of(2) {
+            let text = holdfast_proto::command::arity_error(resolved.spec);
+            return self.reject(index, resolved.index, &text);
         }
-        match spread {
-            Spread::Values | Spread::Pairs | Spread::Count => {
-                self.split_keys(index, resolved, spread, request);
+        let db = self.db_of(index);
+        if spread.has_keys()
+            && let Route::One { shard, slot } = self.route(db, resolved.spec, &request)
+        {
+            return self.forward(index, resolved, request, shard, slot);
+        }
+        let (merge, parts) = match self.split(db, resolved, spread, &request) {
+            Ok(split) => split,
+            Err(text) => return self.reject(index, resolved.index, text),
+        };
+        let full = parts.iter().find(|(shard, ..)| self.upstream.has_no_room(*shard));
+        if let Some(&(shard, ..)) = full.filter(|_| spread.has_keys() || spread == Spread::Scan) {
+            return self.park_for_shard(index, shard, request);
+        }
+        if let Some(scatter) = self.scatter(index, resolved, merge, parts, None) {
+            self.keep_request(scatter, resolved, spread, request);
+        }
+    }
+
+    /// Splits a command anew whose client waits for its reply; the error is what it is told instead.
+    pub(super) fn scatter_again(
+        &mut self,
+        asker: Asker,
+        place: ReplyPlace,
+        resolved: Resolved,
+        spread: Spread,
+        request: &RawRequest,
+    ) -> Result<u32, &'static str> {
+        // A later command may have been executed, if this proxy had not heard of the resharding in time.
+        let client = self.clients.of_generation(asker.client, asker.generation);
+        let client =
+            client.filter(|client| client.is_last_reply(asker.reply)).ok_or(respond::OUTDATED)?;
+        let db = client.db;
+        let (merge, parts) = self.split(db, resolved, spread, request)?;
+        let scatter = self
+            .send_parts(asker.client, Some(asker), place, resolved, merge, parts)
+            .ok_or(respond::OUTDATED)?;
+        self.keep_request(scatter, resolved, spread, request.clone());
+        Ok(scatter)
+    }
+
+    fn keep_request(
+        &mut self,
+        scatter: u32,
+        resolved: Resolved,
+        spread: Spread,
+        request: RawRequest,
+    ) {
+        let scatter = scatter as usize;
+        if !spread.has_keys() {
+            self.scatters.slab[scatter].whole = Some((resolved, spread, request));
+        } else if self.tracking_flag(self.scatters.slab[scatter].client, resolved.spec) != 0 {
+            self.scatters.slab[scatter].tracked = Some(request.raw);
+        }
+    }
+
+    /// The parts of a command by the present map.
+    fn split(
+        &self,
+        db: u16,
+        resolved: Resolved,
+        spread: Spread,
+        request: &RawRequest,
+    ) -> Result<(Merge, Vec<Part>), &'static str> {
+        let swaps = resolved.spec.name == "swapdb";
+        let merge = match spread {
+            _ if swaps && self.swaps_pinned(request) => return Err(respond::SWAPDB_PINNED),
+            // It could not be repeated.
+            _ if swaps && self.topology.resharding.is_some() => {
+                return Err(respond::SWAPDB_RESHARDING);
             }
-            Spread::Scan => self.scan(index, resolved, &request),
-            Spread::Keys => self.send_everywhere(index, resolved, Merge::Join, &request),
-            Spread::Sum => self.send_everywhere(index, resolved, Merge::Sum, &request),
-            Spread::All => self.send_everywhere(index, resolved, Merge::Ok, &request),
-            Spread::Same => self.send_everywhere(index, resolved, Merge::Same, &request),
-            Spread::AnyOf => self.send_everywhere(index, resolved, Merge::AnyOf, &request),
-            Spread::Kill => self.send_everywhere(index, resolved, Merge::Kill, &request),
-            Spread::RandomKey => self.send_everywhere(index, resolved, Merge::OneOf, &request),
-        }
+            Spread::Values | Spread::Pairs | Spread::Count => {
+                return self.split_keys(db, resolved, spread, request);
+            }
+            Spread::Scan => {
+                return self
+                    .scan(db, request)
+                    .map(|(step, part)| (Merge::Cursor(step), vec![part]));
+            }
+            Spread::Keys => Merge::Join,
+            Spread::Sum => Merge::Sum,
+            Spread::All => Merge::Ok,
+            Spread::Same => Merge::Same,
+            Spread::AnyOf => Merge::AnyOf,
+            Spread::Kill => Merge::Kill,
+            Spread::RandomKey => Merge::OneOf,
+        };
+        let map = self.upstream.map();
+        let part = |&shard| (shard, map.keyless_slot(shard), request.raw.clone(), flags::KEYLESS);
+        Ok((merge, map.serving_shards().iter().map(part).collect()))
     }
 
     /// Would keys of a database change places with those of one that a rule keeps elsewhere?
@@ -131,39 +221,24 @@ impl WorkerCore {
 
     /// One part per shard that owns some of the keys.
     fn split_keys(
-        &mut self,
-        index: ClientIndex,
+        &self,
+        db: u16,
         resolved: Resolved,
         spread: Spread,
-        request: RawRequest,
-    ) {
-        if spread == Spread::Pairs && request.len().is_multiple_of(2) {
-            let text = holdfast_proto::command::arity_error(resolved.spec);
-            return self.reject(index, resolved.index, &text);
-        }
-        let db = self.db_of(index);
-        if let Route::One { shard, slot } = self.route(db, resolved.spec, &request) {
-            return self.forward(index, resolved, request, shard, slot);
-        }
+        request: &RawRequest,
+    ) -> Result<(Merge, Vec<Part>), &'static str> {
         let step = if spread == Spread::Pairs { 2 } else { 1 };
         let mut groups: Vec<(ShardIndex, Slot, Vec<u32>)> = Vec::new();
         for position in (1..request.len()).step_by(step) {
             let slot = self.settings.colocation_rules.slot_of(db, request.arg(position));
-            let Some(shard) = self.upstream.map().shard_of(slot) else {
-                return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-            };
+            let shard = self.upstream.map().shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?;
             match groups.iter_mut().find(|(known, ..)| *known == shard) {
                 Some((.., positions)) => positions.push(position as u32),
                 None => groups.push((shard, slot, vec![position as u32])),
             }
         }
-        if let Some(&(shard, ..)) =
-            groups.iter().find(|(shard, ..)| self.upstream.has_no_room(*shard))
-        {
-            return self.park_for_shard(index, shard, request);
-        }
-        if resolved.spec.is_write() && self.settings.strict_multi_key {
-            return self.reject(index, resolved.index, respond::CROSSSLOT);
+        if groups.len() > 1 && resolved.spec.is_write() && self.settings.strict_multi_key {
+            return Err(respond::CROSSSLOT);
         }
         let bodies = groups
             .iter()
@@ -186,37 +261,7 @@ impl WorkerCore {
             Spread::Pairs => Merge::Ok,
             _ => Merge::Sum,
         };
-        let tracked = self.tracking_flag(index, resolved.spec) != 0;
-        let scatter = self.scatter(index, resolved, merge, bodies, None);
-        if tracked && let Some(scatter) = scatter {
-            self.scatters.slab[scatter as usize].tracked = Some(request.raw);
-        }
-    }
-
-    /// The same command to every shard.
-    fn send_everywhere(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        merge: Merge,
-        request: &RawRequest,
-    ) {
-        let shards = self.upstream.map().serving_shards().to_vec();
-        if shards.is_empty() {
-            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-        }
-        let bodies = shards
-            .into_iter()
-            .map(|shard| {
-                (
-                    shard,
-                    self.upstream.map().keyless_slot(shard),
-                    request.raw.clone(),
-                    flags::KEYLESS,
-                )
-            })
-            .collect();
-        self.scatter(index, resolved, merge, bodies, None);
+        Ok((merge, bodies))
     }
 
     fn scatter(
@@ -224,7 +269,7 @@ impl WorkerCore {
         index: ClientIndex,
         resolved: Resolved,
         merge: Merge,
-        parts: Vec<(ShardIndex, Slot, Bytes, u8)>,
+        parts: Vec<Part>,
         queued: Option<u32>,
     ) -> Option<u32> {
         if queued.is_none() && parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard)) {
@@ -234,8 +279,7 @@ impl WorkerCore {
         self.stats.commands += 1;
         let write = resolved.spec.is_logged();
         let client = self.clients.get_mut(index)?;
-        let (generation, db) = (client.generation, client.db);
-        let client_flags = client.frame_flags(self.settings.compatibility);
+        let generation = client.generation;
         let place = match queued {
             Some(position) => ReplyPlace::Queued(position),
             None => {
@@ -246,6 +290,25 @@ impl WorkerCore {
                 ReplyPlace::Reply(reply)
             }
         };
+        let asker = match place {
+            ReplyPlace::Reply(reply) => Some(Asker { client: index, generation, reply }),
+            _ => None,
+        };
+        self.send_parts(index, asker, place, resolved, merge, parts)
+    }
+
+    fn send_parts(
+        &mut self,
+        index: ClientIndex,
+        asker: Option<Asker>,
+        place: ReplyPlace,
+        resolved: Resolved,
+        merge: Merge,
+        parts: Vec<Part>,
+    ) -> Option<u32> {
+        let (client, write) = (self.clients.get(index)?, resolved.spec.is_logged());
+        let (generation, db) = (client.generation, client.db);
+        let client_flags = client.frame_flags(self.settings.compatibility);
         let scatter = self.scatters.slab.insert(Scatter {
             client: index,
             generation,
@@ -255,11 +318,9 @@ impl WorkerCore {
             waiting: parts.len(),
             write,
             tracked: None,
+            whole: None,
+            answered: None,
         }) as u32;
-        let asker = match place {
-            ReplyPlace::Reply(reply) => Some(Asker { client: index, generation, reply }),
-            ReplyPlace::Queued(_) => None,
-        };
         for (part, (shard, slot, body, extra)) in parts.into_iter().enumerate() {
             let client = self.clients.get(index);
             let depends_on = client.map_or(Handle::NOWHERE, |client| client.last_write(shard));
@@ -292,6 +353,12 @@ impl WorkerCore {
         let scatter = self.scatters.slab.remove(index as usize);
         let (client, generation) = (scatter.client, scatter.generation);
         if self.clients.of_generation(client, generation).is_none() {
+            if let ReplyPlace::Part(outer, part) = scatter.place {
+                self.deliver_part(outer, part, Bytes::new());
+            }
+            return;
+        }
+        if self.repeat(&scatter) {
             return;
         }
         let (place, tracked) = (scatter.place, scatter.tracked.clone());
@@ -299,18 +366,51 @@ impl WorkerCore {
         match place {
             ReplyPlace::Reply(reply) => self.clients.answer(client, reply, &merged),
             ReplyPlace::Queued(position) => self.answer_queued(client, position, &merged),
+            ReplyPlace::Part(outer, part) => self.deliver_part(outer, part, merged),
         }
         if let Some(raw) = tracked {
             self.invalidate_read(client, &raw);
         }
     }
 
+    /// Sends a command about all slots again if one of its parts was outdated.
+    fn repeat(&mut self, scatter: &Scatter) -> bool {
+        let (Some((resolved, spread, request)), ReplyPlace::Reply(reply)) =
+            (&scatter.whole, scatter.place)
+        else {
+            return false;
+        };
+        if resolved.spec.name == "swapdb"
+            || !scatter.parts.iter().any(|part| respond::is_outdated(part))
+        {
+            return false;
+        }
+        let asker = Asker { client: scatter.client, generation: scatter.generation, reply };
+        let Ok(again) = self.scatter_again(asker, scatter.place, *resolved, *spread, request)
+        else {
+            return false;
+        };
+        let mut answers =
+            scatter.answered.iter().chain(&scatter.parts).filter(|part| !is_unexecuted(part));
+        self.scatters.slab[again as usize].answered =
+            answers.next().filter(|_| *spread == Spread::Same).cloned();
+        true
+    }
+
     fn merge(&mut self, scatter: Scatter) -> Bytes {
+        let all_executed = || {
+            scatter
+                .parts
+                .iter()
+                .all(|part| part.first() != Some(&b'-') || part.starts_with(b"-ERR"))
+        };
+        if let Some(answer) = scatter.answered.filter(|_| all_executed()) {
+            return answer;
+        }
         if !matches!(scatter.merge, Merge::Gather(..) | Merge::Kill)
             && let Some(error) = scatter.parts.iter().find(|part| part.first() == Some(&b'-'))
         {
-            let is_down = |part: &Bytes| part.starts_with(b"-CLUSTERDOWN");
-            if scatter.write && is_down(error) && !scatter.parts.iter().all(is_down) {
+            if scatter.write && is_unexecuted(error) && !scatter.parts.iter().all(is_unexecuted) {
                 // Clients send it again after that word, and some of it has been executed.
                 return respond::error_bytes(respond::OUTCOME_UNKNOWN);
             }
@@ -340,45 +440,13 @@ impl WorkerCore {
                     _ => found[(self.random() % count) as usize].clone(),
                 }
             }
-            Merge::Cursor { ordinal, shards } => wrap_cursor(&scatter.parts[0], ordinal, shards)
-                .unwrap_or_else(|| scatter.parts[0].clone()),
+            Merge::Cursor(step) => {
+                self.scanned(&step, &scatter.parts[0]).unwrap_or_else(|| scatter.parts[0].clone())
+            }
             Merge::Gather(gather, request) => {
                 self.merge_gather(scatter.client, gather, &request, &scatter.parts)
             }
         }
-    }
-
-    /// SCAN walks shard after shard; the cursor says where it is.
-    fn scan(&mut self, index: ClientIndex, resolved: Resolved, request: &RawRequest) {
-        let shards = self.upstream.map().serving_shards();
-        let cursor = std::str::from_utf8(request.arg(1)).ok().and_then(|t| t.parse::<u64>().ok());
-        let Some(cursor) = cursor else {
-            return self.reject(index, resolved.index, respond::BAD_CURSOR);
-        };
-        let ordinal = cursor & ((1 << CURSOR_SHARD_BITS) - 1);
-        let inner = cursor >> CURSOR_SHARD_BITS;
-        let shard_count = shards.len() as u64;
-        let Some(&shard) = shards.get(ordinal as usize) else {
-            // The shard is gone since: as Redis does with a cursor it cannot make sense of.
-            return self.reply_with(index, |out| {
-                encode::array(out, 2);
-                encode::bulk(out, b"0");
-                encode::array(out, 0);
-            });
-        };
-        if self.upstream.has_no_room(shard) {
-            return self.park_for_shard(index, shard, request.clone());
-        }
-        let mut body = BytesMut::with_capacity(request.raw.len() + 8);
-        encode::array(&mut body, request.len());
-        encode::bulk(&mut body, request.arg(0));
-        encode::bulk_integer(&mut body, inner as i64);
-        for arg in request.iter().skip(2) {
-            encode::bulk(&mut body, arg);
-        }
-        let merge = Merge::Cursor { ordinal, shards: shard_count };
-        let part = (shard, self.upstream.map().keyless_slot(shard), body.freeze(), flags::KEYLESS);
-        self.scatter(index, resolved, merge, vec![part], None);
     }
 
     /// A command about the whole cluster: `bodies` to the shards that are up, so that one that is
@@ -490,20 +558,7 @@ pub(crate) fn merge_join<P: AsRef<[u8]>>(parts: &[P]) -> Bytes {
     out.freeze()
 }
 
-/// Makes a shard's cursor one over all shards: at its end, the next shard's beginning.
-fn wrap_cursor(part: &Bytes, ordinal: u64, shards: u64) -> Option<Bytes> {
-    let (_, at) = aggregate(part)?;
-    let size = ReplyScanner::default().scan(&part[at..]).ok()??;
-    let inner = reply::parse(&part.slice(at..at + size)).ok()?;
-    let inner: u64 = std::str::from_utf8(inner.as_bytes()?).ok()?.parse().ok()?;
-    let cursor = match inner {
-        0 if ordinal + 1 >= shards => 0,
-        0 => ordinal + 1,
-        inner => inner << CURSOR_SHARD_BITS | ordinal,
-    };
-    let mut out = BytesMut::with_capacity(part.len() + 8);
-    encode::array(&mut out, 2);
-    encode::bulk(&mut out, cursor.to_string().as_bytes());
-    out.extend_from_slice(&part[at + size..]);
-    Some(out.freeze())
+/// An error after which clients send the command again.
+fn is_unexecuted(part: &Bytes) -> bool {
+    part.starts_with(b"-CLUSTERDOWN") || respond::is_outdated(part)
 }

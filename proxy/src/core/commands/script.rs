@@ -22,6 +22,7 @@ use crate::core::upstream::{Handle, Owner};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::split_caller;
+use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
 use holdfast_proto::sha1;
@@ -290,29 +291,35 @@ impl WorkerCore {
             "script|load" => {
                 let body = request.arg(2);
                 self.scripts.remember(sha1::digest(body), body);
-                self.route_spread(index, resolved, Spread::Same, request);
             }
-            "script|exists" => self.route_spread(index, resolved, Spread::AnyOf, request),
-            "script|flush" => {
-                // Wrong modes are refused by the shards.
+            // Wrong modes are refused by the shards.
+            "script|flush"
                 if request.len() == 2
                     || is_word(request.arg(2), "sync")
-                    || is_word(request.arg(2), "async")
-                {
-                    self.scripts.clear();
-                }
-                self.route_spread(index, resolved, Spread::All, request);
+                    || is_word(request.arg(2), "async") =>
+            {
+                self.scripts.clear();
             }
-            "function|load" | "function|delete" | "function|flush" | "function|restore" => {
-                self.route_spread(index, resolved, Spread::Same, request);
-            }
-            "script|kill" | "function|kill" => {
-                self.route_spread(index, resolved, Spread::Kill, request);
-            }
+            _ => {}
+        }
+        match spread_of_cache(resolved.spec) {
+            Some(spread) => self.route_spread(index, resolved, spread, request),
             // Every shard has the same.
-            _ => self.route_data(index, resolved, request),
+            None => self.route_data(index, resolved, request),
         }
     }
+}
+
+/// How a subcommand of SCRIPT or FUNCTION goes to all shards, if it does.
+pub(super) fn spread_of_cache(spec: &CommandSpec) -> Option<Spread> {
+    Some(match spec.name {
+        "script|load" | "function|load" | "function|delete" | "function|flush"
+        | "function|restore" => Spread::Same,
+        "script|exists" => Spread::AnyOf,
+        "script|flush" => Spread::All,
+        "script|kill" | "function|kill" => Spread::Kill,
+        _ => return None,
+    })
 }
 
 /// EVALSHA as EVAL.

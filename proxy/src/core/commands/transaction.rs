@@ -13,12 +13,12 @@ use super::users::Account;
 use crate::core::clients::{Client, Stall, Watches};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
-use crate::core::upstream::{Handle, Kind, Owner};
+use crate::core::upstream::{Handle, Kind, Owner, Request};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{ReadOp, RecordOp, Watch, flags};
-use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
+use holdfast_proto::resp::{RawRequest, ReplyScanner, encode, parse_array};
 use holdfast_proto::slot::Slot;
 use std::collections::VecDeque;
 
@@ -36,6 +36,8 @@ pub(crate) struct Transaction {
     place: Option<(ShardIndex, Slot)>,
     /// Some of the keys are not where a co-location rule puts them.
     unpinned: bool,
+    /// Slots have moved since its commands were queued, and its keys are on several shards now.
+    parted: bool,
     /// A command was refused: EXEC will be, too.
     pub(crate) aborted: bool,
     /// Of the users, when its first command was checked.
@@ -155,7 +157,8 @@ impl WorkerCore {
         };
         let queued = match resolved.handler {
             Handler::Data | Handler::Spread(_) | Handler::Script | Handler::ScriptCache => {
-                if let Err(text) = self.place_in_transaction(index, resolved, &request) {
+                let db = self.db_of(index);
+                if let Err(text) = self.place_in_transaction(index, db, resolved, &request) {
                     return self.reject(index, resolved.index, text);
                 }
                 Queued::Shard(request)
@@ -235,10 +238,10 @@ impl WorkerCore {
     fn place_in_transaction(
         &mut self,
         index: ClientIndex,
+        db: u16,
         resolved: Resolved,
         request: &RawRequest,
     ) -> Result<(), &'static str> {
-        let db = self.db_of(index);
         let place = match self.route(db, resolved.spec, request) {
             Route::One { shard, slot } => (shard, slot),
             Route::Keyless | Route::Invalid => match *self.upstream.map().serving_shards() {
@@ -257,6 +260,30 @@ impl WorkerCore {
         transaction.unpinned |= !pinned;
         let (shard, _) = *transaction.place.get_or_insert(place);
         if shard == place.0 { Ok(()) } else { Err(respond::CROSSSLOT) }
+    }
+
+    /// Slots have moved since the commands of a client's transaction were queued.
+    pub(super) fn place_transaction_again(&mut self, index: ClientIndex) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(transaction) = &mut client.transaction else { return };
+        let queue = std::mem::take(&mut transaction.queue);
+        transaction.place = None;
+        let (mut db, mut parted) = (client.db, false);
+        for queued in &queue {
+            let Queued::Shard(request) = queued else { continue };
+            let Ok(resolved) = Self::resolve(self.settings.compatibility, request) else {
+                continue;
+            };
+            match resolved.handler {
+                Handler::Local(_) => db = queued.selected().unwrap_or(db),
+                Handler::Push(_) => {}
+                _ => parted |= self.place_in_transaction(index, db, resolved, request).is_err(),
+            }
+        }
+        if let Some(transaction) = self.clients.get_mut(index).and_then(|c| c.transaction.as_mut())
+        {
+            (transaction.queue, transaction.parted) = (queue, parted);
+        }
     }
 
     /// Asks a node for the answers that only nodes have; whether EXEC has to wait for them.
@@ -283,7 +310,7 @@ impl WorkerCore {
                         flags,
                         db,
                         slot: *slot,
-                        shard: *shard,
+                        shard: self.upstream.map().shard_of(*slot).unwrap_or(*shard),
                         depends_on: Handle::NOWHERE,
                         command: stats::NO_COMMAND,
                         body: request.raw.clone(),
@@ -414,6 +441,7 @@ impl WorkerCore {
         watches: Option<&Watches>,
     ) -> Result<(ShardIndex, Slot), &'static str> {
         match (transaction.place, watches) {
+            _ if transaction.parted => Err(respond::CROSSSLOT),
             (Some(place), None) => Ok(place),
             (Some(place), Some(watches)) if watches.shard == place.0 => Ok(place),
             (Some(_), Some(_)) => Err(respond::CROSSSLOT),
@@ -558,14 +586,19 @@ impl WorkerCore {
     pub(crate) fn take_watches(
         &mut self,
         index: ClientIndex,
-        shard: ShardIndex,
-        slot: Slot,
+        request: &Request,
         mut payload: &[u8],
     ) {
+        let Request { shard, slot, db, .. } = *request;
         if let Some(client) = self.clients.get_mut(index) {
-            let watches = client
-                .watches
-                .get_or_insert_with(|| Box::new(Watches { shard, slot, list: Vec::new() }));
+            let watches = client.watches.get_or_insert_with(|| {
+                Box::new(Watches { shard, slot, list: Vec::new(), slots: Vec::new() })
+            });
+            let mut keys = smallvec::SmallVec::new();
+            if parse_array(&request.body, &mut keys).is_ok() {
+                let rules = &self.settings.colocation_rules;
+                watches.slots.extend(keys.iter().map(|key| rules.slot_of(db, key)));
+            }
             if watches.shard != shard {
                 client.watch_broken = true;
             } else {

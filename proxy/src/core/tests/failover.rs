@@ -492,25 +492,6 @@ fn client_unblock_reaches_the_shard() {
 }
 
 #[test]
-fn a_moved_slot_is_followed_with_the_same_seq() {
-    let mut world = World::new(2);
-    let key = key_of_shard(1, 2);
-    let client = world.client();
-    world.send(client, &format!("INCR {key}"));
-    let sent = world.received_one(0);
-    let mut payload = Vec::new();
-    payload.put_u32_le(2);
-    payload.put_u64_le(9);
-    world.answer(0, sent.tag(), AnswerStatus::Moved, &payload);
-    let again = world.received_one(1);
-    let Received::Write { shard, header, .. } = &again else { panic!() };
-    assert_eq!((*shard, header.seq), (ShardId(2), 1));
-    world.reply(1, &again, ":1\r\n");
-    world.send(client, &format!("INCR {key}"));
-    assert_eq!(world.received_one(1).seq(), 2);
-}
-
-#[test]
 fn a_full_hold_queue_stops_reading() {
     let mut world = World::new(1);
     world.disconnect(0);

@@ -4,6 +4,7 @@ mod acl;
 mod budget;
 mod commands;
 mod failover;
+mod moves;
 mod placement;
 mod pubsub;
 mod random;

@@ -7,14 +7,12 @@ use crate::core::Action;
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
 use holdfast_proto::frame::{AnswerRef, AnswerStatus, FrameError, RUNS_LONG, Response};
-use holdfast_proto::ids::{NodeId, ShardId, Term};
+use holdfast_proto::ids::{NodeId, Term};
 
 /// Pause after "queues full": a guess, about the time of a few batches.
 const BUSY_PAUSE_US: u64 = 2_000;
 /// Pause after a gap: its predecessor is on the way.
 const GAP_PAUSE_US: u64 = 1_000;
-/// Pause after "slot frozen"; a freeze is to last under 50 ms.
-const FROZEN_PAUSE_US: u64 = 3_000;
 
 impl Upstream {
     /// A frame about the link or its node's shards.
@@ -96,8 +94,12 @@ impl Upstream {
                 }
                 self.wait_and_pause(index, BUSY_PAUSE_US);
             }
-            AnswerStatus::Frozen => self.wait_and_pause(index, FROZEN_PAUSE_US),
-            AnswerStatus::Moved => self.handle_moved(index, payload),
+            AnswerStatus::Moving => {
+                self.note_alive(index, link);
+                if self.requests.of_tag(tag).is_some() {
+                    self.retry_later(index);
+                }
+            }
         }
         None
     }
@@ -180,22 +182,7 @@ impl Upstream {
         self.pause(shard, pause_us);
     }
 
-    /// The slot lives elsewhere now: the request goes there with the same lane and seq.
-    fn handle_moved(&mut self, index: RequestIndex, payload: &[u8]) {
-        let target = (payload.len() >= 4).then(|| ShardId((&payload[..4]).get_u32_le()));
-        let Some(target) = target.and_then(|id| self.router.index_of(id)) else {
-            // A shard that this worker has not heard of yet: the metadata will tell.
-            self.wait_and_pause(index, NOT_READY_PAUSE_US);
-            return;
-        };
-        let request = self.requests.get(index);
-        self.router.assign(request.slot, target);
-        self.requests.get_mut(index).progress = Progress::Waiting;
-        self.move_to_shard(index, target);
-        self.flush(target);
-    }
-
-    fn move_to_shard(&mut self, index: RequestIndex, target: ShardIndex) {
+    pub(super) fn move_to_shard(&mut self, index: RequestIndex, target: ShardIndex) {
         let request = self.requests.get_mut(index);
         let source = std::mem::replace(&mut request.shard, target);
         let size = request.body.len() + REQUEST_OVERHEAD_BYTES;

@@ -108,6 +108,7 @@ impl Upstream {
         }
         for shard in self.router.shards.indices() {
             self.tick_shard(shard);
+            self.tick_retries(shard);
         }
     }
 
@@ -168,6 +169,8 @@ impl Upstream {
         let head = shard.list.head;
         if let Some(link) = self.link_index(node)
             && self.links[link].state == LinkState::Ready
+            && !self.is_behind_moved_write(head)
+            && !self.requests.get(head).outdated
         {
             self.send(head, link);
             self.requests.get_mut(head).progress = Progress::Waiting;
@@ -175,7 +178,11 @@ impl Upstream {
     }
 
     /// Answers with an error what has waited for the hold deadline, if `is_concerned`.
-    fn expire_held(&mut self, shard_index: ShardIndex, is_concerned: impl Fn(&Request) -> bool) {
+    pub(super) fn expire_held(
+        &mut self,
+        shard_index: ShardIndex,
+        is_concerned: impl Fn(&Request) -> bool,
+    ) {
         let deadline_us = self.config.hold_deadline_us;
         let mut index = self.router.shards[shard_index].list.head;
         while index != NONE {
@@ -235,6 +242,7 @@ impl Upstream {
         self.router.shards[request.shard].outage.failed += 1;
         self.counters.failed += 1;
         let ended = if unexecuted || read || request.was_blocked {
+            self.requests.skip(index);
             self.complete(index)
         } else {
             self.replace_by_filler(index)

@@ -27,12 +27,14 @@ mod hold;
 mod lane;
 mod link;
 mod long_replies;
+mod moves;
 mod request;
 mod router;
 mod session;
 
 pub(crate) use request::{Asker, Handle, Kind, Owner, Request};
 pub use router::Outage;
+pub(crate) use router::Router;
 
 use super::{Action, respond};
 use crate::core::index::{ClientIndex, LinkIndex, RequestIndex, ShardIndex};
@@ -43,6 +45,7 @@ use holdfast_proto::frame::{
     ReadOp, ReadRequest, RecordHeader, RecordOp, Request as Frame, begin_write, flags,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::migration;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use index_vec::IndexVec;
@@ -50,7 +53,6 @@ use lane::Lanes;
 use link::{Link, LinkState};
 use long_replies::LongReplies;
 use request::{NONE, Progress, Requests};
-use router::Router;
 use session::Session;
 
 /// What an entry of the list costs besides its body, for the bound on held bytes.
@@ -78,6 +80,8 @@ pub(crate) struct Draft {
 pub(crate) enum Event {
     /// No primary came in time, or it takes no writes: the request ends with this error.
     GivenUp(Box<Request>, &'static str),
+    /// Slots have moved so that this read must be routed again.
+    Outdated(Box<Request>),
     /// A link stands. Its node is to be told of subscriptions; then [`Upstream::open`] lets requests
     /// follow.
     Greeted { link: LinkIndex },
@@ -153,8 +157,16 @@ impl Upstream {
     }
 
     /// Takes over newer metadata: shards, their primaries, where nodes listen.
-    pub(crate) fn topology(&mut self, topology: &v1::Topology) {
-        self.router.update(topology);
+    /// `holds`: see [`Upstream::follow_slots`].
+    pub(crate) fn topology(
+        &mut self,
+        topology: &v1::Topology,
+        holds: impl Fn(&Router, &mut Request) -> bool,
+    ) {
+        let changed = self.router.update(topology);
+        if !changed.is_empty() {
+            self.follow_slots(&changed, holds);
+        }
         for node in &topology.nodes {
             self.upsert_link(NodeId(node.id), &node.link_addr);
         }
@@ -213,6 +225,7 @@ impl Upstream {
             in_lane: false,
             was_blocked: false,
             refused_unexecuted: false,
+            outdated: false,
             body: draft.body,
         });
         let shard = &mut self.router.shards[shard_index];
@@ -248,6 +261,9 @@ impl Upstream {
         if self.long_scripts > 0 && self.is_behind_long_script(index) {
             return;
         }
+        if self.router.epoch > 0 && self.is_behind_moved_write(index) {
+            return self.retry_later(index);
+        }
         let request = self.requests.get(index);
         let full = self.router.shards[request.shard].out_of_room_since_us.is_some();
         let needs_room = matches!(request.kind, Kind::Write(RecordOp::Command | RecordOp::Exec))
@@ -255,6 +271,12 @@ impl Upstream {
             && request.owner != Owner::Nobody;
         let error = if full && needs_room {
             respond::OUT_OF_ROOM
+        } else if request.outdated && matches!(request.kind, Kind::Read(_)) {
+            if self.requests.before(request).is_some() {
+                return self.retry_later(index);
+            }
+            let read = self.complete(index);
+            return self.events.push(Event::Outdated(Box::new(read)));
         } else if self.is_deadly(index) {
             if matches!(self.requests.get(index).kind, Kind::Write(_)) {
                 let script = self.replace_by_filler(index);
@@ -294,6 +316,11 @@ impl Upstream {
             shard.outage.retried += 1;
             self.counters.resent += 1;
         }
+        let void = request.outdated && matches!(request.kind, Kind::Write(_));
+        let body = if void { respond::OUTDATED.as_bytes() } else { &request.body };
+        let stamp = migration::stamp(shard.slots_epoch);
+        let stamped = shard.slots_epoch > 0 && request.kind.has_keys() && !request.outdated;
+        let stamp = if stamped { &stamp[..] } else { &[] };
         match request.kind {
             Kind::Write(op) => {
                 let current = request.worker == self.lanes.worker;
@@ -306,7 +333,13 @@ impl Upstream {
                     op,
                     // What to do about the keys of a logged script is decided here.
                     flags: request.flags & !(flags::TRACK | flags::VALKEY)
-                        | if request.long { flags::LONG } else { 0 },
+                        | if void {
+                            flags::REFUSED
+                        } else if request.long {
+                            flags::LONG
+                        } else {
+                            0
+                        },
                     db: request.db,
                     slot: request.slot,
                     worker: request.worker,
@@ -314,7 +347,7 @@ impl Upstream {
                     first_unacked: first_unacked.min(request.seq),
                     after: self.requests.predecessor(request),
                     tag,
-                    body_len: request.body.len() as u32,
+                    body_len: (body.len() + stamp.len()) as u32,
                 };
                 begin_write(shard.id, &header, &mut link.out);
             }
@@ -334,10 +367,11 @@ impl Upstream {
                     op,
                     body: Bytes::new(),
                 };
-                read.begin(request.body.len(), &mut link.out);
+                read.begin(body.len() + stamp.len(), &mut link.out);
             }
         }
-        link.out.extend_from_slice(&request.body);
+        link.out.extend_from_slice(body);
+        link.out.extend_from_slice(stamp);
         let request = self.requests.get_mut(index);
         request.attempts += 1;
         request.progress = Progress::Sent;
@@ -462,9 +496,7 @@ impl Upstream {
 
     /// A former primary's message that comes behind its successor's.
     pub(crate) fn is_late(&mut self, link: LinkIndex, slot: Slot) -> bool {
-        let Some(shard) = self.router.shard_of(slot) else { return false };
-        let node = self.links[link].node;
-        self.router.shards[shard].is_late(node)
+        self.router.is_late(self.links[link].node, slot)
     }
 
     /// The version of the metadata that every connected node acts by; `None` without any.

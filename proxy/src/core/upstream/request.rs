@@ -129,6 +129,8 @@ pub(crate) struct Request {
     pub(crate) was_blocked: bool,
     /// The shard refused it because the session expired, at its first sending.
     pub(crate) refused_unexecuted: bool,
+    /// Slots have moved so that it must not be executed as it is.
+    pub(crate) outdated: bool,
     pub(crate) body: Bytes,
 }
 

@@ -30,12 +30,16 @@ pub(crate) struct Shard {
     pub(crate) replicas: Vec<NodeId>,
     /// The smallest slot that it owns.
     first_slot: Option<Slot>,
+    /// The last move that changed its slots.
+    pub(super) slots_epoch: u64,
+    /// When requests are sent again that a move has held up.
+    pub(super) retry_at_us: Option<u64>,
     /// Unanswered requests in the order in which they are to be executed.
     pub(crate) list: List,
     /// Requests in `list`, and the bytes they hold.
     pub(crate) unanswered: usize,
     pub(crate) unanswered_bytes: usize,
-    /// Nothing is sent before this time (the primary's queues were full, a slot is frozen).
+    /// Nothing is sent before this time (the primary's queues were full).
     pub(crate) paused_until_us: Option<u64>,
     /// Since when the primary refuses writes because the disks are full.
     pub(crate) out_of_room_since_us: Option<u64>,
@@ -104,6 +108,12 @@ pub(crate) struct Router {
     /// Indexes of the shards that own at least one slot, in the order of their ids.
     serving: Vec<ShardIndex>,
     pub(crate) version: u64,
+    /// The last move that changed the map.
+    pub(crate) epoch: u64,
+    /// Of slots that have moved: the former owner, until a message has come from the present one.
+    former: Vec<u16>,
+    /// Slots that are to move, or may have without this worker's knowing yet.
+    planned: Vec<v1::SlotTransfer>,
 }
 
 impl Router {
@@ -113,6 +123,9 @@ impl Router {
             shards: IndexVec::new(),
             serving: Vec::new(),
             version: 0,
+            epoch: 0,
+            former: vec![UNSERVED; SLOT_COUNT as usize],
+            planned: Vec::new(),
         }
     }
 
@@ -148,7 +161,7 @@ impl Router {
 
     /// Is there more than one shard, so that keys may be apart?
     pub(crate) fn has_several_shards(&self) -> bool {
-        self.shards.len() > 1
+        self.serving.len() > 1
     }
 
     /// The slot whose lane a command without a key uses on a shard: one of the shard's own.
@@ -158,12 +171,35 @@ impl Router {
 
     /// Replicas of the least copied shard.
     pub(crate) fn replicas_min(&self) -> usize {
-        self.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0)
+        self.serving.iter().map(|shard| self.shards[*shard].replicas.len()).min().unwrap_or(0)
     }
 
-    pub(super) fn assign(&mut self, slot: Slot, shard: ShardIndex) {
-        self.slots[slot.index()] = shard.raw();
-        self.note_owners();
+    pub(crate) fn id_of(&self, shard: ShardIndex) -> ShardId {
+        self.shards[shard].id
+    }
+
+    /// The first slot after this one that has another owner.
+    pub(crate) fn end_of_run(&self, slot: Slot) -> Option<Slot> {
+        let rest = &self.slots[slot.index()..];
+        Slot::new(slot.get() + rest.iter().position(|owner| *owner != rest[0])? as u16)
+    }
+
+    /// See [`Shard::is_late`]. When a slot moves, the target's primary succeeds the source's.
+    pub(super) fn is_late(&mut self, from: NodeId, slot: Slot) -> bool {
+        let Some(owner) = self.shard_of(slot) else { return false };
+        let leads = |shard: ShardIndex| {
+            self.shards.get(shard).is_some_and(|s| s.primary.node == Some(from))
+        };
+        if leads(owner) {
+            self.former[slot.index()] = UNSERVED;
+        } else {
+            let next = self.planned.iter().find(|transfer| transfer.contains(slot));
+            let next = next.and_then(|transfer| self.index_of(ShardId(transfer.to)));
+            if next.is_some_and(leads) || leads(ShardIndex::from_raw(self.former[slot.index()])) {
+                return false;
+            }
+        }
+        self.shards[owner].is_late(from)
     }
 
     fn note_owners(&mut self) {
@@ -181,16 +217,24 @@ impl Router {
     }
 
     /// Takes over shards and slots of newer metadata. Shards are never forgotten: requests refer
-    /// to them by index.
-    pub(super) fn update(&mut self, topology: &v1::Topology) {
+    /// to them by index. Returns those whose slots have moved.
+    pub(super) fn update(&mut self, topology: &v1::Topology) -> Vec<ShardIndex> {
+        let mut changed = Vec::new();
         if topology.version < self.version {
-            return;
+            return changed;
         }
         self.version = topology.version;
-        self.slots.fill(UNSERVED);
+        self.planned =
+            topology.resharding.as_ref().map(|job| job.transfers.clone()).unwrap_or_default();
+        let before = std::mem::replace(&mut self.slots, vec![UNSERVED; SLOT_COUNT as usize]);
         for info in &topology.shards {
             let index = self.index_or_insert(ShardId(info.id));
-            self.shards[index].replicas = data_replicas(info);
+            let shard = &mut self.shards[index];
+            shard.replicas = data_replicas(info);
+            if std::mem::replace(&mut shard.slots_epoch, info.slots_epoch) != info.slots_epoch {
+                changed.push(index);
+            }
+            self.epoch = self.epoch.max(info.slots_epoch);
             for range in &info.slots {
                 let last = range.last.min(u32::from(SLOT_COUNT) - 1);
                 for slot in range.first..=last {
@@ -198,7 +242,23 @@ impl Router {
                 }
             }
         }
-        self.note_owners();
+        if before != self.slots {
+            self.note_former_owners(&before, &mut changed);
+            self.note_owners();
+        }
+        changed
+    }
+
+    /// They may be gone from the topology by now.
+    fn note_former_owners(&mut self, before: &[u16], changed: &mut Vec<ShardIndex>) {
+        for (slot, &former) in before.iter().enumerate() {
+            if former != self.slots[slot] && former != UNSERVED {
+                self.former[slot] = former;
+                if !changed.contains(&ShardIndex::from_raw(former)) {
+                    changed.push(ShardIndex::from_raw(former));
+                }
+            }
+        }
     }
 
     fn index_or_insert(&mut self, id: ShardId) -> ShardIndex {
@@ -210,6 +270,8 @@ impl Router {
             primary: Primary { term: Term(0), node: None },
             replicas: Vec::new(),
             first_slot: None,
+            slots_epoch: 0,
+            retry_at_us: None,
             list: List::EMPTY,
             unanswered: 0,
             unanswered_bytes: 0,

@@ -200,6 +200,8 @@ impl Backups {
                     let slots = slots.map(|shard| shard.slots.clone()).unwrap_or_default();
                     let part = v1::BackupPart { slots, stored_ms: time_ms, ..part.clone() };
                     backup.parts.push(part);
+                    // Empty shards may have been added since it began.
+                    backup.shards = backup.shards.max(backup.parts.len() as u32);
                 }
                 Ok(None)
             }

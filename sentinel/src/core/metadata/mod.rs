@@ -12,6 +12,7 @@ pub mod command;
 pub mod copies;
 mod groups;
 mod limits;
+pub mod resharding;
 pub mod shards;
 pub mod state;
 

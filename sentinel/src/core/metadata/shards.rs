@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_proto::migration;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ReplicaRole, VoteFrom};
 
 use super::command::{
-    CreateShards, PrimaryIs, PromoteReplica, RecoverShard, RefoundShard, ReplaceReplica,
+    CreateShards, PlacedShard, PrimaryIs, PromoteReplica, RecoverShard, RefoundShard,
+    ReplaceReplica,
 };
 use super::copies::{check_intact, places};
 use super::state::{Applied, Metadata, Outcome, Rejection, date_and_time};
@@ -24,22 +26,14 @@ impl Metadata {
             let text = format!("{} shards placed, {} wanted", command.shards.len(), spec.shards);
             return Err(Rejection::Invalid(text));
         }
+        let level = topology.nodes.iter().map(|node| node.level).min().unwrap_or(0);
         let mut shards = Vec::with_capacity(command.shards.len());
         for (at, placed) in command.shards.iter().enumerate() {
             check_placed(topology, &spec, &placed.nodes)?;
-            let replicas = placed.nodes.iter().map(|node| {
-                last_raft_id += 1;
-                v1::ReplicaInfo {
-                    raft_id: last_raft_id,
-                    node: *node,
-                    role: v1::ReplicaRole::Voter.into(),
-                    founding: true,
-                    ..Default::default()
-                }
-            });
             shards.push(v1::ShardInfo {
                 id: at as u32 + 1,
-                replicas: replicas.collect(),
+                replicas: founders(placed, &mut last_raft_id),
+                common_seed: level >= migration::LEVEL.into(),
                 slots: vec![even_slots(at as u32, spec.shards)],
                 epoch: 1,
                 ..Default::default()
@@ -47,7 +41,7 @@ impl Metadata {
         }
         topology.shards.clone_from(&shards);
         // There is nothing yet that an older build would have to understand.
-        topology.level = topology.nodes.iter().map(|node| node.level).min().unwrap_or(0);
+        topology.level = level;
         self.last_raft_id = last_raft_id;
         for shard in &shards {
             let nodes: Vec<String> = shard.replicas.iter().map(|r| r.node.to_string()).collect();
@@ -272,7 +266,22 @@ pub fn even_slots(at: u32, count: u32) -> v1::SlotRange {
     v1::SlotRange { first: at * slots / count, last: (at + 1) * slots / count - 1 }
 }
 
-fn check_placed(
+/// The first replicas of a shard.
+pub(super) fn founders(placed: &PlacedShard, last_raft_id: &mut u64) -> Vec<v1::ReplicaInfo> {
+    let founder = |node: &u64| {
+        *last_raft_id += 1;
+        v1::ReplicaInfo {
+            raft_id: *last_raft_id,
+            node: *node,
+            role: ReplicaRole::Voter.into(),
+            founding: true,
+            ..Default::default()
+        }
+    };
+    placed.nodes.iter().map(founder).collect()
+}
+
+pub(super) fn check_placed(
     topology: &v1::Topology,
     spec: &v1::ClusterSpec,
     nodes: &[u64],

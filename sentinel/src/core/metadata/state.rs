@@ -1,7 +1,7 @@
 //! Applies commands to the metadata. Deterministic: equal logs give equal states.
 
 use bytes::Bytes;
-use holdfast_proto::{acl, internal, parameters, v1};
+use holdfast_proto::{acl, internal, parameters, placement, v1};
 use jiff::Timestamp;
 use prost::Message;
 
@@ -208,6 +208,7 @@ impl Metadata {
             Command::SetDuty(c) => self.set_duty(c),
             Command::SetPlan(c) => self.set_plan(c),
             Command::GoOnAlone(c) => self.go_on_alone(c),
+            Command::Reshard(c) => self.reshard(c),
             // History is not part of the topology: its version stays.
             Command::RecordFailover(c) => return self.record_failover(c),
             Command::AmendFailover(c) => return self.amend_failover(c),
@@ -488,6 +489,10 @@ impl Metadata {
         let present = |name: &str| spec.settings.get(name).cloned();
         let checked =
             parameters::check_all(&command.settings, present).map_err(Rejection::Invalid)?;
+        if topology.resharding.is_some() && checked.contains_key(placement::SETTING) {
+            let text = "co-location rules cannot change during a resharding: `holdfast shard watch` waits for its end";
+            return Err(Rejection::Invalid(text.to_owned()));
+        }
         let before = spec.clone();
         let names: Vec<String> = checked.keys().cloned().collect();
         for (name, value) in checked {

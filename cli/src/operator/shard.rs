@@ -1,0 +1,192 @@
+//! `holdfast shard` and `holdfast rebalance`. The sentinels do the work: these commands may end at any time.
+
+use super::node::print;
+use crate::cluster::{ClusterAccess, ClusterArgs};
+use crate::output::say;
+use anyhow::bail;
+use holdfast_platform::random;
+use holdfast_proto::parameters::Kind;
+use holdfast_proto::v1::reshard_request::Order;
+use holdfast_proto::v1::{ReshardRequest, ShardList, SlotRange, SlotTransfer, StatusReply};
+use holdfast_sentinel::reports::resharding::Progress;
+use std::time::{Duration, Instant};
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SAY_EVERY: Duration = Duration::from_secs(2);
+/// Sentinels that do not answer for so long are not just electing a leader.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(clap::Subcommand)]
+pub(crate) enum ShardCommand {
+    /// Found further shards and give them their part of the data.
+    Add {
+        /// How many.
+        #[arg(long, default_value_t = 1)]
+        count: u32,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Move the slots of shards to the others, then remove them.
+    Remove {
+        /// Their numbers.
+        #[arg(required = true)]
+        shards: Vec<u32>,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Move certain slots. A shard that is left without any is removed.
+    Move {
+        /// One, or FIRST-LAST.
+        #[arg(value_parser = slots)]
+        slots: SlotRange,
+        /// The shard that is to have them.
+        #[arg(long, value_name = "SHARD")]
+        to: u32,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Show how the resharding goes, until it ends. Exit code 1: it was aborted.
+    Watch,
+    /// Move no further slots for now.
+    Pause,
+    /// Go on after a pause.
+    Resume,
+    /// Change how fast slots move.
+    Throttle {
+        /// Bytes per second at most, such as `20mb`; 0: no limit.
+        #[arg(value_parser = rate)]
+        rate: u64,
+    },
+    /// End the resharding. Slots that have moved stay where they are.
+    Abort,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct How {
+    /// Only say what would happen, and what is in the way.
+    #[arg(long)]
+    dry_run: bool,
+    /// Bytes per second at most, such as `20mb`; 0: no limit.
+    #[arg(long, value_parser = rate, default_value = "0")]
+    rate: u64,
+    /// End when the resharding has begun, not when it is done.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    let checked = Kind::Memory(0, i64::MAX as u64).check(text, "0").map_err(|e| e.to_string())?;
+    checked.parse().map_err(|_| format!("'{text}' is no number of bytes"))
+}
+
+fn slots(text: &str) -> Result<SlotRange, String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let number = |text: &str| text.parse().map_err(|_| format!("'{text}' is no slot"));
+    Ok(SlotRange { first: number(first)?, last: number(last)? })
+}
+
+pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    match command {
+        ShardCommand::Add { count, how } => begin(Order::AddShards(*count), how, cluster).await,
+        ShardCommand::Remove { shards, how } => {
+            begin(Order::RemoveShards(ShardList { shards: shards.clone() }), how, cluster).await
+        }
+        &ShardCommand::Move { slots: SlotRange { first, last }, to, ref how } => {
+            begin(
+                Order::MoveSlots(SlotTransfer { first, last, to, ..Default::default() }),
+                how,
+                cluster,
+            )
+            .await
+        }
+        ShardCommand::Watch => watch(&cluster.access()?, cluster.json).await,
+        ShardCommand::Pause => steer(Order::Pause(true), cluster).await,
+        ShardCommand::Resume => steer(Order::Pause(false), cluster).await,
+        ShardCommand::Throttle { rate } => steer(Order::Throttle(*rate), cluster).await,
+        ShardCommand::Abort => {
+            steer(Order::Abort(true), cluster).await?;
+            wait(&cluster.access()?, cluster.json).await.map(drop)
+        }
+    }
+}
+
+pub(super) async fn rebalance(how: &How, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    begin(Order::Rebalance(true), how, cluster).await
+}
+
+async fn begin(order: Order, how: &How, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let access = cluster.access()?;
+    let request = ReshardRequest {
+        order: Some(order),
+        dry_run: how.dry_run,
+        bytes_per_second: how.rate,
+        nonce: random::number(),
+        ..Default::default()
+    };
+    let reply = access.client().reshard(request).await?;
+    print(cluster, &reply.steps, &reply.obstacles);
+    if !reply.obstacles.is_empty() {
+        bail!("everything stays as it is");
+    }
+    if reply.steps.is_empty() && !cluster.json {
+        say!("no slot needs to move");
+    }
+    if reply.steps.is_empty() || how.dry_run || how.no_wait {
+        return Ok(());
+    }
+    watch(&access, cluster.json).await
+}
+
+async fn steer(order: Order, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    cluster
+        .access()?
+        .client()
+        .reshard(ReshardRequest { order: Some(order), ..Default::default() })
+        .await?;
+    Ok(())
+}
+
+async fn watch(access: &ClusterAccess, json: bool) -> anyhow::Result<()> {
+    let status = wait(access, json).await?;
+    let events = access.client().events(0, 0).await?.events;
+    let end = events
+        .iter()
+        .rfind(|event| ["resharding-done", "resharding-aborted"].contains(&event.kind.as_str()));
+    let frozen_ms = status.resharding.unwrap_or_default().longest_freeze_us.div_ceil(1000);
+    match end {
+        Some(event) if event.kind == "resharding-aborted" => bail!("aborted: {}", event.text),
+        _ if json => {}
+        Some(event) if frozen_ms > 0 => {
+            say!("{}; the longest freeze took {frozen_ms} ms", event.text)
+        }
+        Some(event) => say!("{}", event.text),
+        None => say!("no resharding is under way"),
+    }
+    Ok(())
+}
+
+/// Until no resharding is under way. Programs get a line of JSON each time.
+async fn wait(access: &ClusterAccess, json: bool) -> anyhow::Result<StatusReply> {
+    let (mut heard, mut say_at) = (Instant::now(), Instant::now());
+    loop {
+        match access.status().await {
+            // A sentinel without a leader may be behind.
+            Ok(status) if status.sentinel_leader != 0 => {
+                heard = Instant::now();
+                let Some(progress) = Progress::of(&status) else { return Ok(status) };
+                if heard >= say_at {
+                    say_at = heard + SAY_EVERY;
+                    say!(
+                        "{}",
+                        if json { progress.to_json().to_string() } else { progress.to_string() }
+                    );
+                }
+            }
+            _ if heard.elapsed() > SILENCE_MAX => {
+                bail!("no leading sentinel answers; a resharding goes on when one does")
+            }
+            _ => {}
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,193 @@
+//! The source's side: every key once, then those that changed since, and when the slots are frozen whatever else
+//! belongs to them. Changed keys travel as values, so it does not matter which commands changed them, nor how often.
+
+use super::stream::Writer;
+use super::{Frozen, Move, MoveError, Selection};
+use crate::engine::Engine;
+use crate::hash;
+use crate::keyspace::Keyspace;
+use crate::table::Keyed;
+use bytes::Bytes;
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use std::collections::BTreeSet;
+
+/// Buckets visited for one piece, however little they yield: about a millisecond.
+const BUCKETS_MAX: usize = 4096;
+
+/// An export under way. Not replicated.
+pub(crate) struct Export {
+    of: Move,
+    selection: Selection,
+    /// That are still to be visited, and the cursor in the last of them.
+    tables: Vec<(u16, usize)>,
+    cursor: u64,
+    /// Keys that have changed since the export began, or since they were sent as changed.
+    changed: BTreeSet<(u16, Box<[u8]>)>,
+    /// Scripts that were sent.
+    scripts: BTreeSet<[u8; 20]>,
+    writer: Writer,
+    /// Bytes at the front of the writer's that are handed out.
+    taken: usize,
+    offset: u64,
+    /// The length of the stream when every key had been visited.
+    first_pass: Option<u64>,
+    crc: crc32fast::Hasher,
+    /// Everything is in the writer.
+    ended: bool,
+}
+
+impl Engine {
+    /// The next piece of the stream; that at offset 0 begins it. `now_ms` is the shard's time.
+    pub fn export(
+        &mut self,
+        now_ms: u64,
+        step: &v1::MoveStep,
+        fetch: &v1::FetchPiece,
+    ) -> Result<v1::MovePiece, MoveError> {
+        hash::enter(self.cfg.hash_seed);
+        self.migration.check(step)?;
+        if fetch.offset == 0 && self.space.export.as_ref().is_none_or(|known| known.of.id < step.id)
+        {
+            self.space.export = Some(Box::new(Export::new(step, &self.space)?));
+        }
+        let export = self
+            .space
+            .export
+            .take_if(|known| (known.of.id, known.offset) == (step.id, fetch.offset));
+        let mut export = export.ok_or(MoveError::Interrupted)?;
+        let frozen = self.migration.frozen.as_ref().filter(|frozen| frozen.of == export.of);
+        let len_max = fetch.len_max as usize;
+        if export.pending() < len_max && !export.ended {
+            export.write_keys(&self.space, len_max);
+            if let Some(frozen) = frozen.filter(|_| export.has_all_keys()) {
+                export.write_rest(self, frozen, fetch.libraries);
+            }
+        }
+        let clock = |time_ms: u64| time_ms.saturating_add_signed(self.space.clock_ahead_ms);
+        let frozen_ms = frozen.map_or(0, |frozen| clock(frozen.at_ms));
+        let piece = v1::MovePiece { clock_ms: clock(now_ms), frozen_ms, ..export.take(len_max) };
+        self.space.export = Some(export);
+        Ok(piece)
+    }
+}
+
+impl Export {
+    fn new(step: &v1::MoveStep, space: &Keyspace) -> Result<Self, MoveError> {
+        let selection = Selection::of(step)?;
+        let mut export = Self {
+            of: Move::of(step),
+            tables: selection.tables(space),
+            selection,
+            cursor: 0,
+            changed: BTreeSet::new(),
+            scripts: BTreeSet::new(),
+            writer: Writer::new(space.clock_ahead_ms),
+            taken: 0,
+            offset: 0,
+            first_pass: None,
+            crc: crc32fast::Hasher::new(),
+            ended: false,
+        };
+        export.write_scripts(space);
+        Ok(export)
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.of.id
+    }
+
+    /// A key is made, changed or removed.
+    #[cold]
+    pub(crate) fn note(&mut self, db: u16, key: &[u8]) {
+        if self.selection.contains(db, key) && !bugs::active(Bug::TailNotSent) {
+            self.changed.insert((db, key.into()));
+        }
+    }
+
+    fn pending(&self) -> usize {
+        self.writer.bytes.len() - self.taken
+    }
+
+    fn has_all_keys(&self) -> bool {
+        self.tables.is_empty() && self.changed.is_empty()
+    }
+
+    fn write_keys(&mut self, space: &Keyspace, len: usize) {
+        self.writer.bytes.drain(..std::mem::take(&mut self.taken));
+        for _ in 0..BUCKETS_MAX {
+            if self.pending() >= len {
+                return;
+            }
+            if let Some(&(db, slot)) = self.tables.last() {
+                self.write_bucket(space, db, slot);
+                continue;
+            }
+            self.first_pass.get_or_insert(self.offset + self.writer.bytes.len() as u64);
+            let Some((db, key)) = self.changed.pop_first() else { return };
+            let keys = space.dbs[usize::from(db)].slot(Slot::of_key(&key).index());
+            match keys.and_then(|keys| keys.entries.get(&key)) {
+                Some(entry) => self.writer.key(db, entry),
+                None => self.writer.deleted(db, &key),
+            }
+        }
+    }
+
+    fn write_bucket(&mut self, space: &Keyspace, db: u16, slot: usize) {
+        self.cursor = space.dbs[usize::from(db)].slot(slot).map_or(0, |keys| {
+            keys.entries.scan(self.cursor, |entry| {
+                if self.selection.contains(db, entry.key()) {
+                    self.writer.key(db, entry);
+                }
+            })
+        });
+        if self.cursor == 0 {
+            self.tables.pop();
+        }
+    }
+
+    /// An EVALSHA that is under way follows its slot, and must find its script.
+    fn write_scripts(&mut self, space: &Keyspace) {
+        for (sha, body, loaded) in space.scripting.cache.iter() {
+            if self.scripts.insert(*sha) {
+                self.writer.script(body, loaded);
+            }
+        }
+    }
+
+    fn write_rest(&mut self, engine: &Engine, frozen: &Frozen, libraries: bool) {
+        self.write_scripts(&engine.space);
+        if libraries {
+            self.writer.libraries(&engine.space.scripting.libraries);
+        }
+        // Or the first write of such a worker could be executed again.
+        engine.lanes.retired().for_each(|workers| self.writer.retired(workers));
+        for slot in self.of.slots().filter(|_| !bugs::active(Bug::LanesLeftBehind)) {
+            engine.lanes.of_slot(slot).iter().for_each(|lane| self.writer.lane(slot, lane));
+        }
+        for waiter in frozen.waiters.iter().filter(|_| !bugs::active(Bug::WaitersLeftBehind)) {
+            self.writer.waiter(waiter);
+        }
+        self.ended = true;
+    }
+
+    fn take(&mut self, len_max: usize) -> v1::MovePiece {
+        let len = self.pending().min(len_max);
+        let data = Bytes::copy_from_slice(&self.writer.bytes[self.taken..][..len]);
+        let offset = self.offset;
+        self.crc.update(&data);
+        self.taken += len;
+        self.offset += len as u64;
+        // Clients that write faster than this copies are not waited for: that is why a move always ends.
+        let outrun = self.first_pass.is_some_and(|first_pass| self.offset >= 2 * first_pass);
+        v1::MovePiece {
+            offset,
+            data,
+            crc32: self.crc.clone().finalize(),
+            caught_up: outrun || (self.has_all_keys() && self.pending() == 0),
+            last: self.ended && self.pending() == 0,
+            ..Default::default()
+        }
+    }
+}

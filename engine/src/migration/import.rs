@@ -1,0 +1,127 @@
+//! The target's side: the stream is *staged* beside the data, where no command, expiry or eviction sees it, and
+//! installed at once when the move is committed.
+
+use super::stream::{self, Item};
+use super::{Move, MoveError};
+use crate::checkpoint::LoadError;
+use crate::config::EngineConfig;
+use crate::engine::Engine;
+use crate::entry::Deadline;
+use crate::outcome::Outcomes;
+use crate::script::Libraries;
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::WorkerId;
+use holdfast_proto::v1;
+
+/// Beyond this one of the shards has not noticed yet that the clock was set: times to live would change.
+const CLOCKS_APART_MAX_MS: u64 = 5_000;
+
+/// What has come of a stream.
+pub(super) struct Import {
+    pub(super) of: Move,
+    /// By which the stream's times became this shard's.
+    pub(super) clock_ahead_ms: i64,
+    /// As it came: for checkpoints.
+    pub(super) stream: Vec<u8>,
+    pub(super) crc: crc32fast::Hasher,
+    /// The stream is whole.
+    pub(super) sealed: bool,
+    /// Read while it comes: so nothing can be wrong with it, and little is left to do, when it is installed.
+    items: Vec<Item>,
+    read: usize,
+}
+
+impl Import {
+    pub(super) fn new(of: Move, clock_ahead_ms: i64) -> Self {
+        let (stream, crc, items) = Default::default();
+        Self { of, clock_ahead_ms, stream, crc, sealed: false, items, read: 0 }
+    }
+
+    pub(super) fn append(&mut self, data: &[u8], cfg: &EngineConfig) -> Result<(), LoadError> {
+        self.stream.extend_from_slice(data);
+        self.crc.update(data);
+        while let Some((item, len)) =
+            stream::read(&self.stream[self.read..], cfg, self.clock_ahead_ms)?
+        {
+            self.items.push(item);
+            self.read += len;
+        }
+        Ok(())
+    }
+}
+
+impl Engine {
+    pub(super) fn stage(
+        &mut self,
+        step: &v1::MoveStep,
+        piece: &v1::MovePiece,
+    ) -> Result<(), MoveError> {
+        self.migration.check(step)?;
+        let ahead_ms = self.space.clock_ahead_ms;
+        let clock_ms = self.time_ms.saturating_add_signed(ahead_ms);
+        if clock_ms.abs_diff(piece.clock_ms) > CLOCKS_APART_MAX_MS {
+            return Err(MoveError::Clocks);
+        }
+        // A key that the source has shown as expired must not come back.
+        if piece.last && clock_ms < piece.frozen_ms {
+            return Err(MoveError::Early);
+        }
+        let of = Move::of(step);
+        self.migration.import.get_or_insert_with(|| Import::new(of, ahead_ms));
+        // Once it is sealed the move may be committed: no piece that comes twice may cost what is staged.
+        let import = self.migration.import.take_if(|import| {
+            let is_next = !import.sealed && import.stream.len() as u64 == piece.offset;
+            is_next && import.of == of && import.clock_ahead_ms == ahead_ms
+        });
+        let mut import = import.ok_or(MoveError::Interrupted)?;
+        import.append(&piece.data, &self.cfg).map_err(|_| MoveError::Malformed)?;
+        let is_cut = piece.last && import.read < import.stream.len();
+        if is_cut || import.crc.clone().finalize() != piece.crc32 {
+            return Err(MoveError::Malformed);
+        }
+        import.sealed = piece.last;
+        if import.sealed && bugs::active(Bug::ActivateBeforeCommit) {
+            self.install(import, &mut Outcomes::new());
+            return Ok(());
+        }
+        self.migration.import = Some(import);
+        Ok(())
+    }
+
+    pub(super) fn install(&mut self, import: Import, out: &mut Outcomes) {
+        let clock_set_ms = self.space.clock_ahead_ms - import.clock_ahead_ms;
+        for item in import.items {
+            match item {
+                Item::Key(db, mut entry) => {
+                    if let Some(at) = entry.expire_at().filter(|at| at.is_moment()) {
+                        let at_ms = at.ms().saturating_add_signed(-clock_set_ms);
+                        entry.set_expire_at(Some(Deadline::moment(at_ms)));
+                    }
+                    self.space.move_in(db, entry);
+                }
+                Item::Deleted(db, key) => self.space.move_out(db, &key),
+                Item::Lane(slot, lane) => self.lanes.move_in(slot, *lane),
+                Item::Waiter(waiter) => self.resume_waiting(*waiter, out),
+                Item::Retired(first, last) => {
+                    // Retiring looks at every lane, and mostly both shards know of the same workers.
+                    if !self.lanes.retired().any(|known| known.0 <= first && last <= known.1) {
+                        self.retire(WorkerId(first)..=WorkerId(last), out);
+                    }
+                }
+                Item::Script(body, loaded) => {
+                    self.space.scripting.cache.insert(&body, loaded);
+                }
+                Item::Libraries(codes) => self.replace_libraries(&codes),
+            }
+        }
+    }
+
+    fn replace_libraries(&mut self, codes: &[Box<[u8]>]) {
+        self.space.scripting.libraries = Libraries::default();
+        for code in codes {
+            if let Err(error) = self.space.scripting.load_library(code, false) {
+                tracing::error!(error, "a library of another shard cannot be loaded");
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A shard's part in moves of slots. The sentinels conduct them and decide who owns what; ARCHITECTURE.md has the
+//! protocol.
+//!
+//! Replicated are what the shard owns, what it has frozen ([`steps`]) and what it has staged ([`import`]); by these
+//! the [`gate`] lets requests in. The [`export`] is the business of one replica, and lost with it: the move is
+//! then begun anew. Between the two runs a [`stream`].
+
+mod export;
+mod gate;
+mod import;
+mod section;
+mod steps;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod weigh;
+
+pub(crate) use export::Export;
+pub use gate::Gate;
+
+use crate::blocking::Waiter;
+use holdfast_proto::migration::{SlotSet, slots};
+use holdfast_proto::placement::Placement;
+use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use import::Import;
+
+/// Why a step of a move was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MoveError {
+    #[error("the shard has not reached the behaviour level at which slots move")]
+    Level,
+    #[error("the shard has seen other moves than the step assumes")]
+    Stale,
+    #[error("the copy was interrupted by a restart, a flush, SWAPDB or a clock that was set")]
+    Interrupted,
+    #[error("the step or its data are not understood")]
+    Malformed,
+    #[error("the clocks of the two shards disagree")]
+    Clocks,
+    /// The same step will do in a moment.
+    #[error("the target's time has not reached the source's yet")]
+    Early,
+}
+
+/// The replicated state.
+pub(crate) struct Migration {
+    /// Before its first move a shard gets no request for the slots of others, and need not know which they are.
+    owned: SlotSet,
+    /// The last move that changed them.
+    epoch: u64,
+    /// The last move that is known to be decided: its steps, and those of earlier ones, come too late.
+    settled: u64,
+    frozen: Option<Frozen>,
+    import: Option<Import>,
+}
+
+impl Default for Migration {
+    fn default() -> Self {
+        Self { owned: SlotSet::all(), epoch: 0, settled: 0, frozen: None, import: None }
+    }
+}
+
+/// Names a move and its slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Move {
+    id: u64,
+    first: u32,
+    last: u32,
+}
+
+impl Move {
+    fn of(step: &v1::MoveStep) -> Self {
+        Self { id: step.id, first: step.first, last: step.last }
+    }
+
+    fn contains(self, slot: Slot) -> bool {
+        (self.first..=self.last).contains(&slot.get().into())
+    }
+
+    fn slots(self) -> impl Iterator<Item = Slot> {
+        slots(self.first..=self.last)
+    }
+}
+
+/// Slots that neither change nor are read until the sentinels have decided whose they are.
+struct Frozen {
+    of: Move,
+    /// The shard's time then.
+    at_ms: u64,
+    /// Kept apart from the others, so that nothing ends their waits.
+    waiters: Vec<Waiter>,
+}
+
+/// The keys that live in some slots. Tables go by a key's own slot, whatever a co-location rule says.
+struct Selection {
+    slots: SlotSet,
+    rules: Placement,
+}
+
+impl Selection {
+    fn new(slots: SlotSet, rules: &str) -> Result<Self, MoveError> {
+        Ok(Self { slots, rules: Placement::parse(rules).map_err(|_| MoveError::Malformed)? })
+    }
+
+    fn of(step: &v1::MoveStep) -> Result<Self, MoveError> {
+        Self::new(Move::of(step).slots().collect(), &step.rules)
+    }
+
+    fn contains(&self, db: u16, key: &[u8]) -> bool {
+        self.slots.contains(self.rules.slot_of(db, key))
+    }
+
+    /// The tables, by database and slot, that have keys and may have such ones.
+    fn tables(&self, space: &crate::keyspace::Keyspace) -> Vec<(u16, usize)> {
+        let anywhere = self.rules.rules().iter().any(|rule| self.slots.contains(rule.slot));
+        let slots = if anywhere { &SlotSet::all() } else { &self.slots };
+        let mut tables = Vec::new();
+        for (db, data) in (0..).zip(&space.dbs).filter(|(_, data)| data.key_count() > 0) {
+            if self.rules.slot_of_database(db).is_none_or(|slot| self.slots.contains(slot)) {
+                let occupied = slots.iter().filter(|slot| data.slot(slot.index()).is_some());
+                tables.extend(occupied.map(|slot| (db, slot.index())));
+            }
+        }
+        tables
+    }
+}
+
+impl Migration {
+    /// Whether a step belongs to a move that may still be under way.
+    fn check(&self, step: &v1::MoveStep) -> Result<(), MoveError> {
+        let current = step.id > self.settled && step.slots_epoch == self.epoch;
+        if current { Ok(()) } else { Err(MoveError::Stale) }
+    }
+}

@@ -1,0 +1,96 @@
+//! The replicated state of moves in checkpoints and digests. A shard that never took part in one has none, so both
+//! are what they were before slots could move.
+
+use super::import::Import;
+use super::{Frozen, Migration, Move};
+use crate::checkpoint::LoadError;
+use crate::checkpoint::sections::{Section, write_waiter};
+use crate::config::EngineConfig;
+use crate::digest::Digest;
+use crate::rdb::encode::{length, plain_string};
+use holdfast_proto::migration::SlotSet;
+use holdfast_proto::v1;
+
+impl Migration {
+    pub(crate) fn is_unused(&self) -> bool {
+        self.settled == 0 && self.frozen.is_none() && self.import.is_none()
+    }
+
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.write_but_stream(out);
+        if let Some(import) = &self.import {
+            plain_string(&import.stream, out);
+        }
+    }
+
+    pub(crate) fn digest(&self, digest: &mut Digest) {
+        if !self.is_unused() {
+            let mut bytes = Vec::new();
+            self.write_but_stream(&mut bytes);
+            digest.bytes(&bytes);
+            digest.number(
+                self.import.as_ref().map_or(0, |import| import.crc.clone().finalize().into()),
+            );
+        }
+    }
+
+    fn write_but_stream(&self, out: &mut Vec<u8>) {
+        length(self.epoch, out);
+        length(self.settled, out);
+        let owned = self.owned.ranges();
+        length(owned.len() as u64, out);
+        for range in owned {
+            length(range.first.into(), out);
+            length(range.last.into(), out);
+        }
+        write_move(self.frozen.as_ref().map(|frozen| frozen.of), out);
+        if let Some(frozen) = &self.frozen {
+            length(frozen.at_ms, out);
+            length(frozen.waiters.len() as u64, out);
+            frozen.waiters.iter().for_each(|waiter| write_waiter(waiter, out));
+        }
+        write_move(self.import.as_ref().map(|import| import.of), out);
+        if let Some(import) = &self.import {
+            length(import.clock_ahead_ms as u64, out);
+            out.push(import.sealed.into());
+        }
+    }
+
+    pub(crate) fn read(mut input: Section<'_>, cfg: &EngineConfig) -> Result<Self, LoadError> {
+        let (epoch, settled) = (input.number()?, input.number()?);
+        let owned: Vec<_> =
+            (0..input.0.count(2)?).map(|_| read_range(&mut input)).collect::<Result<_, _>>()?;
+        let mut state =
+            Self { owned: SlotSet::of(&owned), epoch, settled, frozen: None, import: None };
+        if let Some(of) = read_move(&mut input)? {
+            let at_ms = input.number()?;
+            let waiters =
+                (0..input.0.count(8)?).map(|_| input.waiter()).collect::<Result<_, _>>()?;
+            state.frozen = Some(Frozen { of, at_ms, waiters });
+        }
+        if let Some(of) = read_move(&mut input)? {
+            let import = state.import.insert(Import::new(of, input.number()? as i64));
+            import.sealed = input.0.byte()? != 0;
+            import.append(input.0.string()?, cfg)?;
+        }
+        Ok(state)
+    }
+}
+
+fn write_move(of: Option<Move>, out: &mut Vec<u8>) {
+    length(of.map_or(0, |of| of.id), out);
+    if let Some(of) = of {
+        length(of.first.into(), out);
+        length(of.last.into(), out);
+    }
+}
+
+fn read_move(input: &mut Section<'_>) -> Result<Option<Move>, LoadError> {
+    let id = input.number()?;
+    let range = (id != 0).then(|| read_range(input)).transpose()?;
+    Ok(range.map(|v1::SlotRange { first, last }| Move { id, first, last }))
+}
+
+fn read_range(input: &mut Section<'_>) -> Result<v1::SlotRange, LoadError> {
+    Ok(v1::SlotRange { first: input.number()? as u32, last: input.number()? as u32 })
+}

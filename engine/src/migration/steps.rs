@@ -1,0 +1,114 @@
+//! The records of a move. Each may come twice, or late, from a sentinel that leads no more.
+
+use super::{Frozen, Move, MoveError, Selection};
+use crate::blocking::Waiter;
+use crate::engine::Engine;
+use crate::outcome::Outcomes;
+use crate::reply::Reply;
+use crate::table::Keyed;
+use holdfast_proto::command;
+use holdfast_proto::frame::AnswerStatus;
+use holdfast_proto::migration::{self, CROSSSLOT, SlotSet};
+use holdfast_proto::resp::parse_array;
+use holdfast_proto::v1;
+use holdfast_proto::v1::move_step::Action;
+use prost::Message;
+use smallvec::SmallVec;
+
+impl Engine {
+    pub(crate) fn take_step(&mut self, body: &[u8], out: &mut Outcomes) -> Result<(), MoveError> {
+        if self.space.level < migration::LEVEL {
+            return Err(MoveError::Level);
+        }
+        let step = v1::MoveStep::decode(body).map_err(|_| MoveError::Malformed)?;
+        match &step.action {
+            Some(Action::Stage(piece)) => self.stage(&step, piece),
+            Some(Action::Freeze(_)) => self.freeze(&step, out),
+            Some(Action::Settle(settle)) => self.settle(&step, SlotSet::of(&settle.owned), out),
+            _ => Err(MoveError::Malformed),
+        }
+    }
+
+    fn freeze(&mut self, step: &v1::MoveStep, out: &mut Outcomes) -> Result<(), MoveError> {
+        self.migration.check(step)?;
+        let (of, selection) = (Move::of(step), Selection::of(step)?);
+        if let Some(frozen) = &self.migration.frozen {
+            return if frozen.of == of { Ok(()) } else { Err(MoveError::Stale) };
+        }
+        let concerned =
+            self.space.waiters.remove_where(|waiter| leaving(waiter, &selection).contains(&true));
+        let (torn, waiters): (Vec<_>, _) =
+            concerned.into_iter().partition(|waiter| leaving(waiter, &selection).contains(&false));
+        for waiter in torn {
+            // As the command would be answered if it came after the move.
+            let start = out.buf.len();
+            Reply::new(&mut out.buf, waiter.resp3).error(CROSSSLOT);
+            self.answer_waiter(&waiter, start, out);
+        }
+        // The target does not know who tracks these keys.
+        self.space.effects.all_changed();
+        self.migration.frozen = Some(Frozen { of, at_ms: self.time_ms, waiters });
+        Ok(())
+    }
+
+    /// Does what the sentinels have decided, whatever it is: on the source and on the target, commit or abort.
+    fn settle(
+        &mut self,
+        step: &v1::MoveStep,
+        owned: SlotSet,
+        out: &mut Outcomes,
+    ) -> Result<(), MoveError> {
+        let state = &mut self.migration;
+        if step.slots_epoch < state.epoch {
+            return Err(MoveError::Stale);
+        }
+        if step.id <= state.settled {
+            return Ok(());
+        }
+        let is_lost = |slot: &_| state.owned.contains(*slot) && !owned.contains(*slot);
+        let lost = Selection::new(Move::of(step).slots().filter(is_lost).collect(), &step.rules)?;
+        (state.owned, state.epoch, state.settled) = (owned, step.slots_epoch, step.id);
+        let frozen = state.frozen.take_if(|frozen| frozen.of.id <= step.id);
+        let import = state.import.take_if(|import| import.of.id <= step.id);
+        self.space.export.take_if(|export| export.id() <= step.id);
+        self.release(&lost);
+        for waiter in frozen.into_iter().flat_map(|frozen| frozen.waiters) {
+            if !lost.slots.contains(waiter.name.slot) {
+                self.resume_waiting(waiter, out);
+            }
+        }
+        if let Some(import) = import.filter(|import| import.of.id == step.slots_epoch) {
+            self.install(import, out);
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, lost: &Selection) {
+        for (db, slot) in lost.tables(&self.space) {
+            let table = self.space.dbs[usize::from(db)].slot(slot).into_iter();
+            let keys = table.flat_map(|keys| keys.entries.iter().map(Keyed::key));
+            let keys: Vec<Box<[u8]>> =
+                keys.filter(|key| lost.contains(db, key)).map(Box::from).collect();
+            keys.iter().for_each(|key| self.space.move_out(db, key));
+        }
+        lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
+    }
+
+    /// Unless its worker was retired meanwhile.
+    pub(super) fn resume_waiting(&mut self, waiter: Waiter, out: &mut Outcomes) {
+        if self.lanes.next(waiter.name.slot, waiter.name.worker).is_some() {
+            return self.space.waiters.add(waiter);
+        }
+        out.finish(waiter.name.worker, waiter.tag, AnswerStatus::SessionExpired, out.buf.len());
+    }
+}
+
+/// For its lane and each of its keys, whether it moves. BLMOVE has a key that it does not wait for.
+fn leaving(waiter: &Waiter, selection: &Selection) -> SmallVec<[bool; 8]> {
+    let mut args = SmallVec::new();
+    let spec =
+        parse_array(&waiter.command, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+    let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
+    let keys = keys.iter().map(|key| selection.contains(waiter.db, args[key.index as usize]));
+    keys.chain([selection.slots.contains(waiter.name.slot)]).collect()
+}

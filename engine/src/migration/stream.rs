@@ -1,0 +1,189 @@
+//! What travels with slots: a sequence of items, each `len: u64`, a kind, and fields as checkpoints have them. A
+//! later item about a key replaces an earlier one. Times are those of the clock, which shards have in common.
+
+use crate::blocking::Waiter;
+use crate::checkpoint::LoadError;
+use crate::checkpoint::sections::{Section, write_lane, write_waiter};
+use crate::config::EngineConfig;
+use crate::entry::{Deadline, Entry};
+use crate::evict::Access;
+use crate::lane::Lane;
+use crate::rdb::encode::{StringWriter, length, plain_string};
+use crate::rdb::{self, kind};
+use crate::script::Libraries;
+use crate::table::Keyed;
+use crate::value::{Value, ValueRef};
+use holdfast_proto::slot::Slot;
+
+const KEY: u8 = 1;
+const DELETED: u8 = 2;
+const LANE: u8 = 3;
+const WAITER: u8 = 4;
+const RETIRED: u8 = 5;
+const SCRIPT: u8 = 6;
+const LIBRARIES: u8 = 7;
+
+/// Kinds of expiry.
+const NEVER: u8 = 0;
+const AFTER: u8 = 1;
+const MOMENT: u8 = 2;
+
+/// An item as the target keeps it.
+pub(super) enum Item {
+    Key(u16, Entry),
+    Deleted(u16, Box<[u8]>),
+    Lane(Slot, Box<Lane>),
+    Waiter(Box<Waiter>),
+    /// First and last worker.
+    Retired(u64, u64),
+    /// A body, and whether SCRIPT LOAD asked for it.
+    Script(Box<[u8]>, bool),
+    /// The code of all that there are.
+    Libraries(Vec<Box<[u8]>>),
+}
+
+/// Appends items.
+pub(super) struct Writer {
+    pub(super) bytes: Vec<u8>,
+    strings: StringWriter,
+}
+
+impl Writer {
+    pub(super) fn new(clock_ahead_ms: i64) -> Self {
+        let mut strings = StringWriter::plain();
+        strings.clock_ahead_ms = clock_ahead_ms;
+        Self { bytes: Vec::new(), strings }
+    }
+
+    fn item(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>, &mut StringWriter)) {
+        let start = self.bytes.len() + 8;
+        self.bytes.resize(start, 0);
+        self.bytes.push(kind);
+        write(&mut self.bytes, &mut self.strings);
+        let len = (self.bytes.len() - start) as u64;
+        self.bytes[start - 8..start].copy_from_slice(&len.to_le_bytes());
+    }
+
+    pub(super) fn key(&mut self, db: u16, entry: &Entry) {
+        self.item(KEY, |out, strings| {
+            length(db.into(), out);
+            plain_string(entry.key(), out);
+            match entry.expire_at() {
+                None => out.push(NEVER),
+                Some(at) => {
+                    out.push(if at.is_moment() { MOMENT } else { AFTER });
+                    length(at.ms().saturating_add_signed(strings.clock_ahead_ms), out);
+                }
+            }
+            length(entry.access().shifted(strings.clock_ahead_ms).0.into(), out);
+            out.push(rdb::value::kind_of(entry.value()));
+            rdb::value::write(entry.value(), strings, out);
+            // The times of consumer groups are written as the shard has them.
+            if matches!(entry.value(), ValueRef::Stream(_)) {
+                length(strings.clock_ahead_ms as u64, out);
+            }
+        });
+    }
+
+    pub(super) fn deleted(&mut self, db: u16, key: &[u8]) {
+        self.item(DELETED, |out, _| {
+            length(db.into(), out);
+            plain_string(key, out);
+        });
+    }
+
+    pub(super) fn lane(&mut self, slot: Slot, lane: &Lane) {
+        self.item(LANE, |out, _| {
+            length(slot.get().into(), out);
+            write_lane(lane, out);
+        });
+    }
+
+    pub(super) fn waiter(&mut self, waiter: &Waiter) {
+        self.item(WAITER, |out, strings| {
+            write_waiter(&shifted(waiter.clone(), strings.clock_ahead_ms), out);
+        });
+    }
+
+    pub(super) fn retired(&mut self, (first, last): (u64, u64)) {
+        self.item(RETIRED, |out, _| {
+            length(first, out);
+            length(last, out);
+        });
+    }
+
+    pub(super) fn script(&mut self, body: &[u8], loaded: bool) {
+        self.item(SCRIPT, |out, _| {
+            plain_string(body, out);
+            out.push(loaded.into());
+        });
+    }
+
+    pub(super) fn libraries(&mut self, libraries: &Libraries) {
+        self.item(LIBRARIES, |out, _| {
+            length(libraries.len() as u64, out);
+            libraries.iter().for_each(|(_, library)| plain_string(&library.code, out));
+        });
+    }
+}
+
+/// The item at the front and its length; `None` if it is not whole yet.
+pub(super) fn read(
+    bytes: &[u8],
+    cfg: &EngineConfig,
+    clock_ahead_ms: i64,
+) -> Result<Option<(Item, usize)>, LoadError> {
+    let Some((len, rest)) = bytes.split_first_chunk::<8>() else { return Ok(None) };
+    let Some(content) = rest.get(..u64::from_le_bytes(*len) as usize) else { return Ok(None) };
+    let mut input = Section::of(content);
+    input.0.clock_ahead_ms = clock_ahead_ms;
+    let item = match input.0.byte()? {
+        KEY => Item::Key(database(&mut input, cfg)?, entry(&mut input, cfg)?),
+        DELETED => Item::Deleted(database(&mut input, cfg)?, input.bytes()?),
+        LANE => Item::Lane(input.slot()?, Box::new(input.lane()?)),
+        WAITER => Item::Waiter(Box::new(shifted(input.waiter()?, -clock_ahead_ms))),
+        RETIRED => Item::Retired(input.number()?, input.number()?),
+        SCRIPT => Item::Script(input.bytes()?, input.0.byte()? != 0),
+        LIBRARIES => Item::Libraries(
+            (0..input.0.count(1)?).map(|_| input.bytes()).collect::<Result<_, _>>()?,
+        ),
+        _ => return Err(LoadError::Section),
+    };
+    Ok(Some((item, 8 + content.len())))
+}
+
+fn database(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<u16, LoadError> {
+    let db = input.number()?;
+    u16::try_from(db).ok().filter(|db| *db < cfg.databases).ok_or(LoadError::DatabaseOutOfRange(db))
+}
+
+fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError> {
+    let (key, by_ms) = (input.bytes()?, -input.0.clock_ahead_ms);
+    let expire_at = match input.0.byte()? {
+        NEVER => None,
+        AFTER => Some(Deadline::after(input.number()?.saturating_add_signed(by_ms))),
+        MOMENT => Some(Deadline::moment(input.number()?.saturating_add_signed(by_ms))),
+        _ => return Err(LoadError::Section),
+    };
+    let access = Access(input.number()? as u32).shifted(by_ms);
+    let mut entry = match input.0.byte()? {
+        kind::STRING => Entry::new_string(&key, input.0.string()?, expire_at),
+        kind => {
+            let mut value = rdb::value::read(kind, &mut input.0, &cfg.limits)?;
+            if let Value::Stream(stream) = &mut value {
+                stream.shift_times(by_ms.saturating_add(input.number()? as i64));
+            }
+            Entry::new(&key, value, expire_at)
+        }
+    };
+    entry.set_access(access);
+    Ok(entry)
+}
+
+fn shifted(mut waiter: Waiter, by_ms: i64) -> Waiter {
+    let request = &mut waiter.request;
+    for at in [&mut request.deadline_ms, &mut request.look_again_ms].into_iter().flatten() {
+        *at = at.saturating_add_signed(by_ms);
+    }
+    waiter
+}

@@ -1,0 +1,283 @@
+//! Two engines, and the slot of the tag `{m}` on its way from one to the other.
+
+use super::MoveError;
+use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes};
+use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp};
+use holdfast_proto::ids::WorkerId;
+use holdfast_proto::migration::{SlotSet, stamp};
+use holdfast_proto::resp::encode;
+use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use holdfast_proto::v1::move_step::Action;
+use prost::Message;
+
+const FREEZE: Action = Action::Freeze(v1::FreezeSlots {});
+
+fn slot() -> Slot {
+    Slot::of_key(b"{m}")
+}
+
+fn step(action: Action) -> v1::MoveStep {
+    let slot = slot().get().into();
+    v1::MoveStep { id: 1, first: slot, last: slot, action: Some(action), ..Default::default() }
+}
+
+struct Shard {
+    engine: Engine,
+    time_ms: u64,
+    out: Outcomes,
+}
+
+impl Shard {
+    fn new(hash_seed: u64) -> Self {
+        let engine = Engine::new(EngineConfig { hash_seed, ..EngineConfig::default() });
+        Self { engine, time_ms: 1_700_000_000_000, out: Outcomes::new() }
+    }
+
+    fn apply(&mut self, op: RecordOp, worker: WorkerId, slot: Slot, body: &[u8]) {
+        let seq = self.engine.lane_next(slot, worker).unwrap_or(1);
+        let header = RecordHeader {
+            op,
+            flags: 0,
+            db: 0,
+            slot,
+            worker,
+            seq,
+            first_unacked: 1,
+            after: None,
+            tag: seq,
+            body_len: 0,
+        };
+        let batch =
+            BatchHeader { level: LEVEL, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
+        self.out.clear();
+        self.engine.apply(&batch, 0, &header, body, &mut self.out);
+    }
+
+    /// The words of all answers to the last record.
+    fn answers(&self) -> String {
+        let words = self.out.iter().map(|(completion, payload)| match completion.status {
+            AnswerStatus::Reply => String::from_utf8_lossy(payload).trim().replace("\r\n", " "),
+            status => format!("{status:?}"),
+        });
+        words.collect::<Vec<_>>().join(", ")
+    }
+
+    /// As from a proxy whose map has this epoch.
+    fn run_at(&mut self, epoch: u64, command: &str) -> String {
+        let (words, mut body) =
+            (command.split(' ').map(str::as_bytes).collect::<Vec<_>>(), Vec::new());
+        encode::command(&mut body, words.iter().copied());
+        body.extend(stamp(epoch));
+        let key = words.iter().find(|word| word.starts_with(b"{"));
+        self.apply(
+            RecordOp::Command,
+            WorkerId(1),
+            key.map_or_else(Slot::default, |key| Slot::of_key(key)),
+            &body,
+        );
+        self.answers()
+    }
+
+    fn run(&mut self, command: &str) -> String {
+        self.run_at(self.engine.slots_epoch(), command)
+    }
+
+    fn take(&mut self, step: &v1::MoveStep) -> Result<(), MoveError> {
+        self.apply(RecordOp::MoveSlots, WorkerId::SHARD, Slot::default(), &step.encode_to_vec());
+        self.out.steps[0].1
+    }
+
+    fn settle(&mut self, slots_epoch: u64, owns: bool) {
+        let owned = SlotSet::all().without(&(!owns).then(slot).into_iter().collect()).ranges();
+        self.take(&v1::MoveStep { slots_epoch, ..step(Action::Settle(v1::SettleSlots { owned })) })
+            .unwrap();
+    }
+
+    fn restart(&mut self) {
+        let (mut file, digest) = (Vec::new(), self.engine.digest());
+        self.engine.checkpoint_begin();
+        while self.engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
+        self.engine = Engine::load(EngineConfig::default(), &file[..]).unwrap();
+        assert_eq!(self.engine.digest(), digest);
+    }
+}
+
+struct Pair {
+    source: Shard,
+    target: Shard,
+    /// The last that was fetched.
+    piece: v1::MovePiece,
+}
+
+impl Pair {
+    fn with(commands: &[&str]) -> Self {
+        let mut pair =
+            Self { source: Shard::new(1), target: Shard::new(2), piece: Default::default() };
+        pair.write(commands);
+        pair
+    }
+
+    fn write(&mut self, commands: &[&str]) {
+        commands
+            .iter()
+            .for_each(|command| assert!(!self.source.run(command).starts_with('-'), "{command}"));
+    }
+
+    /// One piece, smaller than most items.
+    fn carry(&mut self) -> Result<(), MoveError> {
+        let offset = self.piece.offset + self.piece.data.len() as u64;
+        let fetch = v1::FetchPiece { offset, len_max: 20, libraries: true };
+        self.piece =
+            self.source.engine.export(self.source.time_ms, &step(Action::Fetch(fetch)), &fetch)?;
+        self.stage()
+    }
+
+    fn stage(&mut self) -> Result<(), MoveError> {
+        self.target.take(&step(Action::Stage(self.piece.clone())))
+    }
+
+    fn copy(&mut self) {
+        while !self.piece.caught_up {
+            self.carry().unwrap();
+        }
+    }
+
+    fn seal(&mut self) -> Result<(), MoveError> {
+        self.source.take(&step(FREEZE))?;
+        while !self.piece.last {
+            self.carry()?;
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self) {
+        self.source.restart();
+        self.target.restart();
+        self.source.settle(1, false);
+        self.target.settle(1, true);
+    }
+}
+
+#[test]
+fn what_changes_during_the_copy_arrives_and_nothing_shows_before_the_commit() {
+    let mut pair = Pair::with(&[
+        "MSET {m}a 1 {m}gone 1 {m}ttl 1 {s} 1",
+        "XADD {m}x 1-1 f v",
+        "XGROUP CREATE {m}x g 0",
+    ]);
+    pair.copy();
+    pair.write(&[
+        "INCR {m}a",
+        "DEL {m}gone",
+        "PEXPIRE {m}ttl 500",
+        "COPY {s} {m}new",
+        "XREADGROUP GROUP g c STREAMS {m}x >",
+    ]);
+    let questions = ["MGET {m}a {m}gone {m}new", "PTTL {m}ttl", "XINFO STREAM {m}x FULL"];
+    let before = questions.map(|question| pair.source.run(question));
+    pair.seal().unwrap();
+    assert_eq!(["DBSIZE", "GET {m}a"].map(|c| pair.target.run(c)), [":0", "Moving"]);
+    assert_eq!(
+        ["INCR {s}", "INCR {m}a", "COPY {s} {m}b"].map(|c| pair.source.run(c)),
+        [":2", "Moving", "Moving"]
+    );
+    pair.commit();
+    assert_eq!(questions.map(|question| pair.target.run(question)), before);
+    assert_eq!(
+        ["INCR {s}", "INCR {m}a", "COPY {s} {m}b"].map(|c| pair.source.run_at(0, c)),
+        [":3", "Moving", "Moving"]
+    );
+    assert_eq!(pair.source.run("DBSIZE"), ":1");
+}
+
+#[test]
+fn times_are_right_on_a_shard_whose_time_is_another() {
+    let mut pair =
+        Pair::with(&["SET {m}a 1 PX 9000", "HSETEX {m}h PX 9000 FIELDS 1 f v", "BLPOP {m}l 9"]);
+    pair.write(&[
+        "XADD {m}x 1-1 f v",
+        "XGROUP CREATE {m}x g 0",
+        "XREADGROUP GROUP g c STREAMS {m}x >",
+    ]);
+    pair.source.time_ms += 4_000;
+    pair.target.time_ms = pair.source.time_ms - 3_600_000;
+    pair.target.apply(RecordOp::SetClock, WorkerId::SHARD, slot(), &3_600_000_i64.to_le_bytes());
+    let questions =
+        ["PTTL {m}a", "PEXPIRETIME {m}a", "HPTTL {m}h FIELDS 1 f", "XINFO STREAM {m}x FULL"];
+    let before = questions.map(|question| pair.source.run(question));
+    pair.seal().unwrap();
+    pair.commit();
+    assert_eq!(questions.map(|question| pair.target.run(question)), before);
+    assert_eq!(pair.target.engine.next_unblock_at(), Some(pair.target.time_ms + 5_000));
+    let idle = pair.target.engine.space.dbs[0]
+        .iter()
+        .map(|(_, entry)| entry.access().idle_s((pair.target.time_ms / 1000) as u32));
+    assert_eq!(idle.max(), Some(4));
+}
+
+#[test]
+fn a_target_whose_clock_is_behind_seals_later_or_never() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    pair.target.time_ms -= 1;
+    assert_eq!(pair.seal(), Err(MoveError::Early));
+    pair.target.time_ms += 1;
+    assert_eq!(pair.stage(), Ok(()));
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    pair.target.time_ms -= 60_000;
+    assert_eq!(pair.carry(), Err(MoveError::Clocks));
+}
+
+#[test]
+fn waiters_keep_their_order_and_those_with_keys_on_both_sides_are_told() {
+    let mut pair = Pair::with(&["BRPOP {m}l 0", "BLMOVE {s} {m}l LEFT LEFT 0", "BLPOP {m}l 0"]);
+    pair.seal().unwrap();
+    assert!(pair.source.answers().starts_with("-CROSSSLOT"));
+    pair.commit();
+    assert_eq!(pair.target.run("RPUSH {m}l a b"), ":2, *2 $4 {m}l $1 b, *2 $4 {m}l $1 a");
+    assert_eq!(pair.source.run("RPUSH {s} a"), ":1");
+}
+
+#[test]
+fn an_abort_leaves_all_as_it_was_and_late_steps_do_nothing() {
+    let mut pair = Pair::with(&["SET {m}a 1", "BLPOP {m}l 0"]);
+    pair.seal().unwrap();
+    pair.source.settle(0, true);
+    pair.target.settle(0, false);
+    assert_eq!(
+        (pair.source.take(&step(FREEZE)), pair.stage()),
+        (Err(MoveError::Stale), Err(MoveError::Stale))
+    );
+    assert_eq!(pair.source.run("RPUSH {m}l a"), ":1, *2 $4 {m}l $1 a");
+    assert_eq!([pair.source.run("DBSIZE"), pair.target.run("DBSIZE")], [":1", ":0"]);
+}
+
+#[test]
+fn a_piece_that_comes_twice_costs_nothing_that_is_sealed() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    pair.seal().unwrap();
+    assert_eq!(pair.stage(), Err(MoveError::Interrupted));
+    pair.commit();
+    assert_eq!(pair.target.run("INCR {m}a"), ":2");
+}
+
+#[test]
+fn what_changes_all_keys_ends_the_copy() {
+    for command in ["FLUSHALL", "SWAPDB 0 1"] {
+        let mut pair = Pair::with(&["SET {m}a 1"]);
+        pair.copy();
+        pair.write(&[command]);
+        assert_eq!(pair.seal(), Err(MoveError::Interrupted), "{command}");
+    }
+}
+
+#[test]
+fn a_copy_ends_under_writes_that_outrun_it() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    let caught_up = (0..100).any(|round| {
+        pair.carry().unwrap();
+        pair.write(&[&format!("MSET {{m}}a{round} 1 {{m}}b{round} 1")]);
+        pair.piece.caught_up
+    });
+    assert!(caught_up);
+}

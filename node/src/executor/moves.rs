@@ -1,0 +1,88 @@
+//! The sentinels' orders about moves of slots. What only reads is answered at once; what changes the replicated
+//! state becomes a record, and is answered when that is applied.
+
+use super::Executor;
+use crate::messages::{OrderAsker, ToConsensus};
+use crate::records::InternalRecord;
+use holdfast_engine::MoveError;
+use holdfast_proto::v1;
+use holdfast_proto::v1::move_step::Action;
+use std::collections::BTreeMap;
+
+/// The clocks of two shards are about so far apart.
+const EARLY_PAUSE_US: u64 = 1_000;
+
+/// Orders whose records are under way.
+#[derive(Default)]
+pub(super) struct Moves {
+    /// By the tags of the records.
+    asked: BTreeMap<u64, OrderAsker>,
+    count: u32,
+}
+
+impl Executor {
+    pub(super) fn take_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {
+        if !self.shared.is_serving() || self.lost {
+            return refuse(asker);
+        }
+        let result = match &step.action {
+            Some(Action::Weigh(_)) => self
+                .engine
+                .weigh(step)
+                .map(|weights| v1::OrderReply { weights, ..Default::default() }),
+            Some(Action::Fetch(fetch)) => {
+                let piece = self.engine.export(self.shared.now_ms(), step, fetch);
+                piece.map(|piece| v1::OrderReply { piece: Some(piece), ..Default::default() })
+            }
+            _ => return self.propose_move_step(step, asker),
+        };
+        answer(asker, result);
+    }
+
+    fn propose_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {
+        // With the term in it, no record of another primary has this tag.
+        self.moves.count = self.moves.count.wrapping_add(1);
+        let tag = self.shared.term().0 << 32 | u64::from(self.moves.count);
+        self.moves.asked.retain(|_, asker| !asker.is_closed());
+        self.moves.asked.insert(tag, asker);
+        let records = vec![InternalRecord::move_slots(tag, step)];
+        self.node.consensus.send(ToConsensus::Internal { shard: self.shared.shard, records });
+    }
+
+    /// For the entry that was just applied.
+    pub(super) fn answer_move_steps(&mut self) {
+        for (tag, result) in self.outcomes.steps.drain(..) {
+            match self.moves.asked.remove(&tag) {
+                Some(asker) if self.shared.may_answer() => {
+                    answer(asker, result.map(|()| v1::OrderReply::default()))
+                }
+                Some(asker) => refuse(asker),
+                None => {}
+            }
+        }
+    }
+
+    /// The leadership is gone.
+    pub(super) fn refuse_move_steps(&mut self) {
+        std::mem::take(&mut self.moves.asked).into_values().for_each(refuse);
+    }
+}
+
+fn answer(asker: OrderAsker, result: Result<v1::OrderReply, MoveError>) {
+    let reply = match result {
+        Ok(reply) => v1::OrderReply { done: true, ..reply },
+        Err(error) => v1::OrderReply {
+            reason: error.to_string(),
+            retry_after_us: if error == MoveError::Early { EARLY_PAUSE_US } else { 0 },
+            ..Default::default()
+        },
+    };
+    // The asker may have given up.
+    let _ = asker.send(Some(reply));
+}
+
+fn refuse(asker: OrderAsker) {
+    let reason = "its primary has changed".to_owned();
+    // The asker may have given up.
+    let _ = asker.send(Some(v1::OrderReply { reason, ..Default::default() }));
+}

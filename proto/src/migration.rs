@@ -1,0 +1,115 @@
+//! What proxies, shards and sentinels agree on so that slots can move.
+//!
+//! A proxy checks by its map that all keys of a request are on one shard. It *stamps* the request with that shard's
+//! *slots epoch*, so a shard with the same epoch need not look at the keys again.
+
+use crate::slot::{SLOT_COUNT, Slot};
+use crate::v1;
+use std::ops::RangeInclusive;
+
+/// The behaviour level from which on slots move.
+pub const LEVEL: u16 = 2;
+
+/// The error for a command whose keys are on several shards.
+pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// Bytes of a stamp.
+pub const STAMP_LEN: usize = 9;
+/// Neither a command, nor a transaction, nor a text ends with this byte.
+const STAMP_END: u8 = 0xff;
+
+/// What follows the body of a command, a transaction or a WATCH, unless the epoch is 0.
+pub fn stamp(slots_epoch: u64) -> [u8; STAMP_LEN] {
+    let mut stamp = [STAMP_END; STAMP_LEN];
+    stamp[..8].copy_from_slice(&slots_epoch.to_le_bytes());
+    stamp
+}
+
+/// Such a body without its stamp, and the epoch.
+#[inline]
+pub fn unstamp(body: &[u8]) -> (&[u8], u64) {
+    match body.split_last_chunk::<STAMP_LEN>() {
+        Some((body, [epoch @ .., STAMP_END])) => (body, u64::from_le_bytes(*epoch)),
+        _ => (body, 0),
+    }
+}
+
+/// Those of these numbers that are slots.
+pub fn slots(numbers: RangeInclusive<u32>) -> impl DoubleEndedIterator<Item = Slot> {
+    let last = (*numbers.end()).min(u32::from(SLOT_COUNT) - 1);
+    (*numbers.start()..=last).filter_map(|number| Slot::new(number as u16))
+}
+
+/// A set of slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotSet(Box<[u64; SLOT_COUNT as usize / 64]>);
+
+impl SlotSet {
+    /// Every slot.
+    pub fn all() -> Self {
+        Self(Box::new([u64::MAX; _]))
+    }
+
+    /// The slots of these ranges.
+    pub fn of(ranges: &[v1::SlotRange]) -> Self {
+        ranges.iter().flat_map(|range| slots(range.first..=range.last)).collect()
+    }
+
+    /// Whether the slot is in the set.
+    #[inline]
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.0[slot.index() / 64] & 1 << (slot.index() % 64) != 0
+    }
+
+    /// In ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = Slot> {
+        let words = (0..).zip(self.0.iter()).filter(|(_, word)| **word != 0);
+        words.flat_map(|(at, _)| slots(at * 64..=at * 64 + 63)).filter(|slot| self.contains(*slot))
+    }
+
+    /// What is here and not in `other`.
+    pub fn without(&self, other: &Self) -> Self {
+        Self(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
+    }
+
+    /// As few ranges as there can be, in ascending order.
+    pub fn ranges(&self) -> Vec<v1::SlotRange> {
+        let mut ranges: Vec<v1::SlotRange> = Vec::new();
+        for slot in self.iter().map(|slot| u32::from(slot.get())) {
+            match ranges.last_mut() {
+                Some(range) if range.last + 1 == slot => range.last = slot,
+                _ => ranges.push(v1::SlotRange { first: slot, last: slot }),
+            }
+        }
+        ranges
+    }
+}
+
+impl FromIterator<Slot> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
+        let mut set = Self(Box::new([0; _]));
+        for slot in slots {
+            set.0[slot.index() / 64] |= 1 << (slot.index() % 64);
+        }
+        set
+    }
+}
+
+impl v1::SlotTransfer {
+    /// How many slots go.
+    pub fn slot_count(&self) -> u32 {
+        (self.last + 1).saturating_sub(self.first)
+    }
+
+    /// Whether this one is among them.
+    pub fn contains(&self, slot: Slot) -> bool {
+        (self.first..=self.last).contains(&slot.get().into())
+    }
+}
+
+impl v1::ClusterSpec {
+    /// Each shard may use one of so many equal parts of `maxmemory`.
+    pub fn memory_divisor(&self) -> u32 {
+        if self.memory_shares > 0 { self.memory_shares } else { self.shards.max(1) }
+    }
+}

@@ -1,0 +1,178 @@
+//! What a move of slots means for commands: those under way, open transactions and watches.
+//!
+//! A command whose keys have parted is not executed as it was sent. Where the proxy splits such commands it is routed
+//! again; so that nothing overtakes it then, its client sends nothing behind it during a resharding.
+
+use super::local::{Handler, handler_of};
+use super::routing::Route;
+use super::scatter::{ReplyPlace, Spread};
+use super::script::spread_of_cache;
+use super::{Locator, Resolved};
+use crate::core::clients::Stall;
+use crate::core::index::ClientIndex;
+use crate::core::upstream::{Kind, Owner, Request, is_single_key};
+use crate::core::{WorkerCore, respond};
+use bytes::BytesMut;
+use holdfast_proto::acl::split_caller;
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::command::{self, CommandSpec};
+use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, flags};
+use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
+use smallvec::SmallVec;
+
+/// How the body of an EXEC without watches begins, and where its commands do.
+const NO_WATCHES: [u8; 2] = [0, 0];
+const COMMANDS_AT: usize = 6;
+
+/// How a command is split, if it is.
+fn spread_of(spec: &CommandSpec) -> Option<Spread> {
+    match handler_of(spec) {
+        Handler::Spread(spread) => Some(spread),
+        Handler::ScriptCache => spread_of_cache(spec),
+        _ => None,
+    }
+}
+
+/// Whether a move could make the client's later commands overtake this one. Other writes keep their place by their
+/// lanes, and reads of one key go with their slots.
+pub(super) fn goes_alone(resolved: &Resolved, request: &RawRequest) -> bool {
+    let spec = resolved.spec;
+    match resolved.handler {
+        Handler::Spread(Spread::Count) => !spec.is_logged() || request.len() > 2,
+        Handler::Spread(_) | Handler::ScriptCache => true,
+        Handler::Data | Handler::Script => !spec.is_logged() && !is_single_key(spec),
+        _ => false,
+    }
+}
+
+impl Locator<'_> {
+    /// Whether a request may be executed as it is on the shard that it is now for.
+    pub(crate) fn holds(&self, request: &mut Request) -> bool {
+        let body = request.body.clone();
+        let mut args = SmallVec::new();
+        let mut rest = match request.kind {
+            Kind::Read(ReadOp::WatchVersions) => {
+                let is_here = |key: &&[u8]| {
+                    self.map.shard_of(self.rules.slot_of(request.db, key)) == Some(request.shard)
+                };
+                return parse_array(&body, &mut args).is_ok() && args.iter().all(is_here);
+            }
+            // The record does not say which keys were watched.
+            Kind::Write(RecordOp::Exec) if !body.starts_with(&NO_WATCHES) => return false,
+            Kind::Write(RecordOp::Exec) => &body[COMMANDS_AT..],
+            _ => &body[..],
+        };
+        let mut db = request.db;
+        while let Ok(len) = parse_array(rest, &mut args) {
+            rest = &rest[len..];
+            if !self.holds_command(request, &mut db, split_caller(&args).1) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn holds_command(&self, request: &mut Request, db: &mut u16, args: &[&[u8]]) -> bool {
+        let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return true };
+        match handler_of(spec) {
+            Handler::Local(_) if spec.name == "select" => {
+                *db = std::str::from_utf8(args[1])
+                    .ok()
+                    .and_then(|text| text.parse().ok())
+                    .unwrap_or(*db);
+                return true;
+            }
+            Handler::Script
+                if self.map.has_several_shards() && !self.is_pinned(*db, spec, args) =>
+            {
+                request.flags |= flags::OWN_SLOTS;
+            }
+            Handler::Script
+            | Handler::Data
+            | Handler::Spread(Spread::Values | Spread::Pairs | Spread::Count) => {}
+            // What is about all slots of a shard is about others now.
+            _ => return spread_of(spec).is_none(),
+        }
+        match self.route(*db, spec, args) {
+            Route::One { shard, .. } => shard == request.shard,
+            Route::Keyless | Route::Invalid => true,
+            Route::Many | Route::Unserved => false,
+        }
+    }
+}
+
+impl WorkerCore {
+    /// Before a client's next command. `Some`: it has to wait for this reply, since what keeps a client's requests
+    /// in order goes by shards.
+    #[inline]
+    pub(super) fn follow_map(&mut self, index: ClientIndex) -> Option<u32> {
+        let map = self.upstream.map();
+        let client =
+            self.clients.get_mut(index).filter(|client| client.map_epoch != map.epoch as u32)?;
+        if let Some(reply) =
+            client.last_outstanding().filter(|_| !bugs::active(Bug::OrderLostInMove))
+        {
+            return Some(reply);
+        }
+        client.map_epoch = map.epoch as u32;
+        let moved = client.watches.take_if(|watches| {
+            watches.slots.iter().any(|slot| map.shard_of(*slot) != Some(watches.shard))
+        });
+        client.watch_broken |= moved.is_some();
+        self.place_transaction_again(index);
+        None
+    }
+
+    pub(super) fn stall_for_last_reply(&mut self, index: ClientIndex) {
+        if let Some(client) =
+            self.clients.get_mut(index).filter(|client| client.stall == Stall::None)
+            && let Some(reply) = client.last_outstanding()
+        {
+            client.stall = Stall::Reply(reply);
+        }
+    }
+
+    /// An outdated request is known not to have been executed.
+    pub(crate) fn route_again(&mut self, request: &Request) {
+        let parsed = Args::parse(&request.body)
+            .ok()
+            .map(|args| RawRequest { raw: request.body.clone(), args });
+        let parsed = parsed.filter(|_| request.kind != Kind::Read(ReadOp::WatchVersions));
+        let split = parsed.and_then(|raw| {
+            let spec = command::resolve(raw.arg(0), (raw.len() > 1).then(|| raw.arg(1))).ok()?;
+            Some((
+                Resolved { spec, index: spec.index, handler: handler_of(spec) },
+                spread_of(spec)?,
+                raw,
+            ))
+        });
+        let mut reply = BytesMut::new();
+        match split {
+            Some((resolved, spread, raw)) => {
+                let place = match request.owner {
+                    Owner::Client(asker) => Some(ReplyPlace::Reply(asker.reply)),
+                    Owner::Scatter { index, part, .. } => {
+                        spread.has_keys().then_some(ReplyPlace::Part(index, part))
+                    }
+                    _ => None,
+                };
+                let again = place.zip(request.owner.asker());
+                match again
+                    .map(|(place, asker)| self.scatter_again(asker, place, resolved, spread, &raw))
+                {
+                    Some(Ok(_)) => return,
+                    Some(Err(text)) => encode::error(&mut reply, text),
+                    None => encode::error(&mut reply, respond::OUTDATED),
+                }
+            }
+            // As if a watched key had changed: clients try again.
+            None if request.kind == Kind::Write(RecordOp::Exec)
+                && !request.body.starts_with(&NO_WATCHES) =>
+            {
+                encode::null_array(&mut reply, request.flags & flags::RESP3 != 0);
+            }
+            None => encode::error(&mut reply, respond::CROSSSLOT),
+        }
+        self.deliver(request, AnswerStatus::Reply, &reply);
+    }
+}

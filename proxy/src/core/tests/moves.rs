@@ -1,0 +1,141 @@
+//! The slot of a key moves from shard 1 to shard 2 while clients use it.
+
+use super::*;
+use holdfast_proto::migration::{SlotSet, unstamp};
+
+/// A resharding is under way; two keys of shard 1.
+fn resharding() -> (World, ClientKey, [String; 2]) {
+    let mut world =
+        World::with(v1::Topology { resharding: Some(Default::default()), ..topology(2, "") });
+    let client = world.client();
+    (world, client, keys_of_shard(1, 2))
+}
+
+fn commit(world: &mut World, key: &str) {
+    let mut topology = (*world.core.topology).clone();
+    let moved = SlotSet::from_iter([Slot::of_key(key.as_bytes())]);
+    topology.version += 1;
+    topology.shards[0].slots = SlotSet::of(&topology.shards[0].slots).without(&moved).ranges();
+    topology.shards[1].slots.extend(moved.ranges());
+    topology.shards.iter_mut().for_each(|shard| shard.slots_epoch = 7);
+    let now = world.now();
+    world.core.topology(Arc::new(topology), now);
+}
+
+/// Shard 1 refuses what it has got, and the proxy sends it again.
+fn refuse_all(world: &mut World) {
+    for sent in world.received(0) {
+        world.answer(0, sent.tag(), AnswerStatus::Moving, &[]);
+    }
+    world.pass(2, &[0, 1]);
+}
+
+/// The lane says that an outdated write was not executed.
+fn confirm_void(world: &mut World) {
+    let void = world.received_one(0);
+    assert_ne!(void.header().flags & flags::REFUSED, 0);
+    world.reply(0, &void, &format!("-{}\r\n", respond::OUTDATED));
+}
+
+fn reply_to(world: &mut World, link: usize, command: &str, reply: &str) {
+    let sent = world.received_one(link);
+    assert_eq!(sent.text(), command);
+    world.reply(link, &sent, reply);
+}
+
+#[test]
+fn a_write_follows_its_slot_with_its_seq_and_those_behind_it_wait() {
+    let (mut world, client, [stays, moves]) = resharding();
+    world.send(client, &format!("INCR {moves}\nINCR {stays}"));
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    world.send(client, &format!("GET {moves}"));
+    assert!(world.received(0).is_empty());
+    let again = world.received_one(1);
+    let Received::Write { shard, header, body } = &again else { panic!() };
+    assert_eq!((*shard, header.seq, unstamp(body).1), (ShardId(2), 1, 7));
+    world.reply(1, &again, ":1\r\n");
+    world.pass(2, &[0, 1]);
+    reply_to(&mut world, 0, &format!("INCR {stays}"), ":2\r\n");
+    reply_to(&mut world, 1, &format!("GET {moves}"), "+1\r\n");
+    assert_eq!(world.told(client), ":1\r\n:2\r\n+1\r\n");
+}
+
+#[test]
+fn a_write_whose_keys_have_parted_is_split_and_not_overtaken() {
+    let (mut world, client, [stays, moves]) = resharding();
+    world.send(client, &format!("MSET {stays} 1 {moves} 1\nSET {moves} 2"));
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    confirm_void(&mut world);
+    reply_to(&mut world, 0, &format!("MSET {stays} 1"), "+OK\r\n");
+    reply_to(&mut world, 1, &format!("MSET {moves} 1"), "+OK\r\n");
+    reply_to(&mut world, 1, &format!("SET {moves} 2"), "+OK\r\n");
+    assert_eq!(world.told(client), "+OK\r\n+OK\r\n");
+}
+
+#[test]
+fn it_is_not_split_if_it_was_executed_before() {
+    let (mut world, client, [stays, moves]) = resharding();
+    world.send(client, &format!("DEL {moves} {stays}"));
+    commit(&mut world, &moves);
+    let void = world.received_one(1);
+    world.reply(1, &void, ":2\r\n");
+    assert_eq!(world.told(client), ":2\r\n");
+    assert!(world.received(1).is_empty());
+}
+
+#[test]
+fn a_flush_is_repeated_if_a_slot_moves_between_its_parts() {
+    let (mut world, client, [_, moves]) = resharding();
+    world.send(client, "FLUSHALL");
+    reply_to(&mut world, 1, "FLUSHALL", "+OK\r\n");
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    confirm_void(&mut world);
+    reply_to(&mut world, 0, "FLUSHALL", "+OK\r\n");
+    assert_eq!(world.told(client), "");
+    reply_to(&mut world, 1, "FLUSHALL", "+OK\r\n");
+    assert_eq!(world.told(client), "+OK\r\n");
+}
+
+#[test]
+fn a_watch_of_a_key_that_moves_is_broken() {
+    let (mut world, client, [stays, moves]) = resharding();
+    world.send(client, &format!("WATCH {stays} {moves}"));
+    let watch = world.received_one(0);
+    world.answer(0, watch.tag(), AnswerStatus::WatchVersions, &[0; 24]);
+    commit(&mut world, &moves);
+    world.send(client, &format!("MULTI\nINCR {stays}\nEXEC"));
+    assert_eq!(world.told(client), "+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
+}
+
+#[test]
+fn an_open_transaction_follows_its_keys_unless_they_part() {
+    let (mut world, client, [stays, moves]) = resharding();
+    let other = world.client();
+    world.send(client, &format!("MULTI\nINCR {moves}"));
+    world.send(other, &format!("MULTI\nINCR {stays}\nINCR {moves}"));
+    commit(&mut world, &moves);
+    world.send(client, "EXEC");
+    world.send(other, "EXEC");
+    assert_eq!(world.received_one(1).header().op, RecordOp::Exec);
+    assert!(world.received(0).is_empty());
+    assert!(world.told(other).contains("-CROSSSLOT"));
+}
+
+#[test]
+fn a_slot_that_stays_frozen_delays_no_other_and_its_clients_are_told_in_time() {
+    let (mut world, client, [stays, moves]) = resharding();
+    let other = world.client();
+    world.send(client, &format!("GET {moves}"));
+    let sent = world.received_one(0);
+    world.answer(0, sent.tag(), AnswerStatus::Moving, &[]);
+    world.send(other, &format!("INCR {stays}"));
+    reply_to(&mut world, 0, &format!("INCR {stays}"), ":1\r\n");
+    for _ in 0..110 {
+        world.pass(100, &[0, 1]);
+        refuse_all(&mut world);
+    }
+    assert!(world.told(client).starts_with("-CLUSTERDOWN"));
+}

@@ -1,0 +1,87 @@
+//! Requests follow their slots, with the same lane and seq. Only the topology says where a slot is; a shard that
+//! answers [`Moving`](holdfast_proto::frame::AnswerStatus::Moving) is asked again until the two agree.
+
+use super::Upstream;
+use super::request::{Kind, NONE, Progress, Request};
+use super::router::Router;
+use crate::core::index::{RequestIndex, ShardIndex};
+use holdfast_proto::frame::{ReadOp, RecordOp};
+
+/// Between two attempts: a part of what the request has waited, for each attempt of a write takes room in the log.
+const RETRY_MIN_US: u64 = 1_000;
+const RETRY_MAX_US: u64 = 100_000;
+const RETRY_PART: u64 = 4;
+
+impl Upstream {
+    /// The slots of these shards have changed. `holds` says whether a request is still right as a whole; if not it
+    /// is *outdated*, and only asks its lane whether it was executed before.
+    pub(super) fn follow_slots(
+        &mut self,
+        changed: &[ShardIndex],
+        holds: impl Fn(&Router, &mut Request) -> bool,
+    ) {
+        for &shard in changed {
+            let mut index = self.router.shards[shard].list.head;
+            while index != NONE {
+                let next = self.requests.next_in_shard(index);
+                let owner = self.router.shard_of(self.requests.get(index).slot);
+                if let Some(owner) = owner.filter(|owner| *owner != shard) {
+                    // What the former owner says of it is late from now on.
+                    self.requests.renew_tag(index);
+                    let request = self.requests.get_mut(index);
+                    (request.progress, request.lost) = (Progress::Waiting, false);
+                    self.move_to_shard(index, owner);
+                }
+                let request = self.requests.get_mut(index);
+                request.outdated |= request.kind.has_keys() && !holds(&self.router, request);
+                index = next;
+            }
+            let stalled = std::mem::take(&mut self.router.shards[shard].stalled_clients);
+            self.events
+                .push(super::Event::Room(stalled.into_iter().map(|(client, _)| client).collect()));
+        }
+        // The new owners do not know who tracks their keys.
+        self.events.push(super::Event::PrimaryDoubtful);
+        changed.iter().for_each(|shard| self.flush(*shard));
+    }
+
+    /// A shard cannot see to the order of a request and a write that has gone elsewhere, or is not sent yet.
+    #[inline]
+    pub(super) fn is_behind_moved_write(&self, index: RequestIndex) -> bool {
+        let request = self.requests.get(index);
+        let before = self.requests.before(request);
+        before.is_some_and(|write| write.shard != request.shard || write.attempts == 0)
+    }
+
+    /// Other requests of the shard go on meanwhile.
+    pub(super) fn retry_later(&mut self, index: RequestIndex) {
+        let request = self.requests.get_mut(index);
+        request.progress = Progress::Waiting;
+        let waited_us = self.now_us - request.received_us;
+        let at_us = self.now_us + (waited_us / RETRY_PART).clamp(RETRY_MIN_US, RETRY_MAX_US);
+        let due_us = self.router.shards[request.shard].retry_at_us.get_or_insert(at_us);
+        *due_us = at_us.min(*due_us);
+        self.hurry = true;
+    }
+
+    pub(super) fn tick_retries(&mut self, shard: ShardIndex) {
+        let due_us = &mut self.router.shards[shard].retry_at_us;
+        self.hurry |= due_us.is_some();
+        if due_us.take_if(|at_us| *at_us <= self.now_us).is_some() {
+            // A move may stay undecided, or this proxy not hear of its end.
+            self.expire_held(shard, |request| !request.was_blocked && !request.long);
+            self.flush(shard);
+        }
+    }
+}
+
+impl Kind {
+    /// It may be about other slots than its own, and so bears a stamp ([`holdfast_proto::migration`]).
+    pub(super) fn has_keys(self) -> bool {
+        matches!(
+            self,
+            Self::Write(RecordOp::Command | RecordOp::Exec)
+                | Self::Read(ReadOp::Command | ReadOp::WatchVersions)
+        )
+    }
+}

@@ -1,0 +1,27 @@
+//! Shards come and go, and slots move between them.
+//!
+//! [`plan`] turns an operator's order into transfers of slots, by the [`weights`] that the primaries tell. The
+//! [`Mover`] works them off, a few megabytes at a time; it carries the data of each such *move* from one primary to
+//! the other (`copy`). `metadata::resharding` records all that is decided.
+
+mod copy;
+mod mover;
+mod orders;
+pub mod plan;
+#[cfg(test)]
+mod tests;
+pub mod weights;
+
+pub use mover::Mover;
+
+use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::v1;
+
+fn settings(topology: &v1::Topology) -> ClusterSettings {
+    let mut settings = ClusterSettings::default();
+    if let Some(spec) = &topology.spec {
+        // The nodes say what they do not understand.
+        let _ = settings.take(spec);
+    }
+    settings
+}

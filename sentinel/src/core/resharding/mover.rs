@@ -1,0 +1,275 @@
+//! Works the transfers of a resharding off, one move at a time: weigh, begin, copy, decide, settle, end.
+//!
+//! It goes by what is recorded, so any sentinel can go on where another one ended: a move that is not decided and
+//! not its own it aborts, one that is decided it has both shards settle.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::slot::SLOT_COUNT;
+use holdfast_proto::v1;
+use holdfast_proto::v1::MovePhase;
+use holdfast_proto::v1::move_step::Action;
+
+use super::copy::Copy;
+use super::orders::Orders;
+use super::weights::{self, MOVE_SLOTS_MAX};
+use crate::core::metadata::resharding::ReshardStep;
+use crate::core::observer::Effect;
+use crate::core::view::ClusterView;
+
+/// Proxies hear of a resharding before its first move. One that has not may have to answer TRYAGAIN.
+const NOTICE: Duration = Duration::from_millis(200);
+/// After a refusal, and while something is in the way. Before a new move, as many times as there were failures.
+const PAUSE: Duration = Duration::from_millis(50);
+const PAUSES_MAX: u32 = 40;
+/// The rate is measured over about this long.
+const RATE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Of the leading sentinel.
+#[derive(Default)]
+pub struct Mover {
+    /// The resharding and the move, as last seen.
+    seen: (Option<u64>, Option<v1::SlotMove>),
+    orders: Orders,
+    /// Of the slots that are next.
+    weights: Option<Vec<v1::SlotWeight>>,
+    copy: Option<Copy>,
+    /// By shard: the last move that it is known to have settled, and under which recovery it did.
+    settled: BTreeMap<ShardId, (u64, u64)>,
+    /// Nothing is asked before.
+    resume_at: Option<Duration>,
+    rate_max: u64,
+    /// Since when how many bytes were staged.
+    meter: (Duration, u64),
+    progress: v1::ReshardingProgress,
+}
+
+impl Mover {
+    /// When [`Mover::next`] is due, if nothing else comes first.
+    pub fn next_wake(&self) -> Option<Duration> {
+        self.resume_at
+    }
+
+    /// For people who wait.
+    pub fn progress(&self) -> v1::ReshardingProgress {
+        self.progress.clone()
+    }
+
+    /// Gives the orders that are due; returns what is to be recorded.
+    pub fn next(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        out: &mut Vec<Effect>,
+    ) -> Option<ReshardStep> {
+        self.follow(now, view);
+        let job = view.topology.resharding.as_ref();
+        match view.topology.slot_move {
+            Some(open) if open.phase() == MovePhase::Copying => {
+                self.copy(now, view, job?, open, out)
+            }
+            _ if self.resume_at.is_some() => None,
+            Some(decided) => self.settle_move(now, view, decided, out),
+            None if self.settle_recovered(view, out) => self.begin(now, view, job?, out),
+            None => None,
+        }
+    }
+
+    fn follow(&mut self, now: Duration, view: &ClusterView) {
+        let job = view.topology.resharding.as_ref();
+        let seen = (job.map(|job| job.nonce), view.topology.slot_move);
+        if seen != self.seen {
+            self.orders.forget();
+            self.weights = None;
+            self.copy.take_if(|copy| {
+                seen.1.is_none_or(|open| (open.id, open.transfer) != (copy.of.id, copy.of.transfer))
+            });
+            self.resume_at =
+                seen.1.is_none().then(|| now + PAUSE * self.orders.failures.min(PAUSES_MAX));
+        }
+        if seen.0.is_some() && seen.0 != self.seen.0 {
+            (self.progress, self.meter) = (v1::ReshardingProgress::default(), (now, 0));
+            self.resume_at = seen.1.is_none().then_some(now + NOTICE);
+        }
+        self.seen = seen;
+        let rate_max = job.map_or(0, |job| job.bytes_per_second);
+        if std::mem::replace(&mut self.rate_max, rate_max) != rate_max && seen.1.is_some() {
+            self.resume_at = None;
+        }
+        self.resume_at.take_if(|at| *at <= now);
+        self.orders.follow(view);
+        let measured = now.saturating_sub(self.meter.0);
+        if measured >= RATE_PERIOD {
+            self.progress.bytes_per_second = (self.meter.1 as f64 / measured.as_secs_f64()) as u64;
+            self.meter = (now, 0);
+        }
+    }
+
+    fn begin(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        job: &v1::Resharding,
+        out: &mut Vec<Effect>,
+    ) -> Option<ReshardStep> {
+        if view.backing_up {
+            return self.wait(now, "a backup is under way".to_owned());
+        }
+        let Some(next) = job.transfers.first().filter(|_| !job.aborted) else {
+            return Some(ReshardStep::End(()));
+        };
+        if job.paused {
+            self.weights = None;
+            return None;
+        }
+        let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
+        if let Some(obstacle) =
+            weights::obstacle(view, &part.unwrap_or(v1::SlotTransfer { bytes: 0, ..*next }))
+        {
+            return self.wait(now, obstacle);
+        }
+        let Some(part) = part else {
+            let slots = next.first..=next.last.min(next.first + MOVE_SLOTS_MAX - 1);
+            self.orders.ask(view, next.from(), slots, Action::Weigh(v1::WeighSlots {}), out);
+            return None;
+        };
+        if self.orders.failures == 0 {
+            self.progress.trouble.clear();
+        }
+        Some(ReshardStep::BeginMove(self.copy.insert(Copy::new(view, part)).of))
+    }
+
+    fn wait(&mut self, now: Duration, reason: String) -> Option<ReshardStep> {
+        (self.progress.trouble, self.resume_at, self.weights) = (reason, Some(now + PAUSE), None);
+        None
+    }
+
+    fn copy(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        job: &v1::Resharding,
+        open: v1::SlotMove,
+        out: &mut Vec<Effect>,
+    ) -> Option<ReshardStep> {
+        let Some(copy) = &mut self.copy else { return Some(ReshardStep::AbortMove(open.id)) };
+        if copy.is_sealed() {
+            return Some(ReshardStep::Commit(open.id));
+        }
+        if job.paused || job.aborted || view.backing_up || !copy.can_go_on(view) {
+            copy.fail();
+            return Some(ReshardStep::AbortMove(open.id));
+        }
+        if self.resume_at.is_none() {
+            copy.go_on(now, view, self.rate_max, &mut self.orders, out);
+        }
+        None
+    }
+
+    fn settle_move(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        decided: v1::SlotMove,
+        out: &mut Vec<Effect>,
+    ) -> Option<ReshardStep> {
+        let part = decided.transfer?;
+        let (from, to, first, last) = (part.from(), part.to(), part.first, part.last);
+        let settled =
+            [to, from].map(|shard| self.settle(view, shard, decided.id, first..=last, out));
+        if settled != [true, true] {
+            return None;
+        }
+        if let Some(since) = self.copy.take().and_then(|copy| copy.frozen_at) {
+            let frozen_us = now.saturating_sub(since).as_micros() as u64;
+            self.progress.longest_freeze_us = self.progress.longest_freeze_us.max(frozen_us);
+        }
+        if decided.phase() == MovePhase::Committed {
+            self.orders.failures = 0;
+        }
+        Some(ReshardStep::EndMove(decided.id))
+    }
+
+    /// A shard that an operator has founded anew from an outdated copy may have missed moves. Whether none has.
+    fn settle_recovered(&mut self, view: &ClusterView, out: &mut Vec<Effect>) -> bool {
+        let mut all = true;
+        for shard in view.topology.shards.iter().filter(|shard| shard.recovery.is_some()) {
+            let slots = 0..=u32::from(SLOT_COUNT) - 1;
+            all &= view.topology.last_move_id == 0 || self.settle(view, shard.id(), 1, slots, out);
+        }
+        all
+    }
+
+    /// Tells a shard what it owns, unless it is known to have settled that move: then true.
+    fn settle(
+        &mut self,
+        view: &ClusterView,
+        shard: ShardId,
+        id: u64,
+        slots: RangeInclusive<u32>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(info) = view.shard(shard) else { return true };
+        let recovery = info.recovery.as_ref().map_or(0, |recovery| recovery.number);
+        let known = self.settled.entry(shard).or_default();
+        if known.1 != recovery {
+            *known = (0, recovery);
+        }
+        if known.0 < id {
+            if view.serving(shard).is_none() {
+                self.progress.trouble = format!("shard {shard:#} has no primary");
+            }
+            let owned = info.slots.clone();
+            self.orders.ask(view, shard, slots, Action::Settle(v1::SettleSlots { owned }), out);
+        }
+        known.0 >= id
+    }
+
+    /// What a node has said to a step; `None`: nothing, in time.
+    pub fn answered(
+        &mut self,
+        now: Duration,
+        shard: ShardId,
+        asked: (NodeId, v1::MoveStep),
+        reply: Option<Box<v1::OrderReply>>,
+    ) {
+        if !self.orders.end(shard, &asked) {
+            return;
+        }
+        match reply {
+            Some(reply) if reply.done => self.done(now, shard, asked.1, *reply),
+            Some(reply) if reply.retry_after_us > 0 => {
+                self.resume_at = Some(now + Duration::from_micros(reply.retry_after_us));
+            }
+            reply => {
+                let reason = reply
+                    .map_or_else(|| "its primary does not answer".to_owned(), |reply| reply.reason);
+                tracing::info!(%shard, reason, "a step of a move of slots failed");
+                self.orders.failures = self.orders.failures.saturating_add(1);
+                self.copy.iter_mut().for_each(Copy::fail);
+                self.wait(now, format!("shard {shard:#}: {reason}"));
+            }
+        }
+    }
+
+    fn done(&mut self, now: Duration, shard: ShardId, step: v1::MoveStep, reply: v1::OrderReply) {
+        match (step.action, &mut self.copy) {
+            (Some(Action::Weigh(_)), _) => self.weights = Some(reply.weights),
+            (Some(Action::Settle(_)), _) => self.settled.entry(shard).or_default().0 = step.id,
+            (Some(action), Some(copy)) => {
+                let len = reply.piece.as_ref().map_or(0, |piece| piece.data.len() as u64);
+                self.meter.1 += len;
+                // Frozen slots are never kept waiting for the sake of a limit.
+                if len > 0 && self.rate_max > 0 && copy.frozen_at.is_none() {
+                    self.resume_at =
+                        Some(now + Duration::from_micros(len * 1_000_000 / self.rate_max));
+                }
+                copy.done(&action, reply.piece);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! What an order about shards would do, and what is in its way.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::migration::{self, SlotSet};
+use holdfast_proto::parameters::EvictPolicy;
+use holdfast_proto::slot::{SLOT_COUNT, Slot};
+use holdfast_proto::v1;
+use holdfast_proto::v1::reshard_request::Order;
+
+use super::settings;
+use super::weights::Weights;
+use crate::core::metadata::command::PlacedShard;
+use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
+use crate::core::placement::{Site, place_beside};
+use crate::core::quorum::Verdict;
+use crate::core::sites::size;
+use crate::core::view::ClusterView;
+
+const SHARDS_MAX: usize = 64;
+/// Shards that are no further from the mean, in percent, are even enough.
+const EVEN_PERCENT: i64 = 5;
+/// An automatic rebalance begins when one is so far from it, and by so many bytes; and not soon after the last.
+const UNEVEN_PERCENT: u64 = 20;
+const UNEVEN_BYTES: u64 = 64 << 20;
+const HOUR_MS: u64 = 3_600_000;
+
+/// Slots, each with its source and target.
+type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
+
+/// What is to be recorded for an order about the resharding under way; `None`: it asks for a new one.
+pub fn steering(order: &Order) -> Option<ReshardStep> {
+    match order {
+        Order::Pause(pause) => Some(ReshardStep::Pause(*pause)),
+        Order::Abort(_) => Some(ReshardStep::Abort(())),
+        Order::Throttle(rate) => Some(ReshardStep::Throttle(*rate)),
+        _ => None,
+    }
+}
+
+/// Why no resharding can begin now.
+pub fn obstacle(view: &ClusterView) -> Option<String> {
+    let topology = &view.topology;
+    if topology.shards.is_empty() {
+        return Some("the cluster has no shards yet: it waits for its nodes".to_owned());
+    }
+    if topology.level < migration::LEVEL.into() {
+        return Some(format!(
+            "slots move from behaviour level {} on, and the cluster is at {}: finish the upgrade first",
+            migration::LEVEL,
+            topology.level
+        ));
+    }
+    let old_proxy = view.old_proxies.first().map(ToString::to_string);
+    if let Some(old) = old_proxy.or_else(|| view.old_sentinels.first().map(ToString::to_string)) {
+        return Some(format!("{old} runs a build that cannot move slots: upgrade it first"));
+    }
+    if let Some(job) = &topology.resharding {
+        return Some(format!(
+            "another resharding is under way ({}): wait with `holdfast shard watch`, or `holdfast shard abort`",
+            job.purpose
+        ));
+    }
+    None
+}
+
+/// The plan for an order, or why there is none. `Ok(None)`: nothing is to be done.
+pub fn plan(
+    view: &ClusterView,
+    request: &v1::ReshardRequest,
+    weights: &Weights,
+) -> Result<Option<BeginResharding>, String> {
+    obstacle(view).map_or(Ok(()), Err)?;
+    let (shards, last_shard_id) = (&view.topology.shards, last_shard_id(&view.topology));
+    let mut staying: Vec<ShardId> = shards.iter().map(|shard| shard.id()).collect();
+    let mut added = Vec::new();
+    let (purpose, moves) = match &request.order {
+        Some(Order::AddShards(count)) => {
+            added = place(view, *count)?;
+            staying.extend((last_shard_id + 1..=last_shard_id + count).map(ShardId));
+            (
+                format!("from {} to {} shards", shards.len(), staying.len()),
+                weights.spread(shards, &staying),
+            )
+        }
+        Some(Order::RemoveShards(list)) => {
+            list.shards.iter().try_for_each(|id| check_exists(view, ShardId(*id)))?;
+            staying.retain(|id| !list.shards.contains(&id.0));
+            if staying.is_empty() {
+                return Err("the last shard cannot be removed: its slots would have nowhere to go"
+                    .to_owned());
+            }
+            (
+                format!("from {} shards to {}", shards.len(), staying.len()),
+                weights.spread(shards, &staying),
+            )
+        }
+        Some(Order::Rebalance(_)) if is_even(shards, weights) => return Ok(None),
+        Some(Order::Rebalance(_)) => ("rebalance".to_owned(), weights.spread(shards, &staying)),
+        Some(Order::MoveSlots(wanted)) => {
+            (format!("slots to shard {:#}", wanted.to()), chosen(view, wanted)?)
+        }
+        _ => return Err("this build does not know the order".to_owned()),
+    };
+    let transfers = weights.transfers(&moves);
+    let resharding = v1::Resharding {
+        slots: moves.len() as u32,
+        bytes: transfers.iter().map(|transfer| transfer.bytes).sum(),
+        bytes_per_second: request.bytes_per_second,
+        memory_shares: memory_shares(view, &moves, weights)?,
+        nonce: request.nonce,
+        transfers,
+        purpose,
+        ..Default::default()
+    };
+    let last_move_id = view.topology.last_move_id;
+    Ok((!moves.is_empty()).then_some(BeginResharding {
+        resharding,
+        added,
+        last_shard_id,
+        last_move_id,
+    }))
+}
+
+fn check_exists(view: &ClusterView, shard: ShardId) -> Result<(), String> {
+    view.shard(shard).map(drop).ok_or_else(|| format!("there is no shard {shard:#}"))
+}
+
+fn place(view: &ClusterView, count: u32) -> Result<Vec<PlacedShard>, String> {
+    let topology = &view.topology;
+    let room = SHARDS_MAX.saturating_sub(topology.shards.len());
+    if !(1..=room).contains(&(count as usize)) {
+        return Err(format!(
+            "a cluster has {SHARDS_MAX} shards at most: up to {room} can be added, not {count}"
+        ));
+    }
+    let fit = topology.nodes.iter().filter(|node| serves(view, node));
+    let sites: Vec<Site> =
+        fit.map(|node| Site { node: node.id(), zone: node.zone.clone() }).collect();
+    let nodes =
+        |shard: &v1::ShardInfo| shard.replicas.iter().map(|replica| replica.node()).collect();
+    let present: Vec<Vec<NodeId>> = topology.shards.iter().map(nodes).collect();
+    let copies = topology.spec.as_ref().map_or(0, |spec| spec.replicas);
+    let placed = place_beside(&sites, &present, count, copies).ok_or_else(|| {
+        format!("{copies} copies need {copies} nodes, and {} are up: start more", sites.len())
+    })?;
+    Ok(placed
+        .into_iter()
+        .map(|nodes| PlacedShard { nodes: nodes.iter().map(|node| node.0).collect() })
+        .collect())
+}
+
+fn serves(view: &ClusterView, node: &v1::NodeInfo) -> bool {
+    node.duty() == v1::NodeDuty::Serves
+        && view.verdict(node.id()) == Verdict::Up
+        && view.is_live(node.id())
+}
+
+/// Every slot with its shard.
+fn owners(view: &ClusterView) -> impl Iterator<Item = (Slot, ShardId)> {
+    view.topology.shards.iter().flat_map(|shard| {
+        SlotSet::of(&shard.slots).iter().map(|slot| (slot, shard.id())).collect::<Vec<_>>()
+    })
+}
+
+fn chosen(view: &ClusterView, wanted: &v1::SlotTransfer) -> Result<Moves, String> {
+    check_exists(view, wanted.to())?;
+    if wanted.first > wanted.last || wanted.last >= SLOT_COUNT.into() {
+        return Err(format!(
+            "{}-{} is no range of the slots 0-{}",
+            wanted.first,
+            wanted.last,
+            SLOT_COUNT - 1
+        ));
+    }
+    let moving = owners(view).filter(|(slot, from)| wanted.contains(*slot) && *from != wanted.to());
+    Ok(moving.map(|(slot, from)| (slot, (from, wanted.to()))).collect())
+}
+
+fn is_even(shards: &[v1::ShardInfo], weights: &Weights) -> bool {
+    let loads: Vec<i64> = shards.iter().map(|shard| weights.of_shard(shard)).collect();
+    let mean = loads.iter().sum::<i64>() / loads.len() as i64;
+    loads.iter().all(|load| (load - mean).abs() * 100 <= mean * EVEN_PERCENT)
+}
+
+/// How many shards will share `maxmemory`, if none of them will refuse writes for that.
+fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result<u32, String> {
+    let mut after: BTreeMap<ShardId, u64> = BTreeMap::new();
+    for (slot, owner) in owners(view) {
+        *after.entry(moves.get(&slot).map_or(owner, |(_, to)| *to)).or_default() +=
+            weights.bytes(slot);
+    }
+    let settings = settings(&view.topology);
+    let share = settings.maxmemory / after.len().max(1) as u64;
+    let refuses = share > 0 && settings.maxmemory_policy == EvictPolicy::NoEviction;
+    match after.iter().find(|(_, bytes)| refuses && **bytes > share) {
+        Some((shard, bytes)) => Err(format!(
+            "shard {shard:#} would hold {} MiB, and its share of maxmemory would be {}: raise it first with `holdfast plan set --memory`",
+            bytes >> 20,
+            share >> 20
+        )),
+        None => Ok(after.len() as u32),
+    }
+}
+
+/// A plan in words.
+pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
+    let mut steps = Vec::new();
+    for (id, placed) in (plan.last_shard_id + 1..).zip(&plan.added) {
+        let nodes: Vec<String> = placed.nodes.iter().map(u64::to_string).collect();
+        steps.push(format!("shard {id} is founded on node(s) {}", nodes.join(", ")));
+    }
+    steps.extend(plan.resharding.transfers.iter().map(
+        |v1::SlotTransfer { from, to, first, last, bytes }| {
+            format!(
+                "slots {first}-{last} with about {} MiB move from shard {from} to shard {to}",
+                bytes >> 20
+            )
+        },
+    ));
+    if view.topology.shards.len() == 1 {
+        steps.push("commands, transactions and scripts with keys on two shards are then refused with CROSSSLOT: see docs/multi-key.md".to_owned());
+    }
+    steps
+}
+
+/// The order for an automatic rebalance, if one is due. Repair goes before balance.
+pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest> {
+    let (topology, settings) = (&view.topology, settings(&view.topology));
+    let hour = (unix_ms / HOUR_MS + 24 - settings.rebalance_from_hour) % 24;
+    let is_allowed = settings.rebalance_rate > 0
+        && hour < settings.rebalance_hours
+        && unix_ms >= topology.resharded_ms + HOUR_MS;
+    let is_calm = obstacle(view).is_none()
+        && topology.nodes.iter().all(|node| serves(view, node) || !view.hosts(node.id()))
+        && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len());
+    let sizes: Vec<u64> = topology.shards.iter().map(|shard| size(view, shard)).collect();
+    let mean = sizes.iter().sum::<u64>().checked_div(sizes.len() as u64)?;
+    let is_uneven = sizes
+        .iter()
+        .any(|size| size.abs_diff(mean) > UNEVEN_BYTES.max(mean * UNEVEN_PERCENT / 100));
+    (is_allowed && is_calm && is_uneven).then(|| v1::ReshardRequest {
+        order: Some(Order::Rebalance(true)),
+        bytes_per_second: settings.rebalance_rate,
+        nonce: unix_ms,
+        ..Default::default()
+    })
+}

@@ -1,0 +1,149 @@
+//! Plans, and what the metadata make of them. The mover is the simulation's to test.
+
+use holdfast_proto::ids::{NodeId, ProxyId};
+use holdfast_proto::v1;
+use holdfast_proto::v1::reshard_request::Order;
+
+use super::plan::{automatic, plan};
+use super::weights::{Weights, first_part};
+use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
+use crate::core::metadata::shards::even_slots;
+use crate::core::metadata::{LogRecord, Metadata};
+use crate::core::view::ClusterView;
+use crate::core::view::testing::{status_mut, three_nodes, topology_mut};
+
+const MIB: u64 = 1 << 20;
+
+fn cluster(shards: u32) -> ClusterView {
+    let mut view = three_nodes();
+    let topology = topology_mut(&mut view);
+    let shard = |id| v1::ShardInfo {
+        id,
+        slots: vec![even_slots(id - 1, shards)],
+        ..topology.shards[0].clone()
+    };
+    topology.shards = (1..=shards).map(shard).collect();
+    topology.level = holdfast_proto::migration::LEVEL.into();
+    topology.spec = Some(v1::ClusterSpec { shards, replicas: 3, ..Default::default() });
+    for node in view.nodes.values_mut() {
+        node.replicas = (1..=shards)
+            .map(|shard| v1::ReplicaStatus { shard, ..node.replicas[0].clone() })
+            .collect();
+    }
+    view
+}
+
+fn set(view: &mut ClusterView, name: &str, value: u64) {
+    topology_mut(view).spec.as_mut().unwrap().settings.insert(name.to_owned(), value.to_string());
+}
+
+/// The first slots have so many bytes each, the others none.
+fn planned(
+    view: &ClusterView,
+    order: Order,
+    first: &[u64],
+) -> Result<Option<BeginResharding>, String> {
+    let mut weights = Weights::default();
+    let first: Vec<_> = first.iter().map(|&bytes| v1::SlotWeight { bytes, keys: 1 }).collect();
+    weights.hear(&Weights::questions(view).unwrap()[0], &first);
+    plan(view, &v1::ReshardRequest { order: Some(order), ..Default::default() }, &weights)
+}
+
+fn transfers(view: &ClusterView, order: Order, first: &[u64]) -> Vec<(u32, u32, u32)> {
+    let job = planned(view, order, first).unwrap().unwrap_or_default().resharding;
+    job.transfers
+        .iter()
+        .map(|transfer| (transfer.from, transfer.to, transfer.slot_count()))
+        .collect()
+}
+
+#[test]
+fn no_more_slots_move_than_must() {
+    assert_eq!(transfers(&cluster(2), Order::AddShards(2), &[]), [(1, 3, 4096), (2, 4, 4096)]);
+    assert_eq!(
+        transfers(&cluster(2), Order::RemoveShards(v1::ShardList { shards: vec![1] }), &[]),
+        [(1, 2, 8192)]
+    );
+    assert_eq!(transfers(&cluster(2), Order::Rebalance(true), &[MIB]), []);
+}
+
+#[test]
+fn a_rebalance_goes_by_bytes() {
+    let plan = planned(&cluster(2), Order::Rebalance(true), &[100 * MIB; 100]).unwrap().unwrap();
+    assert_eq!(plan.resharding.bytes, 5_000 * MIB);
+    // One huge slot stays where it is.
+    assert_eq!(transfers(&cluster(2), Order::Rebalance(true), &[1_000 * MIB]), [(1, 2, 8191)]);
+}
+
+#[test]
+fn what_cannot_work_is_refused() {
+    let refusal =
+        |view: &ClusterView| planned(view, Order::AddShards(1), &[600 * MIB]).unwrap_err();
+    let mut view = cluster(1);
+    set(&mut view, "maxmemory", 1_000 * MIB);
+    assert!(refusal(&view).contains("share of maxmemory"));
+    view.nodes.remove(&NodeId(3));
+    assert!(refusal(&view).contains("3 copies need 3 nodes"));
+
+    view.old_proxies.insert(ProxyId(4));
+    assert!(refusal(&view).contains("proxy 4"));
+    topology_mut(&mut view).level = 1;
+    assert!(refusal(&view).contains("behaviour level"));
+}
+
+#[test]
+fn a_move_is_small_but_has_a_slot() {
+    let transfer = v1::SlotTransfer { first: 10, last: 99, ..Default::default() };
+    let last = |bytes, keys| first_part(&transfer, &[v1::SlotWeight { bytes, keys }; 50]).last;
+    assert_eq!([last(MIB, 1), last(1, 4_000), last(100 * MIB, 1), last(0, 0)], [17, 11, 10, 59]);
+}
+
+#[test]
+fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
+    let is_due = |view: &ClusterView, hour: u64| automatic(view, (24 + hour) * 3_600_000).is_some();
+    let mut view = cluster(2);
+    assert!(!is_due(&view, 0));
+    status_mut(&mut view, 1).used_memory = 1_000 * MIB;
+    set(&mut view, "rebalance-from-hour", 23);
+    set(&mut view, "rebalance-hours", 2);
+    assert_eq!([22, 23, 0, 1].map(|hour| is_due(&view, hour)), [false, true, true, false]);
+    view.nodes.remove(&NodeId(3));
+    assert!(!is_due(&view, 0));
+}
+
+#[test]
+fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
+    use ReshardStep::{AbortMove, Begin, BeginMove, Commit, End, EndMove};
+    let view = cluster(1);
+    let plan = planned(&view, Order::AddShards(1), &[]).unwrap().unwrap();
+    let begin =
+        |id| BeginMove(v1::SlotMove { id, transfer: Some(plan.resharding.transfers[0]), phase: 0 });
+    let mut metadata = Metadata::default();
+    metadata.set_topology_for_test((*view.topology).clone());
+    // Whether it is accepted, the target's epoch, the shares.
+    let script = [
+        (Begin(plan.clone()), (true, 0, 1)),
+        (begin(1), (true, 0, 1)),
+        (EndMove(1), (false, 0, 1)),
+        (AbortMove(1), (true, 0, 1)),
+        (Commit(1), (false, 0, 1)),
+        (begin(2), (false, 0, 1)),
+        (EndMove(1), (true, 0, 1)),
+        (begin(2), (true, 0, 1)),
+        (Commit(1), (false, 0, 1)),
+        (Commit(2), (true, 2, 1)),
+        (Commit(2), (false, 2, 1)),
+        (AbortMove(2), (false, 2, 1)),
+        (End(()), (false, 2, 1)),
+        (EndMove(2), (true, 2, 1)),
+        (End(()), (true, 2, 2)),
+        (Begin(plan.clone()), (false, 2, 2)),
+    ];
+    for (line, (step, expected)) in script.into_iter().enumerate() {
+        let accepted =
+            metadata.apply(&LogRecord { command: Some(step.into()), ..Default::default() }).is_ok();
+        let topology = metadata.topology().unwrap();
+        let shares = topology.spec.as_ref().unwrap().memory_divisor();
+        assert_eq!((accepted, topology.shards[1].slots_epoch, shares), expected, "line {line}");
+    }
+}

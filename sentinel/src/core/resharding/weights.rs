@@ -1,0 +1,175 @@
+//! How much slots hold, and what follows from it: which of them even the shards out, and how many make one move.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::ids::ShardId;
+use holdfast_proto::migration::SlotSet;
+use holdfast_proto::slot::{SLOT_COUNT, Slot};
+use holdfast_proto::v1;
+use holdfast_proto::v1::move_step::Action;
+use holdfast_proto::v1::order_request::Order;
+
+use super::{orders, settings};
+use crate::core::observer::NodeOrder;
+use crate::core::sites::{lacks_room, size};
+use crate::core::view::ClusterView;
+
+/// Of one move, unless it is a single slot. Its keys are installed, and dropped, in one go: some milliseconds.
+pub(super) const MOVE_SLOTS_MAX: u32 = 1024;
+const MOVE_KEYS_MAX: u64 = 8192;
+const MOVE_BYTES_MAX: u64 = 8 << 20;
+
+/// Counted for each slot besides its bytes, 64 MiB for all: with little data shards get equal numbers of slots.
+const SLOT_BYTES: u64 = 4096;
+
+/// Bytes in each slot.
+pub struct Weights(Vec<u64>);
+
+impl Default for Weights {
+    fn default() -> Self {
+        Self(vec![0; SLOT_COUNT.into()])
+    }
+}
+
+impl Weights {
+    /// What the primaries are to be asked: in parts, so that none keeps an executor for long.
+    /// The error is a shard without one.
+    pub fn questions(view: &ClusterView) -> Result<Vec<NodeOrder>, ShardId> {
+        let mut questions = Vec::new();
+        for shard in &view.topology.shards {
+            let primary = view.serving(shard.id()).ok_or_else(|| shard.id())?;
+            for range in &shard.slots {
+                for first in (range.first..=range.last).step_by(MOVE_SLOTS_MAX as usize) {
+                    let slots = first..=range.last.min(first + MOVE_SLOTS_MAX - 1);
+                    let step =
+                        orders::step(view, shard.id(), slots, Action::Weigh(v1::WeighSlots {}));
+                    questions.push(NodeOrder {
+                        node: primary.node,
+                        shard: shard.id(),
+                        order: Order::MoveSlots(step),
+                    });
+                }
+            }
+        }
+        Ok(questions)
+    }
+
+    /// Takes the answer to one of them.
+    pub fn hear(&mut self, question: &NodeOrder, weights: &[v1::SlotWeight]) {
+        let Order::MoveSlots(step) = &question.order else { return };
+        for (bytes, weight) in self.0.iter_mut().skip(step.first as usize).zip(weights) {
+            *bytes = weight.bytes;
+        }
+    }
+
+    pub(super) fn bytes(&self, slot: Slot) -> u64 {
+        self.0[slot.index()]
+    }
+
+    fn weight(&self, slot: Slot) -> i64 {
+        (self.bytes(slot) + SLOT_BYTES) as i64
+    }
+
+    pub(super) fn of_shard(&self, shard: &v1::ShardInfo) -> i64 {
+        SlotSet::of(&shard.slots).iter().map(|slot| self.weight(slot)).sum()
+    }
+
+    /// Where slots go so that the shards `staying` weigh the same and the others have none. Only shards above the
+    /// mean give, and to one taker for as long as it has room, so that ranges stay few.
+    pub(super) fn spread(
+        &self,
+        shards: &[v1::ShardInfo],
+        staying: &[ShardId],
+    ) -> BTreeMap<Slot, (ShardId, ShardId)> {
+        let mut load: BTreeMap<ShardId, i64> = staying.iter().map(|id| (*id, 0)).collect();
+        load.extend(shards.iter().map(|shard| (shard.id(), self.of_shard(shard))));
+        let mean = load.values().sum::<i64>() / staying.len().max(1) as i64;
+        let mut moves = BTreeMap::new();
+        for shard in shards {
+            let (from, leaves) = (shard.id(), !staying.contains(&shard.id()));
+            let slots: Vec<Slot> = SlotSet::of(&shard.slots).iter().collect();
+            let mut taker = None;
+            for slot in slots.into_iter().rev() {
+                let weight = self.weight(slot);
+                let lightest = || staying.iter().copied().min_by_key(|id| load[id]);
+                // A light slot too many is better than a range of its own for it.
+                let needed = if weight < mean / 100 { 1 } else { weight / 2 };
+                taker = taker.filter(|to| load[to] + needed <= mean).or_else(lightest);
+                let helps = |to: &ShardId| {
+                    load[&from] - weight / 2 > mean && load[to] + weight < load[&from]
+                };
+                let Some(to) = taker.filter(|to| leaves || helps(to)) else { continue };
+                *load.entry(from).or_default() -= weight;
+                *load.entry(to).or_default() += weight;
+                moves.insert(slot, (from, to));
+            }
+        }
+        moves
+    }
+
+    /// Slots with their sources and targets, as ranges.
+    pub(super) fn transfers(
+        &self,
+        moves: &BTreeMap<Slot, (ShardId, ShardId)>,
+    ) -> Vec<v1::SlotTransfer> {
+        let mut transfers: Vec<v1::SlotTransfer> = Vec::new();
+        for (&slot, &(from, to)) in moves {
+            let (number, bytes) = (u32::from(slot.get()), self.bytes(slot));
+            match transfers.last_mut() {
+                Some(open) if (open.from(), open.to(), open.last + 1) == (from, to, number) => {
+                    (open.last, open.bytes) = (number, open.bytes + bytes);
+                }
+                _ => transfers.push(v1::SlotTransfer {
+                    from: from.0,
+                    to: to.0,
+                    first: number,
+                    last: number,
+                    bytes,
+                }),
+            }
+        }
+        transfers
+    }
+}
+
+/// The next move of a transfer whose first slots have these weights.
+pub(super) fn first_part(
+    transfer: &v1::SlotTransfer,
+    weights: &[v1::SlotWeight],
+) -> v1::SlotTransfer {
+    let mut part = v1::SlotTransfer { last: transfer.first, bytes: 0, ..*transfer };
+    let mut keys = 0;
+    for (slot, weight) in (transfer.first..=transfer.last).zip(weights) {
+        keys += weight.keys;
+        if slot > transfer.first
+            && (keys > MOVE_KEYS_MAX || part.bytes + weight.bytes > MOVE_BYTES_MAX)
+        {
+            break;
+        }
+        (part.last, part.bytes) = (slot, part.bytes + weight.bytes);
+    }
+    part
+}
+
+/// Why a move has to wait.
+pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<String> {
+    if let Some(shard) = [part.from(), part.to()].into_iter().find(|id| view.serving(*id).is_none())
+    {
+        return Some(format!("shard {shard:#} has no primary"));
+    }
+    let (target, settings) = (view.shard(part.to())?, settings(&view.topology));
+    let share = settings.maxmemory / u64::from(view.topology.spec.as_ref()?.memory_divisor());
+    let evicts = settings.maxmemory_policy != holdfast_proto::parameters::EvictPolicy::NoEviction;
+    if share > 0 && !evicts && size(view, target) + part.bytes > share {
+        return Some(format!(
+            "shard {:#} has used its share of maxmemory: `holdfast plan set --memory` raises it",
+            part.to()
+        ));
+    }
+    let hosts = |node: &&v1::NodeInfo| {
+        view.is_live(node.id()) && target.replicas.iter().any(|r| r.node() == node.id())
+    };
+    view.topology.nodes.iter().filter(hosts).find_map(|node| {
+        Some(format!("node {:#} has too little {}", node.id(), lacks_room(view, node, part.bytes)?))
+    })
+}

@@ -1,0 +1,78 @@
+//! How a resharding goes.
+
+use holdfast_proto::v1::{SlotTransfer, StatusReply};
+use serde_json::{Value, json};
+use std::fmt;
+
+/// Of the one under way.
+pub struct Progress {
+    purpose: String,
+    /// Moved, and in all.
+    slots: (u32, u32),
+    bytes: (u64, u64),
+    bytes_per_second: u64,
+    /// `None`: not known.
+    seconds_left: Option<u64>,
+    paused: bool,
+    trouble: String,
+}
+
+impl Progress {
+    /// `None`: there is none.
+    pub fn of(status: &StatusReply) -> Option<Self> {
+        let job = status.topology.as_ref()?.resharding.as_ref()?;
+        let seen = status.resharding.clone().unwrap_or_default();
+        let slots_left: u32 = job.transfers.iter().map(SlotTransfer::slot_count).sum();
+        let bytes_left: u64 = job.transfers.iter().map(|transfer| transfer.bytes).sum();
+        Some(Self {
+            purpose: job.purpose.clone(),
+            slots: (job.slots.saturating_sub(slots_left), job.slots),
+            bytes: (job.bytes.saturating_sub(bytes_left), job.bytes),
+            bytes_per_second: seen.bytes_per_second,
+            seconds_left: bytes_left.checked_div(seen.bytes_per_second).filter(|_| !job.paused),
+            paused: job.paused,
+            trouble: seen.trouble,
+        })
+    }
+
+    /// For programs.
+    pub fn to_json(&self) -> Value {
+        json!({
+            "purpose": self.purpose,
+            "slots_moved": self.slots.0,
+            "slots": self.slots.1,
+            "bytes_moved": self.bytes.0,
+            "bytes": self.bytes.1,
+            "bytes_per_second": self.bytes_per_second,
+            "seconds_left": self.seconds_left,
+            "paused": self.paused,
+            "trouble": self.trouble,
+        })
+    }
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { purpose, slots, bytes, .. } = self;
+        write!(
+            f,
+            "{purpose}: {} of {} slots, {} of {} MiB",
+            slots.0,
+            slots.1,
+            bytes.0 >> 20,
+            bytes.1 >> 20
+        )?;
+        if let Some(seconds) = self.seconds_left {
+            write!(
+                f,
+                ", {:.1} MiB/s, {seconds} s left",
+                self.bytes_per_second as f64 / 1_048_576.0
+            )?;
+        }
+        match self.trouble.as_str() {
+            _ if self.paused => write!(f, "; paused: `holdfast shard resume` goes on"),
+            "" => Ok(()),
+            trouble => write!(f, "; held up: {trouble}"),
+        }
+    }
+}
