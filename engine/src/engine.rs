@@ -15,7 +15,7 @@ use crate::lane::{Admission, Kept, Lanes};
 use crate::migration::{Gate, Migration};
 use crate::outcome::Outcomes;
 use crate::random::Rng;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::BusyScript;
 use crate::value::ValueRef;
 use holdfast_proto::acl;
@@ -675,13 +675,12 @@ impl Engine {
             Reply::new(out, place.resp3).error("ERR Protocol error: malformed request");
             return None;
         }
-        self.run(place, &args, out)
+        self.run(place, &args, Reply::new(out, place.resp3))
     }
 
-    fn run(&mut self, place: Place, args: &[&[u8]], out: &mut Vec<u8>) -> Option<BlockRequest> {
+    fn run(&mut self, place: Place, args: &[&[u8]], mut reply: Reply<'_>) -> Option<BlockRequest> {
         let (caller, args) = acl::split_caller(args);
         self.space.scripting.run_for(caller);
-        let mut reply = Reply::new(out, place.resp3);
         let Some(command) = command::lookup(args[0], self.space.level) else {
             reply.error(&command::unknown(args).to_string());
             return None;
@@ -740,7 +739,7 @@ impl Engine {
         out: &mut Vec<u8>,
         position: &mut u32,
     ) -> Option<()> {
-        let exec = ExecBody::parse(body)?;
+        let (exec, start) = (ExecBody::parse(body)?, out.len());
         let unchanged = exec
             .watches
             .iter()
@@ -757,12 +756,15 @@ impl Engine {
         }
         reply.array(exec.commands.len());
         place.in_exec = true;
+        // Of the replies together. When it is used up the commands go on, and write no values.
+        let mut room = REPLY_BYTES_MAX;
         for args in &exec.commands {
+            let before = out.len();
             place.position = *position;
             *position += 1;
             match self.selected(args) {
                 None => {
-                    self.run(place, args, out);
+                    self.run(place, args, Reply::new(out, place.resp3).within(room));
                 }
                 Some(Ok(db)) => {
                     place.db = db;
@@ -770,6 +772,14 @@ impl Engine {
                 }
                 Some(Err(error)) => Reply::new(out, place.resp3).error(error),
             }
+            let too_long = out[before..]
+                .strip_prefix(b"-")
+                .is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));
+            room = if too_long { 0 } else { room.saturating_sub(out.len() - before) };
+        }
+        if room == 0 {
+            out.truncate(start);
+            Reply::new(out, place.resp3).error(TOO_LONG);
         }
         Some(())
     }

@@ -548,6 +548,23 @@ fn the_first_to_wait_is_served_first() {
 }
 
 #[test]
+fn a_short_command_cannot_ask_for_gigabytes() {
+    let mut client = Client::new();
+    client.run("SETRANGE big 67108864 x");
+    client.run(&format!("RPUSH names{}", " g".repeat(9)));
+    let many = format!("MGET{}", " big".repeat(9));
+    let refusal = format!("-{TOO_LONG}\r\n");
+    // Not assert_eq: it would print them.
+    assert!(client.read(0, &many).1 == refusal);
+    let commands = [&["GET big"; 9][..], &["INCR n"]].concat();
+    assert!(client.exec(&[], &commands)[0].2 == refusal);
+    assert_eq!(client.run("INCR n"), ":2\r\n", "the transaction was whole");
+    for sort in ["BY nosort GET bi* STORE out", "BY bi* ALPHA"] {
+        assert!(client.run(&format!("SORT names {sort}")).contains("too long together"), "{sort}");
+    }
+}
+
+#[test]
 fn a_served_move_serves_the_next() {
     let mut client = Client::new();
     assert_eq!(client.all("BLMOVE a b LEFT RIGHT 0"), blocked(1));

@@ -14,8 +14,8 @@
 //! | level | what is different |
 //! | --- | --- |
 //! | 1 | the first |
-//! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM` |
 //! | 2 | slots move between shards (`migration`) |
+//! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM`; what the patterns of `SORT` fetch has a bound |
 
 /// The highest level that this build knows.
 pub const LEVEL: u16 = 2;

@@ -1,7 +1,15 @@
 //! The reply of a command, written straight into the answer buffer in RESP2 or RESP3.
 
 use crate::value::StrRef;
+use holdfast_proto::frame::FRAME_LEN_MAX;
 use holdfast_proto::resp::encode;
+
+/// The longest reply: the largest value with its framing, and no more than a link's frame carries. A short command
+/// can ask for far more than the shard holds (`MGET big big big …`), so what goes beyond is not even written.
+pub(crate) const REPLY_BYTES_MAX: usize = FRAME_LEN_MAX - 1024;
+
+/// In place of such a reply.
+pub(crate) const TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
 
 /// Writes one command's reply. Every method appends one RESP value (or the header of one whose
 /// elements the caller appends next).
@@ -10,6 +18,10 @@ pub(crate) struct Reply<'a> {
     out: &'a mut Vec<u8>,
     resp3: bool,
     start: usize,
+    /// Most bytes that it may have.
+    room: usize,
+    /// Something was left out.
+    cut: bool,
 }
 
 /// Where a collection of yet unknown length begins ([`Reply::deferred`]).
@@ -19,7 +31,17 @@ pub(crate) struct Deferred(usize);
 impl<'a> Reply<'a> {
     pub(crate) fn new(out: &'a mut Vec<u8>, resp3: bool) -> Self {
         let start = out.len();
-        Self { out, resp3, start }
+        Self { out, resp3, start, room: REPLY_BYTES_MAX, cut: false }
+    }
+
+    /// With less room than [`REPLY_BYTES_MAX`].
+    pub(crate) fn within(self, room: usize) -> Self {
+        Self { room: room.min(self.room), ..self }
+    }
+
+    /// Follows from the sum of what was to be written, in whatever order: replicas agree on it.
+    pub(crate) fn is_too_long(&self) -> bool {
+        self.cut || self.len() > self.room
     }
 
     /// Bytes written so far.
@@ -34,6 +56,7 @@ impl<'a> Reply<'a> {
     /// Drops what the command has replied so far.
     pub(crate) fn reset(&mut self) {
         self.out.truncate(self.start);
+        self.cut = false;
     }
 
     /// A whole reply that is encoded already.
@@ -69,6 +92,10 @@ impl<'a> Reply<'a> {
     }
 
     pub(crate) fn bulk(&mut self, bytes: &[u8]) {
+        if self.len() + bytes.len() > self.room {
+            self.cut = true;
+            return;
+        }
         encode::bulk(self.out, bytes);
     }
 

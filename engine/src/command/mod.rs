@@ -54,7 +54,7 @@ use crate::error::CommandError;
 use crate::keyspace::Keys;
 use crate::num;
 use crate::random::Rng;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::Scripting;
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use std::sync::OnceLock;
@@ -206,6 +206,11 @@ impl Registered {
             ctx.blocked = None;
             ctx.reply.reset();
             ctx.reply.error(&error.to_string());
+        } else if ctx.reply.is_too_long() {
+            // A script must not try it again and again.
+            ctx.keys.charge(REPLY_BYTES_MAX);
+            ctx.reply.reset();
+            ctx.reply.error(TOO_LONG);
         }
     }
 }

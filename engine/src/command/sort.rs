@@ -4,6 +4,7 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::keyspace::Keys;
 use crate::num::{int_arg, parse_f64};
+use crate::reply::REPLY_BYTES_MAX;
 use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
 use crate::value::{Value, ValueRef};
@@ -43,31 +44,68 @@ struct Elements {
     ends: Vec<usize>,
 }
 
+/// Values that patterns name. Each element may name the same large one, so their sum has a bound.
+struct Lookups {
+    /// Bytes that may still be copied; `None`: there was more.
+    left: Option<usize>,
+}
+
+impl Lookups {
+    /// What each costs beside its bytes.
+    const OVERHEAD: usize = 16;
+
+    fn copy(&mut self, value: Option<&[u8]>) -> Option<Vec<u8>> {
+        self.left = self.left?.checked_sub(value.map_or(0, <[u8]>::len) + Self::OVERHEAD);
+        self.left.and(value).map(<[u8]>::to_vec)
+    }
+
+    fn get(&mut self, keys: &mut Keys<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+        let mut text = IntText::new();
+        match lookup(keys, pattern, element) {
+            Some(item) => self.copy(Some(item.bytes(&mut text))),
+            None => self.copy(None),
+        }
+    }
+
+    fn check(&self, keys: &mut Keys<'_>) -> CommandResult {
+        if self.left.is_some() {
+            return Ok(());
+        }
+        keys.charge(REPLY_BYTES_MAX);
+        Err(CommandError::Text("ERR the values that the patterns name are too long together"))
+    }
+}
+
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
     let (elements, is_set) = Elements::read(ctx, args[1])?;
+    let room = if ctx.keys.level() < 2 { usize::MAX } else { REPLY_BYTES_MAX };
+    let lookups = &mut Lookups { left: Some(room) };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
     let content_only = ctx.keys.clock().shows_content_only();
     let order = match (keep_order, is_set) {
         // A set has no order, and what is stored must not depend on the layout of a table.
         (true, true) if options.store.is_some() || content_only => {
-            Options { by: None, alpha: true, ..options.clone() }.sorted(&mut ctx.keys, &elements)?
+            Options { by: None, alpha: true, ..options.clone() }.sorted(
+                &mut ctx.keys,
+                &elements,
+                lookups,
+            )?
         }
         (true, true) if ctx.keys.clock().apply => elements.by_content(),
         (true, true) => (0..elements.len()).collect(),
         (true, false) if options.descending => (0..elements.len()).rev().collect(),
         (true, false) => (0..elements.len()).collect(),
-        (false, _) => options.sorted(&mut ctx.keys, &elements)?,
+        (false, _) => options.sorted(&mut ctx.keys, &elements, lookups)?,
     };
     ctx.keys.charge(elements.len());
     let chosen = &order[options.limit(elements.len())];
     let chosen = chosen.iter().map(|&at| elements.get(at));
     match options.store {
-        Some(key) => store(ctx, key, chosen, &options.get)?,
-        None => reply(ctx, chosen, &options.get),
+        Some(key) => store(ctx, key, chosen, &options.get, lookups),
+        None => reply(ctx, chosen, &options.get, lookups),
     }
-    Ok(())
 }
 
 impl<'a> Options<'a> {
@@ -106,10 +144,17 @@ impl<'a> Options<'a> {
 
     /// The elements' indexes in order, as far as [`Options::limit`] reaches. Equal weights fall back on
     /// the elements: the result is the same everywhere.
-    fn sorted(&self, keys: &mut Keys<'_>, elements: &Elements) -> Result<Vec<usize>, CommandError> {
+    fn sorted(
+        &self,
+        keys: &mut Keys<'_>,
+        elements: &Elements,
+        lookups: &mut Lookups,
+    ) -> Result<Vec<usize>, CommandError> {
         let all = 0..elements.len();
         if !self.alpha {
-            let weights: Vec<_> = all.map(|at| self.number(keys, elements.get(at))).collect();
+            let weights: Vec<_> =
+                all.map(|at| self.number(keys, elements.get(at), lookups)).collect();
+            lookups.check(keys)?;
             // All are looked up before one is refused: which keys that are due a command deletes must
             // not depend on the order of a table.
             let weights = weights.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -121,7 +166,8 @@ impl<'a> Options<'a> {
             return Ok(self.arranged(elements, |_, _| Ordering::Equal));
         };
         // A key that is missing comes first.
-        let texts: Vec<_> = all.map(|at| lookup(keys, pattern, elements.get(at))).collect();
+        let texts: Vec<_> = all.map(|at| lookups.get(keys, pattern, elements.get(at))).collect();
+        lookups.check(keys)?;
         Ok(self.arranged(elements, |a, b| texts[a].cmp(&texts[b])))
     }
 
@@ -146,10 +192,17 @@ impl<'a> Options<'a> {
     }
 
     /// The number by which an element is compared.
-    fn number(&self, keys: &mut Keys<'_>, element: &[u8]) -> Result<f64, CommandError> {
+    fn number(
+        &self,
+        keys: &mut Keys<'_>,
+        element: &[u8],
+        lookups: &mut Lookups,
+    ) -> Result<f64, CommandError> {
         let number = match self.by {
             None => weight(element),
-            Some(pattern) => lookup(keys, pattern, element).map_or(Some(0.0), |text| weight(&text)),
+            Some(pattern) => {
+                lookups.get(keys, pattern, element).map_or(Some(0.0), |text| weight(&text))
+            }
         };
         number.ok_or(CommandError::Text("ERR One or more scores can't be converted into double"))
     }
@@ -195,9 +248,9 @@ impl Elements {
 
 /// What a BY or GET pattern means for an element: `#` is the element; the first `*` is replaced by
 /// it, and `->field` after the star reads a field of a hash.
-fn lookup(keys: &mut Keys<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+fn lookup<'a>(keys: &'a mut Keys<'_>, pattern: &[u8], element: &'a [u8]) -> Option<Item<'a>> {
     if pattern == b"#" {
-        return Some(element.to_vec());
+        return Some(Item::of(element));
     }
     let star = pattern.iter().position(|&byte| byte == b'*')?;
     let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
@@ -208,26 +261,33 @@ fn lookup(keys: &mut Keys<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>
     };
     let key = [prefix, element, postfix].concat();
     if let Some(field) = field {
-        return keys.live_hash(&key).ok()?.get(field).map(Item::to_vec);
+        return keys.live_hash(&key).ok()?.get(field);
     }
     match keys.get(&key)? {
-        ValueRef::Int(value) => Some(itoa::Buffer::new().format(value).into()),
-        ValueRef::Str(bytes) => Some(bytes.to_vec()),
+        ValueRef::Int(value) => Some(Item::Int(value)),
+        ValueRef::Str(bytes) => Some(Item::of(bytes)),
         _ => None,
     }
 }
 
-fn reply<'a>(ctx: &mut Ctx<'_>, chosen: impl ExactSizeIterator<Item = &'a [u8]>, get: &[&[u8]]) {
+fn reply<'a>(
+    ctx: &mut Ctx<'_>,
+    chosen: impl ExactSizeIterator<Item = &'a [u8]>,
+    get: &[&[u8]],
+    lookups: &mut Lookups,
+) -> CommandResult {
     ctx.reply.array(chosen.len() * get.len().max(1));
     for element in chosen {
         if get.is_empty() {
             ctx.reply.bulk(element);
         }
         for pattern in get {
-            let value = lookup(&mut ctx.keys, pattern, element);
+            let value = lookups.get(&mut ctx.keys, pattern, element);
             ctx.reply.bulk_or_null(value.as_deref());
         }
+        lookups.check(&mut ctx.keys)?;
     }
+    Ok(())
 }
 
 fn store<'a>(
@@ -235,6 +295,7 @@ fn store<'a>(
     key: &[u8],
     chosen: impl Iterator<Item = &'a [u8]>,
     get: &[&[u8]],
+    lookups: &mut Lookups,
 ) -> CommandResult {
     let mut list = List::new();
     for element in chosen {
@@ -242,9 +303,10 @@ fn store<'a>(
             list.push(End::Back, element, ctx.limits);
         }
         for pattern in get {
-            let value = lookup(&mut ctx.keys, pattern, element).unwrap_or_default();
+            let value = lookups.get(&mut ctx.keys, pattern, element).unwrap_or_default();
             list.push(End::Back, &value, ctx.limits);
         }
+        lookups.check(&mut ctx.keys)?;
     }
     let len = list.len();
     if len == 0 {
