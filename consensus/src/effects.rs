@@ -16,6 +16,9 @@ use crate::replica::Replica;
 use crate::snapshot::unwrap_snapshot;
 use crate::state::{CheckpointMeta, Entry, HardState};
 
+/// A log that has not grown for so long keeps no stored entries in memory: who lagged a little has them by now.
+const QUIET_TICKS: u32 = 10;
+
 /// A write that the log has not reported as done.
 #[derive(Debug)]
 pub(crate) struct InFlight {
@@ -69,7 +72,9 @@ impl Replica {
             }
         }
         let stored = self.raw.raft.raft_log.persisted.min(self.handed_over);
-        let limit = self.cfg.cache_bytes as u64;
+        let (last, ticks) = self.quiet;
+        let is_quiet = ticks >= QUIET_TICKS && last == self.raw.raft.raft_log.last_index();
+        let limit = if is_quiet { 0 } else { self.cfg.cache_bytes as u64 };
         self.raw.mut_store().evict(stored, limit);
         self.after_step();
     }

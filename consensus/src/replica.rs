@@ -52,6 +52,8 @@ pub struct Replica {
     pub(crate) out: Outputs,
 
     pub(crate) last_tick: Duration,
+    /// The end of the log, and for how many ticks it has been there.
+    pub(crate) quiet: (u64, u32),
     pub(crate) lease_wanted: bool,
     /// When the current leader was last heard, or the start; `None` in the first run of a replica.
     heard_leader: Option<Duration>,
@@ -163,6 +165,7 @@ impl Replica {
             rng: cfg.seed ^ cfg.raft_id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15),
             out: Outputs::default(),
             last_tick: cfg.start,
+            quiet: (0, 0),
             lease_wanted: true,
             heard_leader: Some(cfg.start),
             seen: RoleChange { term: hard_state.term, ..Default::default() },
@@ -222,6 +225,8 @@ impl Replica {
             return;
         }
         self.last_tick = now;
+        let last = self.raw.raft.raft_log.last_index();
+        self.quiet = (last, if last == self.quiet.0 { self.quiet.1.saturating_add(1) } else { 0 });
         // Raft's tick may campaign: nothing that was stepped before may still be unprocessed.
         self.pump();
         let elapsed = self.raw.raft.election_elapsed;

@@ -28,7 +28,7 @@
 //! Beside the data commands a node answers `INFO`, `SLOWLOG GET|LEN|RESET` and `MEMORY STATS`, sent
 //! as reads, about one replica; see `executor/info.rs`.
 
-// Allowed in `page` alone.
+// Allowed in `page` and `trim` alone.
 #![deny(unsafe_code)]
 
 mod archive;
@@ -68,6 +68,7 @@ mod shared;
 pub mod sim;
 mod subscribers;
 mod topology_cache;
+mod trim;
 mod turns;
 mod watchdog;
 

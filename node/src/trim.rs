@@ -1,0 +1,42 @@
+//! Gives memory back to the system after a burst of writes. glibc keeps what the buffers and cached entries of the
+//! burst took, which can be more than the data.
+
+use crate::shared::NodeShared;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const PERIOD: Duration = Duration::from_secs(2);
+/// So much log makes it worth while.
+const BURST_BYTES: u64 = 16 << 20;
+/// Less in a period is the shards' own records. Only then: the allocator is locked while it is trimmed.
+const QUIET_BYTES: u64 = 4096;
+
+/// Watches until the process ends.
+pub(crate) async fn run(node: Arc<NodeShared>) {
+    let (mut trimmed_at, mut before) = (0, (0, 0));
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let (mut written, mut reads) = (0, 0);
+        for handle in node.shards.all() {
+            written += handle.shared.counters.log_bytes.load(Ordering::Relaxed);
+            reads += handle.shared.counters.reads.load(Ordering::Relaxed);
+        }
+        // Monitoring reads now and then.
+        let is_quiet = written.abs_diff(before.0) < QUIET_BYTES && reads.abs_diff(before.1) < 100;
+        if is_quiet && written.abs_diff(trimmed_at) >= BURST_BYTES {
+            trimmed_at = written;
+            tokio::task::spawn_blocking(trim);
+        }
+        before = (written, reads);
+    }
+}
+
+#[allow(unsafe_code)]
+fn trim() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, touches only free memory, and may be called from any thread.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
