@@ -295,7 +295,20 @@ enum Line {
 
 /// Reads `<any byte><number>\r<any byte>` at `at`. That the last byte is not looked at is Redis's
 /// leniency; every parser of this module must agree on it.
+#[inline(always)]
 fn length_line(buf: &[u8], at: usize) -> Line {
+    // Every command has several lines, is parsed by the proxy and by each replica, and most lengths are below 100.
+    let digit = |byte: &u8| i64::from(byte - b'0');
+    match buf.get(at..) {
+        Some([b'$' | b'*', ones @ b'0'..=b'9', b'\r', _, ..]) => Line::Number(digit(ones), at + 4),
+        Some([b'$' | b'*', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..]) => {
+            Line::Number(10 * digit(tens) + digit(ones), at + 5)
+        }
+        _ => longer_length_line(buf, at),
+    }
+}
+
+fn longer_length_line(buf: &[u8], at: usize) -> Line {
     if buf.get(at) == Some(&b'\r') {
         // The line is empty: what follows belongs to the next one.
         return unusual_length_line(buf, at);
