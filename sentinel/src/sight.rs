@@ -96,7 +96,7 @@ impl Sight {
 
     /// See [`Heard::time_us`].
     pub(crate) fn time_us(&self) -> u64 {
-        self.lock().time_us(clock::monotonic(), SentinelId(clock::wall_us()))
+        self.lock().time_us(clock::monotonic(), clock::wall_us())
     }
 
     fn input(&self, node: NodeId, input: Input) {

@@ -325,7 +325,7 @@ impl World {
             }
             let nodes: Vec<u64> = p.published.topology.nodes.iter().map(|n| n.id).collect();
             p.heard.watch(now.monotonic, nodes.iter().copied().map(NodeId));
-            (late, p.ticks, nodes, p.heard.time_us(now.monotonic, SentinelId(unix_us)))
+            (late, p.ticks, nodes, p.heard.time_us(now.monotonic, unix_us))
         });
         let Some((late, sequence, nodes, time_us)) = nodes else { return };
         let inc = self.sentinels[at].incarnation;

@@ -29,9 +29,9 @@ impl ClusterTime {
         self.0.hear(now, Whose::Sentinel(sentinel), unix_us);
     }
 
-    /// The time; `own` is what this machine's clock shows. `None` if no majority agrees.
-    pub fn unix_us(&self, now: Duration, own: SentinelId) -> Option<u64> {
-        let distance = self.0.majority(now, Some(own.0))?;
+    /// The time; `own_us` is what this machine's clock shows. `None` if no majority agrees.
+    pub fn unix_us(&self, now: Duration, own_us: u64) -> Option<u64> {
+        let distance = self.0.majority(now, Some(own_us))?;
         Some((now.as_micros() as i64 + distance) as u64)
     }
 }

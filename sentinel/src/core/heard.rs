@@ -73,8 +73,8 @@ impl Heard {
 
     /// What most of the cluster's clocks show, in µs since the Unix epoch; `own` is this machine's.
     /// 0 if no majority agrees: as the heartbeats tell it.
-    pub fn time_us(&self, now: Duration, own: SentinelId) -> u64 {
-        self.time.unix_us(now, own).unwrap_or(0)
+    pub fn time_us(&self, now: Duration, own_us: u64) -> u64 {
+        self.time.unix_us(now, own_us).unwrap_or(0)
     }
 
     /// The process is known to be gone: no hurry to connect again.
