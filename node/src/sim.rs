@@ -104,12 +104,10 @@ impl SimCheckpoints {
         lock(&self.files).insert((shard, index), SimFile { bytes, crc32 });
     }
 
-    /// All that are older than the recorded one but the last of them.
+    /// All that are older than the recorded one. The product keeps a spare one while it has room, which would hide
+    /// that one is removed too early.
     fn remove_old(&self, shard: ShardId, recorded: LogIndex) {
-        let mut files = lock(&self.files);
-        let older = files.range((shard, LogIndex(0))..(shard, recorded));
-        let kept = older.map(|(at, _)| at.1).next_back().unwrap_or_default();
-        files.retain(|at, _| at.0 != shard || at.1 >= kept);
+        lock(&self.files).retain(|at, _| at.0 != shard || at.1 >= recorded);
     }
 
     fn remove_all(&self, shard: ShardId) {
