@@ -89,7 +89,7 @@ fn next_step(
     let former = members.iter().filter(|m| m.raft_id != id && sentinel_of(m.raft_id) == sentinel);
     if former.clone().any(|member| member.voter && member.active) {
         return Err(format!(
-            "another process is sentinel {sentinel}, with another data folder: is its configuration used twice?"
+            "another process is sentinel {sentinel:#}, with another data folder: is its configuration used twice?"
         ));
     }
     Ok(match known {
