@@ -43,6 +43,8 @@ pub(crate) fn run(
         .context("there is no backup of it")?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     let replay = archive.rebuild(backup, &chain, |_, _, _| false)?;
+    let is_current = replay.engine().slots_epoch() == shard.slots_epoch;
+    ensure!(is_current, "its slots have moved since its log was archived");
     let (mut state, mut writer) = (replay.into_file(), Writer::create(folder, "restored")?);
     let mut slice = vec![0; SLICE_BYTES];
     while let len @ 1.. = state.read(&mut slice)? {
