@@ -9,15 +9,17 @@ use holdfast_proto::resp::reply::Value;
 
 const MARK: &str = "holdfast:restoring";
 
-/// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again.
+/// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
+/// begun it, since clients may have written to it for days.
 pub(crate) async fn run<T>(
     target: &Target,
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    begin(target, what).await?;
+    let was_empty = begin(target, what).await?;
     match without_eviction(target, load).await {
         Ok(loaded) => end(target).await.map(|()| loaded),
+        Err(error) if !was_empty => Err(error.context("the cluster is filled in part only")),
         Err(error) => Err(error.context(match target.call(&["FLUSHALL"]).await {
             Ok(_) => "the cluster was emptied again",
             Err(_) => "the cluster is filled in part only",
@@ -47,11 +49,11 @@ pub(crate) async fn check_room(target: &Target, bytes: u64) -> anyhow::Result<()
     Ok(())
 }
 
-/// Marks an empty cluster, or finds the mark of the same thing.
-async fn begin(target: &Target, what: &str) -> anyhow::Result<()> {
+/// Marks an empty cluster, or finds the mark of the same thing. Says whether it was empty.
+async fn begin(target: &Target, what: &str) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;
     match target.call(&["GET", MARK]).await? {
-        Value::Bulk(mark) if *mark == *what.as_bytes() => return Ok(()),
+        Value::Bulk(mark) if *mark == *what.as_bytes() => return Ok(false),
         Value::Bulk(mark) => bail!(
             "the cluster has a part of something else ({}); FLUSHALL removes it",
             String::from_utf8_lossy(&mark)
@@ -60,7 +62,7 @@ async fn begin(target: &Target, what: &str) -> anyhow::Result<()> {
         _ => {}
     }
     target.call(&["SET", MARK, what]).await?;
-    Ok(())
+    Ok(true)
 }
 
 /// Marks a cluster that was emptied just now, whatever clients have written since.
