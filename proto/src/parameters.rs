@@ -208,7 +208,7 @@ settings! {
     /// The longest argument, bytes.
     proto_max_bulk_len: usize = cluster("proto-max-bulk-len", Memory(MIB, BYTES_MAX), "536870912");
     /// Bytes per second at which an automatic rebalance moves slots; 0: there is none.
-    rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "20971520");
+    rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "0");
     /// The hour (UTC) from which on an automatic rebalance may begin.
     rebalance_from_hour: u64 = operator("rebalance-from-hour", Integer(0, 23), "0");
     /// For how many hours from then on.

@@ -102,6 +102,7 @@ fn a_move_is_small_but_has_a_slot() {
 fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
     let is_due = |view: &ClusterView, hour: u64| automatic(view, (24 + hour) * 3_600_000).is_some();
     let mut view = cluster(2);
+    set(&mut view, "rebalance-rate", MIB);
     assert!(!is_due(&view, 0));
     status_mut(&mut view, 1).used_memory = 1_000 * MIB;
     set(&mut view, "rebalance-from-hour", 23);
