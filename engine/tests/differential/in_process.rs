@@ -227,8 +227,8 @@ impl InProcess {
         let session = &mut self.sessions[client];
         let Some(queue) = session.queue.take() else {
             encode::command(&mut body, args.iter().map(Vec::as_slice));
-            // Reads go both ways, by turns: straight to the state, or through the log.
-            if !self.tags.is_multiple_of(3)
+            // Reads go both ways, by turns: straight to the state, or through the log. Only reads carry a dialect.
+            if (!self.tags.is_multiple_of(3) || dialect() != 0)
                 && let Some(reply) = self.read(client, ReadOp::Command, &body)
             {
                 self.tags += 1;
@@ -279,7 +279,6 @@ impl InProcess {
         let header = RecordHeader {
             op,
             flags: if session.resp3 { flags::RESP3 } else { 0 }
-                | dialect()
                 | if slot.is_none() { flags::KEYLESS } else { 0 },
             db: session.db,
             slot: slot.unwrap_or_default(),
