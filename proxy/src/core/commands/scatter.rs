@@ -414,6 +414,15 @@ impl WorkerCore {
                 // Clients send it again after that word, and some of it has been executed.
                 return respond::error_bytes(respond::OUTCOME_UNKNOWN);
             }
+            let is_refusal =
+                |part: &Bytes| part.starts_with(b"-") && !part.starts_with(b"-OUTCOMEUNKNOWN");
+            let is_split = scatter.write && matches!(scatter.merge, Merge::Ok | Merge::Sum);
+            if is_split && is_refusal(error) && !scatter.parts.iter().all(is_refusal) {
+                // OOM and MISCONF say that nothing was changed.
+                return [&b"-OUTCOMEUNKNOWN Only some of the shards refused it: "[..], &error[1..]]
+                    .concat()
+                    .into();
+            }
             return error.clone();
         }
         match scatter.merge {

@@ -57,6 +57,21 @@ fn nobody_is_told_to_try_again_what_was_executed_in_part() {
 }
 
 #[test]
+fn a_write_is_called_refused_only_if_every_shard_refused_it() {
+    let mut world = World::new(2);
+    let client = world.client();
+    let full = "-MISCONF full\r\n";
+    for (other, told) in [("+OK\r\n", "-OUTCOMEUNKNOWN"), (full, full)] {
+        world.send(client, &format!("MSET {} 1 {} 2", key_of_shard(1, 2), key_of_shard(2, 2)));
+        for (link, reply) in [(0, full), (1, other)] {
+            let sent = world.received_one(link);
+            world.reply(link, &sent, reply);
+        }
+        assert!(world.told(client).starts_with(told), "{other}");
+    }
+}
+
+#[test]
 fn keys_of_one_shard_are_not_split() {
     let mut world = World::new(2);
     let client = world.client();
