@@ -119,6 +119,8 @@ pub(crate) struct Machine {
     pub(crate) ended_at: Duration,
     /// What is known to be synced of each group, in a file of its own.
     pub(crate) side: SharedSideRecord,
+    /// Where damaged logs end. The log writer records only what it has written, so never these.
+    damaged: BTreeMap<ShardId, SyncedTo>,
     /// How often the machine lost power.
     boots: u64,
     /// When everything written was synced last.
@@ -157,6 +159,7 @@ impl Machine {
             lost: false,
             ended_at: Duration::ZERO,
             side: Arc::new(Mutex::new(Some(SideRecord::default()))),
+            damaged: BTreeMap::new(),
             boots: 0,
             synced_at: Duration::ZERO,
             may_forget: false,
@@ -206,6 +209,12 @@ impl Machine {
 
     /// Notes what is synced now, as the log writer does.
     pub(crate) fn note_synced(&mut self) {
+        let mut synced = self.log_ends();
+        synced.retain(|shard, end| self.damaged.get(shard) != Some(end));
+        self.with_side(|side| side.update(&synced));
+    }
+
+    fn log_ends(&mut self) -> BTreeMap<ShardId, SyncedTo> {
         let mut synced = BTreeMap::new();
         for shard in self.store.shards() {
             if let Ok(Some(stored)) = self.store.load(shard) {
@@ -213,7 +222,7 @@ impl Machine {
                 synced.insert(shard, SyncedTo { raft_id, index, term });
             }
         }
-        self.with_side(|side| side.update(&synced));
+        synced
     }
 
     /// Something of this shard's log is on its way to the disk.
@@ -270,5 +279,6 @@ impl Machine {
                 self.store.lose_tail(shard, LogIndex(from));
             }
         }
+        self.damaged = self.log_ends();
     }
 }

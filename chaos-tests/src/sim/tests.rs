@@ -70,7 +70,7 @@ fn a_replica_whose_memory_failed_is_rebuilt() {
 /// change of the code makes other runs of them.
 #[test]
 fn seeds_that_once_failed_run_clean() {
-    for seed in [43, 160, 384, 1894, 109_046, 201_937, 512_668] {
+    for seed in [43, 160, 384, 1894, 109_046, 201_937, 512_668, 700_077, 701_308] {
         let report = run_caught(&PlanKind::Plain.plan(seed), false);
         assert_eq!(report.violation, None, "seed {seed}");
     }
