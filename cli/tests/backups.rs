@@ -189,9 +189,10 @@ async fn a_restore_goes_on_when_its_proxy_dies() {
 #[tokio::test]
 async fn what_cannot_be_stored_is_told() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
-    let store = cluster.folder.join("backups");
+    // Before the cluster begins to archive its log there.
+    let store = folder.path().join("backups");
     std::fs::write(&store, "a file where a folder should be").unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
     let error = refused(&cluster.folder, &["backup", "create"]).await;
     assert!(error.contains("failed: shard 1") && error.contains("backups"), "{error}");
     std::fs::remove_file(&store).unwrap();
