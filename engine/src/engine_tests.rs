@@ -559,6 +559,15 @@ fn a_short_command_cannot_ask_for_gigabytes() {
     let commands = [&["GET big"; 9][..], &["INCR n"]].concat();
     assert!(client.exec(&[], &commands)[0].2 == refusal);
     assert_eq!(client.run("INCR n"), ":2\r\n", "the transaction was whole");
+    let member = "m".repeat(1 << 20);
+    for (add, pick) in [
+        (format!("SADD s {member}"), "SRANDMEMBER s"),
+        (format!("HSET h {member} v"), "HRANDFIELD h"),
+        (format!("ZADD z 1 {member}"), "ZRANDMEMBER z"),
+    ] {
+        client.run(&add);
+        assert!(client.run(&format!("{pick} -1000000")) == refusal, "{pick}");
+    }
     for sort in ["BY nosort GET bi* STORE out", "BY bi* ALPHA"] {
         assert!(client.run(&format!("SORT names {sort}")).contains("too long together"), "{sort}");
     }

@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use crate::hash;
 use crate::num::parse_i64;
 use crate::random::Rng;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
 use std::collections::HashSet;
@@ -215,4 +215,15 @@ pub(super) fn distinct_below(count: usize, len: usize, rng: &mut Rng) -> Vec<usi
         }
     }
     drawn
+}
+
+/// `count` picks that may repeat; fewer if these are too long for a reply already.
+pub(super) fn repeated(count: usize, mut pick: impl FnMut() -> Vec<u8>) -> Vec<Vec<u8>> {
+    let (mut picks, mut bytes) = (Vec::new(), 0);
+    while picks.len() < count && bytes <= REPLY_BYTES_MAX {
+        let picked = pick();
+        bytes += picked.len();
+        picks.push(picked);
+    }
+    picks
 }

@@ -1,6 +1,6 @@
 //! The hash commands.
 
-use super::collection::{Picks, picks_args, scan_buckets};
+use super::collection::{Picks, picks_args, repeated, scan_buckets};
 use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
@@ -283,7 +283,7 @@ fn random_fields(hash: LiveHash<'_>, len: usize, picks: Picks, rng: &mut Rng) ->
         Picks::Distinct(count) => {
             super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
         }
-        Picks::Repeated(count) => (0..count).map(|_| draw.one(rng)).collect(),
+        Picks::Repeated(count) => repeated(count, || draw.one(rng)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The set commands.
 
 use super::collection::{
-    Picks, at_least, count_arg, distinct, numkeys_arg, scan_buckets, signed_arg,
+    Picks, at_least, count_arg, distinct, numkeys_arg, repeated, scan_buckets, signed_arg,
 };
 use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
@@ -221,7 +221,7 @@ fn random_members(set: &Set, picks: Picks, rng: &mut Rng, by_content: bool) -> V
         Picks::Distinct(count) => {
             distinct(count, set.len(), rng, |rng| set.random(rng), || set.candidates())
         }
-        Picks::Repeated(count) => (0..count).map(|_| set.random(rng)).collect(),
+        Picks::Repeated(count) => repeated(count, || set.random(rng)),
     }
 }
 
