@@ -552,6 +552,15 @@ impl Engine {
                 out.buf.extend_from_slice(&next.to_le_bytes());
                 AnswerStatus::Gap
             }
+            // The lane's first write is still to come: it met a frozen slot, or another primary.
+            Admission::SessionExpired
+                if first_unacked == 1
+                    && self.space.level >= 2
+                    && !self.lanes.is_retired(worker) =>
+            {
+                out.buf.extend_from_slice(&first_unacked.to_le_bytes());
+                AnswerStatus::Gap
+            }
             Admission::SessionExpired => AnswerStatus::SessionExpired,
         };
         out.finish(worker, tag, status, start);

@@ -269,6 +269,8 @@ fn an_unknown_lane_begins_at_1_only() {
     let mut client = Client::new();
     let header = client.header(RecordOp::Command, 2);
     assert_eq!(client.send(header, &encode("SET k 1"))[0].1, AnswerStatus::SessionExpired);
+    let overtaking = RecordHeader { first_unacked: 1, ..header };
+    assert_eq!(client.send(overtaking, &encode("SET k 1"))[0].1, AnswerStatus::Gap);
     assert_eq!(client.run("SET k 1"), "+OK\r\n");
     client.own(RecordOp::RetireWorker, 0, &workers(1));
     assert_eq!(client.all("SET k 2")[0].1, AnswerStatus::SessionExpired);

@@ -265,6 +265,10 @@ impl Lanes {
         }
     }
 
+    pub(crate) fn is_retired(&self, worker: WorkerId) -> bool {
+        self.retired.contains(worker.0)
+    }
+
     /// Drops the lanes of a slot that has left.
     pub(crate) fn move_out(&mut self, slot: Slot) {
         self.preserve(slot);

@@ -14,7 +14,7 @@
 //! | level | what is different |
 //! | --- | --- |
 //! | 1 | the first |
-//! | 2 | slots move between shards (`migration`) |
+//! | 2 | slots move between shards (`migration`); a write that overtakes the first of its lane is a gap |
 //! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM`; what the patterns of `SORT` fetch has a bound |
 
 /// The highest level that this build knows.
