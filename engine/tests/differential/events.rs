@@ -67,11 +67,6 @@ fn comparable(args: &Args, events: Vec<String>) -> Vec<String> {
         kept.extract_if(.., |event| event.starts_with("keymiss ")).collect();
     misses.sort();
     misses.dedup();
-    if super::target::is_valkey() {
-        // It tells of an expiry and of the value in another order.
-        kept.sort();
-        return kept;
-    }
     kept.extend(misses);
     kept
 }
