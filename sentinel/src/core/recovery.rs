@@ -55,7 +55,12 @@ impl Recoveries {
         shard: &v1::ShardInfo,
     ) -> Option<Step> {
         let group = Group { view, shard, last: shard.recovery.clone().unwrap_or_default() };
-        let still = |status: &v1::ReplicaStatus| status.stands_still && group.is_whole();
+        // Who stands still votes all the same, and may be needed for that. Its time counts from when another one serves.
+        let (live, all) =
+            (view.live_voters(shard).count(), super::metadata::copies::places(shard).count());
+        let can_spare = group.is_served() && (live >= all || 2 * live > all + 2);
+        let still =
+            |status: &v1::ReplicaStatus| status.stands_still && group.is_whole() && can_spare;
         let idle =
             |status: &&v1::ReplicaStatus| status.held || group.is_late(status) || still(status);
         // Who leaves anyway is not replaced.
@@ -293,8 +298,19 @@ mod tests {
         (shard.replicas[1].raft_id, shard.replicas[1].role) = (14, v1::ReplicaRole::Learner.into());
         assert_eq!(recoveries.plan(ms(3_100), &view), []);
         topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Voter.into();
+        let successor = status_mut(&mut view, 2);
+        (successor.raft_id, successor.stands_still) = (14, false);
         assert_eq!(recoveries.plan(ms(9_000), &view), []);
         assert_eq!(recoveries.plan(ms(12_000), &view), [replace(RaftId(13), NodeId(3))]);
+    }
+
+    #[test]
+    fn who_stands_still_stays_while_its_vote_is_needed() {
+        let (mut recoveries, mut view) = (Recoveries::default(), three_nodes());
+        status_mut(&mut view, 2).stands_still = true;
+        down(&mut view, 3);
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(ms(60_000), &view), []);
     }
 
     #[test]
