@@ -203,7 +203,7 @@ fn a_primary_that_slept_answers_no_stale_read() {
         link.send(&Request::Read(read)).unwrap();
     };
     read(&mut link, 1);
-    assert!(answer(&mut link, 1).is_some_and(|reply| reply == "$1\r\n5\r\n"));
+    assert_eq!(next_answer(&mut link), (1, Some("$1\r\n5\r\n".into())));
     cluster.signal(old, rustix::process::Signal::STOP);
     client.link = None;
     count(&mut client, 6, 30);
@@ -213,20 +213,22 @@ fn a_primary_that_slept_answers_no_stale_read() {
         read(&mut link, tag);
     }
     cluster.signal(old, rustix::process::Signal::CONT);
-    for tag in 2..50 {
-        let reply = answer(&mut link, tag);
+    // In any order: what comes after the node has heard of its successor is refused before what waited for a round.
+    let mut answers: Vec<_> = (2..50).map(|_| next_answer(&mut link)).collect();
+    answers.sort();
+    for (asked, (tag, reply)) in (2..).zip(answers) {
+        assert_eq!(tag, asked);
         assert!(reply.as_ref().is_none_or(|reply| reply == "$2\r\n30\r\n"), "{tag}: {reply:?}");
     }
 }
 
-/// The answer to a read; `None`: the node refused it.
-fn answer(link: &mut Link, wanted: u64) -> Option<bytes::Bytes> {
+/// The tag of the next answer to a read, and its reply; `None`: the node refused it.
+fn next_answer(link: &mut Link) -> (u64, Option<bytes::Bytes>) {
     loop {
         if let Response::Answer { tag, status, payload } =
             link.receive(Duration::from_secs(10)).unwrap()
-            && tag == wanted
         {
-            return (status == AnswerStatus::Reply).then_some(payload);
+            return (tag, (status == AnswerStatus::Reply).then_some(payload));
         }
     }
 }
