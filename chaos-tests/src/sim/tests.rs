@@ -5,31 +5,33 @@ use super::search::{run_caught, search};
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for (kind, seed) in [3, 11, 12].into_iter().flat_map(|s| PlanKind::ALL.map(|kind| (kind, s))) {
+    let mut traces = std::collections::HashSet::new();
+    for (seed, kind) in (3..).zip(PlanKind::ALL) {
         let plan = kind.plan(seed);
         let (first, second) = (run_caught(&plan, false), run_caught(&plan, false));
         assert_eq!(first.trace, second.trace, "{kind:?} {seed}");
         assert_eq!(first.totals.events, second.totals.events, "{kind:?} {seed}");
-        assert_ne!(first.trace, run_caught(&kind.plan(seed + 100), false).trace);
+        assert!(traces.insert(first.trace), "{kind:?} {seed} has the trace of another run");
     }
 }
 
+/// Thousands of others: `.ci/long`.
 #[test]
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
         // Those take several times as long.
-        let seeds = if kind == PlanKind::Reshard { 8 } else { 20 };
-        let found = search(0, seeds, 2, 3, None, |seed| kind.plan(seed));
+        let seeds = if kind == PlanKind::Reshard { 3 } else { 6 };
+        let found = search(0, seeds, 1, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert_eq!(found.seeds, seeds);
-        assert!(found.totals.answered > 1_000, "{kind:?}: {}", found.summary());
+        assert!(found.totals.answered > 300, "{kind:?}: {}", found.summary());
     }
 }
 
 #[test]
 fn moments_are_restored_from_what_was_archived_under_faults() {
     for kind in [PlanKind::Plain, PlanKind::Blackout, PlanKind::Deadly] {
-        let found = search(0, 3, 2, 3, None, |seed| Plan { archived: true, ..kind.plan(seed) });
+        let found = search(0, 3, 1, 3, None, |seed| Plan { archived: true, ..kind.plan(seed) });
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert!(found.totals.restored > 0, "{kind:?}: {}", found.summary());
     }
