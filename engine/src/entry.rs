@@ -1,12 +1,15 @@
 //! One key with its value in one allocation.
 //!
-//! Layout (offsets in bytes): a [`Header`] of 16; the expiry time, 8, if the entry has room for one;
+//! Layout (offsets in bytes): a [`Header`] of 8; the expiry time, 8, if the entry has room for one;
+//! [`Lengths`], 8, unless the header has room for them, as for most strings and numbers;
 //! the payload: for numbers the number, 8, for lists, sets, sorted sets and hashes the value itself, 16,
 //! for other values a pointer, 8; then the key; then, for embedded strings, the string. Requests are rounded up to what the
 //! allocator's chunk holds anyway, so a string is replaced in place by any other that costs the same.
 
+mod shape;
+
 use crate::evict::Access;
-use crate::memory::{allocated, usable};
+use crate::memory::allocated;
 use crate::table::Keyed;
 use crate::value::hash::Hash;
 use crate::value::list::List;
@@ -14,6 +17,7 @@ use crate::value::set::Set;
 use crate::value::stream::Stream;
 use crate::value::zset::ZSet;
 use crate::value::{Value, ValueMut, ValueRef};
+use shape::{HEADER_LEN, INLINE_LEN, Kind, Lengths, Shape};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::cell::Cell;
 use std::mem::ManuallyDrop;
@@ -63,49 +67,25 @@ impl Deadline {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-enum Kind {
-    Int,
-    /// A string after the key.
-    Embedded,
-    /// A boxed [`Raw`].
-    Raw,
-    List,
-    Set,
-    ZSet,
-    Hash,
-    /// Boxed.
-    Stream,
-}
-
 /// A string of its own allocation, which can grow.
 #[derive(Debug)]
 struct Raw(Vec<u8>);
 
 #[repr(C)]
 struct Header {
-    kind: Kind,
-    has_expiry: bool,
+    shape: Shape,
     /// The number of the checkpoint that has written this entry, see [`Entry::checkpoint`].
     /// A cell, so that the checkpoint can mark entries while it walks over a table.
     checkpoint: Cell<u16>,
     /// For OBJECT IDLETIME, OBJECT FREQ and eviction. Not replicated.
     access: Access,
-    key_len: u32,
-    /// Length of an embedded string; for values with allocations of their own what was last accounted
-    /// for these, in [`ACCOUNT_UNIT`]s.
-    value_len: u32,
 }
 
-const HEADER_LEN: usize = size_of::<Header>();
-const _: () = assert!(HEADER_LEN == 16);
+const _: () = assert!(size_of::<Header>() == HEADER_LEN);
 
 /// Bytes. What one value has beyond 64 GiB is not accounted.
 const ACCOUNT_UNIT: usize = 16;
 
-/// Bytes of a value that stands in the entry itself.
-const INLINE_LEN: usize = 16;
 const _: () = assert!(size_of::<List>() == INLINE_LEN && align_of::<List>() == 8);
 const _: () = assert!(size_of::<Set>() == INLINE_LEN && align_of::<Set>() == 8);
 const _: () = assert!(size_of::<ZSet>() == INLINE_LEN && align_of::<ZSet>() == 8);
@@ -197,7 +177,7 @@ impl Entry {
     /// Takes the value out and frees the rest.
     pub(crate) fn into_value(self) -> Value {
         let entry = ManuallyDrop::new(self);
-        let value = match entry.header().kind {
+        let value = match entry.kind() {
             Kind::Int | Kind::Embedded => entry.value().to_value(),
             // SAFETY: the payload is what `new` wrote for the kind; the allocation is freed below
             // without dropping it again.
@@ -222,7 +202,7 @@ impl Entry {
     pub(crate) fn value(&self) -> ValueRef<'_> {
         // SAFETY: the payload matches the kind since `new`, and lives as long as the entry.
         unsafe {
-            match self.header().kind {
+            match self.kind() {
                 Kind::Int => ValueRef::Int(self.payload().cast::<i64>().read()),
                 Kind::Embedded => ValueRef::Str(self.embedded()),
                 Kind::Raw => ValueRef::Str(&(*self.payload().cast::<Box<Raw>>()).0),
@@ -238,7 +218,7 @@ impl Entry {
     pub(crate) fn value_mut(&mut self) -> ValueMut<'_> {
         // SAFETY: as in `value`; the entry is borrowed mutably.
         unsafe {
-            match self.header().kind {
+            match self.kind() {
                 Kind::Int | Kind::Embedded | Kind::Raw => ValueMut::Str,
                 Kind::List => ValueMut::List(&mut *self.payload().cast::<List>()),
                 Kind::Set => ValueMut::Set(&mut *self.payload().cast::<Set>()),
@@ -260,7 +240,7 @@ impl Entry {
 
     /// The growing string of a raw entry.
     pub(crate) fn raw_mut(&mut self) -> Option<&mut Vec<u8>> {
-        if self.header().kind != Kind::Raw {
+        if self.kind() != Kind::Raw {
             return None;
         }
         // SAFETY: as in `value_mut`.
@@ -269,13 +249,13 @@ impl Entry {
 
     /// Whether the value has allocations of its own, whose memory is accounted apart.
     pub(crate) fn is_accounted(&self) -> bool {
-        !matches!(self.header().kind, Kind::Int | Kind::Embedded)
+        !matches!(self.kind(), Kind::Int | Kind::Embedded)
     }
 
     /// The name that OBJECT ENCODING shows.
     pub(crate) fn encoding(&self) -> &'static str {
         use crate::value::Aggregate;
-        match (self.header().kind, self.value()) {
+        match (self.kind(), self.value()) {
             (Kind::Embedded, ValueRef::Str(bytes)) if bytes.len() <= EMBSTR_LEN_MAX => "embstr",
             (_, ValueRef::Int(_)) => "int",
             (_, ValueRef::Str(_)) => "raw",
@@ -289,7 +269,7 @@ impl Entry {
 
     #[inline]
     pub(crate) fn expire_at(&self) -> Option<Deadline> {
-        if !self.header().has_expiry {
+        if !self.header().shape.has_expiry() {
             return None;
         }
         // SAFETY: the flag says that the field is there.
@@ -299,7 +279,7 @@ impl Entry {
 
     /// Sets or removes the expiry. The first one moves the entry to a new allocation.
     pub(crate) fn set_expire_at(&mut self, at: Option<Deadline>) {
-        if self.header().has_expiry {
+        if self.header().shape.has_expiry() {
             // SAFETY: as in `expire_at`.
             unsafe { expiry_field(self.0).write(at.map_or(NEVER, |at| at.0)) };
         } else if let Some(at) = at {
@@ -309,24 +289,26 @@ impl Entry {
 
     /// Replaces a string or number by another string in the same allocation, if it fits.
     pub(crate) fn try_overwrite(&mut self, bytes: &[u8]) -> bool {
-        match self.header().kind {
+        match self.kind() {
             Kind::Int => {
                 let Some(value) = small_int(bytes) else { return false };
                 self.set_int(value);
                 true
             }
             Kind::Embedded => {
-                let header = self.header();
-                let len = |value_len| {
-                    layout_len(Kind::Embedded, header.has_expiry, self.key().len(), value_len)
-                };
-                if bytes.len() > EMBED_LEN_MAX
-                    || len(bytes.len()) != len(header.value_len as usize)
-                    || small_int(bytes).is_some()
+                if bytes.len() > EMBED_LEN_MAX || small_int(bytes).is_some() {
+                    return false;
+                }
+                let old = self.header().shape;
+                let lengths = Lengths { value: bytes.len() as u32, ..self.lengths() };
+                let new = Shape::new(Kind::Embedded, old.has_expiry(), lengths);
+                if new.key_offset() != old.key_offset()
+                    || new.layout(self.key().len() + bytes.len()) != self.layout()
                 {
                     return false;
                 }
-                self.header_mut().value_len = bytes.len() as u32;
+                self.header_mut().shape = new;
+                self.set_lengths(lengths);
                 self.write_embedded(bytes);
                 true
             }
@@ -336,7 +318,7 @@ impl Entry {
 
     /// Changes the number of an entry whose value is [`ValueRef::Int`].
     pub(crate) fn set_int(&mut self, value: i64) {
-        debug_assert_eq!(self.header().kind, Kind::Int);
+        debug_assert_eq!(self.kind(), Kind::Int);
         // SAFETY: a number's payload is 8 aligned bytes.
         unsafe { self.payload().cast::<i64>().write(value) };
     }
@@ -347,16 +329,24 @@ impl Entry {
         allocated(self.layout().size())
     }
 
+    /// The same while every entry had [`Lengths`]: what scripts are told at that level.
+    pub(crate) fn own_memory_at_level_1(&self) -> usize {
+        let fields =
+            self.header().shape.lengths_offset() + size_of::<Lengths>() + self.kind().payload_len();
+        allocated(fields + self.key().len() + self.embedded_len())
+    }
+
     /// What was last accounted for the value's own allocations; 0 for values without.
     pub(crate) fn accounted(&self) -> usize {
-        if self.is_accounted() { self.header().value_len as usize * ACCOUNT_UNIT } else { 0 }
+        if self.is_accounted() { self.lengths().value as usize * ACCOUNT_UNIT } else { 0 }
     }
 
     /// Bytes of the value's own allocations now, also remembered as [`Entry::accounted`].
     pub(crate) fn account(&mut self) -> usize {
         if self.is_accounted() {
             let units = self.value_memory().div_ceil(ACCOUNT_UNIT);
-            self.header_mut().value_len = u32::try_from(units).unwrap_or(u32::MAX);
+            let value = u32::try_from(units).unwrap_or(u32::MAX);
+            self.set_lengths(Lengths { value, ..self.lengths() });
         }
         self.accounted()
     }
@@ -386,7 +376,7 @@ impl Entry {
     }
 
     fn value_memory(&self) -> usize {
-        match (self.header().kind, self.value()) {
+        match (self.kind(), self.value()) {
             (Kind::Raw, _) => {
                 // SAFETY: as in `value`.
                 let raw = unsafe { &(*self.payload().cast::<Box<Raw>>()).0 };
@@ -401,14 +391,14 @@ impl Entry {
     fn relocate(&mut self, expire_at: Deadline) {
         let header = self.header();
         let value_len = self.embedded_len();
-        let mut new = Self::allocate(header.kind, self.key(), value_len, Some(expire_at));
+        let mut new = Self::allocate(self.kind(), self.key(), value_len, Some(expire_at));
         new.set_checkpoint(self.checkpoint());
         new.header_mut().access = header.access;
-        new.header_mut().value_len = header.value_len;
+        new.set_lengths(self.lengths());
         // SAFETY: both entries have the same kind and lengths. What the payload owns now belongs to
         // the new entry: the old allocation is freed without dropping it.
         unsafe {
-            self.payload().copy_to_nonoverlapping(new.payload(), payload_len(header.kind));
+            self.payload().copy_to_nonoverlapping(new.payload(), self.kind().payload_len());
             self.value_start().copy_to_nonoverlapping(new.value_start(), value_len);
             let old = ManuallyDrop::new(std::mem::replace(self, new));
             dealloc(old.0.as_ptr().cast(), old.layout());
@@ -417,7 +407,7 @@ impl Entry {
 
     /// `payload` is what this kind has.
     fn with_payload<P>(kind: Kind, key: &[u8], payload: P, expire_at: Option<Deadline>) -> Self {
-        assert!(size_of::<P>() == payload_len(kind) && align_of::<P>() <= 8);
+        assert!(size_of::<P>() == kind.payload_len() && align_of::<P>() <= 8);
         let mut entry = Self::allocate(kind, key, 0, expire_at);
         // SAFETY: there is room for it, aligned to 8 bytes.
         unsafe { entry.payload().cast::<P>().write(payload) };
@@ -426,27 +416,22 @@ impl Entry {
     }
 
     fn allocate(kind: Kind, key: &[u8], value_len: usize, expire_at: Option<Deadline>) -> Self {
-        let has_expiry = expire_at.is_some();
         let key_len = u32::try_from(key.len()).expect("keys are below the bulk length limit");
-        let layout = layout_of(kind, has_expiry, key.len(), value_len);
+        let lengths = Lengths { key: key_len, value: value_len as u32 };
+        let shape = Shape::new(kind, expire_at.is_some(), lengths);
+        let layout = shape.layout(key.len() + value_len);
         // SAFETY: the layout has a size; the header and the key are inside it.
         unsafe {
             let Some(start) = NonNull::new(alloc(layout).cast::<Header>()) else {
                 handle_alloc_error(layout);
             };
-            start.write(Header {
-                kind,
-                has_expiry,
-                checkpoint: Cell::new(0),
-                access: Access::NEW,
-                key_len,
-                value_len: value_len as u32,
-            });
-            let entry = Self(start);
+            start.write(Header { shape, checkpoint: Cell::new(0), access: Access::NEW });
+            let mut entry = Self(start);
+            entry.set_lengths(lengths);
             if let Some(at) = expire_at {
                 expiry_field(start).write(at.0);
             }
-            let key_start = start.cast::<u8>().as_ptr().add(key_offset(kind, has_expiry));
+            let key_start = start.cast::<u8>().as_ptr().add(shape.key_offset());
             key_start.copy_from_nonoverlapping(key.as_ptr(), key.len());
             entry
         }
@@ -465,38 +450,53 @@ impl Entry {
     }
 
     fn layout(&self) -> Layout {
-        let header = self.header();
-        let key_len = header.key_len as usize;
-        layout_of(header.kind, header.has_expiry, key_len, self.embedded_len())
+        self.header().shape.layout(self.key().len() + self.embedded_len())
+    }
+
+    #[inline]
+    fn kind(&self) -> Kind {
+        self.header().shape.kind()
+    }
+
+    #[inline]
+    fn lengths(&self) -> Lengths {
+        // SAFETY: the entry is live.
+        unsafe { lengths_of(self.0) }
+    }
+
+    /// Of an entry whose shape does not tell them.
+    fn set_lengths(&mut self, lengths: Lengths) {
+        if self.header().shape.lengths().is_none() {
+            // SAFETY: such an entry has the field.
+            unsafe { lengths_field(self.0).write(lengths) };
+        }
     }
 
     /// Length of an embedded string; 0 for other values.
     #[inline]
     fn embedded_len(&self) -> usize {
-        let header = self.header();
-        if header.kind == Kind::Embedded { header.value_len as usize } else { 0 }
+        if self.kind() == Kind::Embedded { self.lengths().value as usize } else { 0 }
     }
 
     /// Where number, value or pointer stand.
     fn payload(&self) -> *mut u8 {
         // SAFETY: inside the allocation.
-        unsafe { self.0.cast::<u8>().as_ptr().add(payload_offset(self.header().has_expiry)) }
+        unsafe { self.0.cast::<u8>().as_ptr().add(self.header().shape.payload_offset()) }
     }
 
     fn value_start(&self) -> *mut u8 {
-        let header = self.header();
-        let offset = key_offset(header.kind, header.has_expiry) + header.key_len as usize;
+        let offset = self.header().shape.key_offset() + self.key().len();
         // SAFETY: the embedded string follows the key.
         unsafe { self.0.cast::<u8>().as_ptr().add(offset) }
     }
 
     fn embedded(&self) -> &[u8] {
         // SAFETY: `value_len` bytes follow the key.
-        unsafe { slice::from_raw_parts(self.value_start(), self.header().value_len as usize) }
+        unsafe { slice::from_raw_parts(self.value_start(), self.lengths().value as usize) }
     }
 
     fn write_embedded(&self, bytes: &[u8]) {
-        debug_assert_eq!(bytes.len(), self.header().value_len as usize);
+        debug_assert_eq!(bytes.len(), self.lengths().value as usize);
         // SAFETY: room for `value_len` bytes; `bytes` comes from outside this entry.
         unsafe { self.value_start().copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
     }
@@ -506,7 +506,7 @@ impl Drop for Entry {
     fn drop(&mut self) {
         // SAFETY: the payload was written in `new`; the allocation has this layout.
         unsafe {
-            match self.header().kind {
+            match self.kind() {
                 Kind::Int | Kind::Embedded => {}
                 Kind::Raw => self.payload().cast::<Box<Raw>>().drop_in_place(),
                 Kind::List => self.payload().cast::<List>().drop_in_place(),
@@ -522,7 +522,7 @@ impl Drop for Entry {
 
 impl std::fmt::Debug for Entry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Entry({} bytes of key, {:?})", self.key().len(), self.header().kind)
+        write!(f, "Entry({} bytes of key, {:?})", self.key().len(), self.kind())
     }
 }
 
@@ -536,9 +536,11 @@ fn small_int(bytes: &[u8]) -> Option<i64> {
 unsafe fn key_of<'a>(start: NonNull<Header>) -> &'a [u8] {
     // SAFETY: the caller's entry is live; the key is at its offset.
     unsafe {
-        let header = start.as_ref();
-        let offset = key_offset(header.kind, header.has_expiry);
-        slice::from_raw_parts(start.cast::<u8>().as_ptr().add(offset), header.key_len as usize)
+        let offset = start.as_ref().shape.key_offset();
+        slice::from_raw_parts(
+            start.cast::<u8>().as_ptr().add(offset),
+            lengths_of(start).key as usize,
+        )
     }
 }
 
@@ -549,31 +551,52 @@ unsafe fn expiry_field(start: NonNull<Header>) -> *mut u64 {
 }
 
 #[inline]
-const fn payload_offset(has_expiry: bool) -> usize {
-    HEADER_LEN + if has_expiry { 8 } else { 0 }
+unsafe fn lengths_of(start: NonNull<Header>) -> Lengths {
+    // SAFETY: the caller's entry is live; it has the field if its shape does not tell the lengths.
+    unsafe { start.as_ref().shape.lengths().unwrap_or_else(|| lengths_field(start).read()) }
 }
 
 #[inline]
-const fn payload_len(kind: Kind) -> usize {
-    match kind {
-        Kind::Embedded => 0,
-        Kind::Int | Kind::Raw | Kind::Stream => 8,
-        Kind::List | Kind::Set | Kind::ZSet | Kind::Hash => INLINE_LEN,
+unsafe fn lengths_field(start: NonNull<Header>) -> *mut Lengths {
+    // SAFETY: the caller knows that the entry has the field.
+    unsafe { start.cast::<u8>().as_ptr().add(start.as_ref().shape.lengths_offset()).cast() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Around the lengths at which the header stops holding them, and at which strings stop being embedded.
+    #[test]
+    fn keys_and_strings_of_every_shape_survive_changes() {
+        let lens = || (0..20).chain(232..264).chain(4095..4098);
+        for (key_len, len) in [0, 16, 126, 127, 128, 300]
+            .into_iter()
+            .flat_map(|key| lens().map(move |len| (key, len)))
+        {
+            let (key, old) = (vec![b'k'; key_len], vec![b'a'; len]);
+            for new in lens().map(|len| vec![b'b'; len]) {
+                let mut entry = Entry::new_string(&key, &old, None);
+                let expected = if entry.try_overwrite(&new) { &new } else { &old };
+                assert_eq!(
+                    entry.own_memory(),
+                    Entry::new_string(&key, expected, None).own_memory()
+                );
+                let accounted = entry.accounted();
+                entry.set_expire_at(Some(Deadline::after(7)));
+                assert_eq!((entry.key(), entry.expire_at()), (&key[..], Some(Deadline::after(7))));
+                assert!(matches!(entry.value(), ValueRef::Str(bytes) if bytes == expected));
+                assert_eq!(entry.accounted(), accounted);
+            }
+            let mut number = Entry::new_int(&key, -5, None);
+            number.set_expire_at(Some(Deadline::after(7)));
+            assert!(number.key() == key && matches!(number.value(), ValueRef::Int(-5)));
+        }
     }
-}
 
-#[inline]
-const fn key_offset(kind: Kind, has_expiry: bool) -> usize {
-    payload_offset(has_expiry) + payload_len(kind)
-}
-
-#[inline]
-const fn layout_len(kind: Kind, has_expiry: bool, key_len: usize, value_len: usize) -> usize {
-    usable(key_offset(kind, has_expiry) + key_len + value_len)
-}
-
-#[inline]
-fn layout_of(kind: Kind, has_expiry: bool, key_len: usize, value_len: usize) -> Layout {
-    let len = layout_len(kind, has_expiry, key_len, value_len);
-    Layout::from_size_align(len, 8).expect("entries are below the address space")
+    #[test]
+    fn a_common_entry_costs_sixteen_bytes_beside_its_content() {
+        let entry = Entry::new_string(&[b'k'; 16], &[b'v'; 64], None);
+        assert_eq!((entry.own_memory(), entry.own_memory_at_level_1()), (96, 112));
+    }
 }

@@ -129,7 +129,12 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         Some(entry) if content_only => {
             let len = entry.value().aggregate_len().unwrap_or(1);
             let entry = made_anew(args[2], entry, ctx.limits);
-            ctx.reply.count(entry.own_memory() + entry.accounted() + 64 / 5);
+            let own = if ctx.keys.level() < 2 {
+                entry.own_memory_at_level_1()
+            } else {
+                entry.own_memory()
+            };
+            ctx.reply.count(own + entry.accounted() + 64 / 5);
             ctx.keys.charge(len);
         }
         // The table's share: a bucket of 64 bytes for about five entries.
