@@ -1,10 +1,20 @@
 use super::*;
 use crate::checkpoint::CheckpointStep;
-use holdfast_proto::frame::Predecessor;
+use crate::command;
+use crate::config::EncodingLimits;
+use crate::effect::Effect;
+use crate::keyspace::Clock;
+use crate::reply::TOO_LONG;
+use holdfast_proto::events::EventClasses;
+use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp, UnblockReason};
 use proptest::prelude::*;
 
+#[path = "eviction_tests.rs"]
+mod eviction;
 #[path = "stream_tests.rs"]
 mod streams;
+#[path = "waiter_tests.rs"]
+mod waiters;
 
 /// Proxy workers and their engine under test.
 struct Client {
@@ -532,21 +542,37 @@ fn who_waits_is_told_when_its_session_ends() {
 }
 
 #[test]
-fn the_first_to_wait_is_served_first() {
+fn a_short_command_cannot_ask_for_minutes_of_work() {
     let mut client = Client::new();
-    assert_eq!(client.all("BLPOP a b 0"), blocked(1));
-    assert_eq!(client.all("BLPOP b 0"), blocked(2));
-    client.restart();
-    assert_eq!(
-        client.all("RPUSH b 1 2 3"),
-        [
-            reply(3, ":3\r\n"),
-            reply(1, "*2\r\n$1\r\nb\r\n$1\r\n1\r\n"),
-            reply(2, "*2\r\n$1\r\nb\r\n$1\r\n2\r\n"),
-        ]
+    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
+    client.run(&format!("SADD big{members}"));
+    assert_eq!(client.run("SUNIONSTORE out big big big big"), ":2000\r\n");
+    for command in ["SUNIONSTORE out", "SINTERCARD 3000", "ZUNIONSTORE out 3000"] {
+        let reply = client.run(&format!("{command}{}", " big".repeat(3000)));
+        assert!(reply.contains("named too often"), "{command}: {reply}");
+    }
+    client.run("SADD small m1 m2 other");
+    assert_eq!(client.run(&format!("SDIFFSTORE out big{}", " small".repeat(3000))), ":1998\r\n");
+}
+
+#[test]
+fn a_payload_may_come_in_pieces() {
+    let payload =
+        crate::rdb::payload::write(crate::value::ValueRef::Str(b"a long value"), 0, false);
+    let mut client = Client::new();
+    let mut run = |words: &[&[u8]]| {
+        let mut body = Vec::new();
+        holdfast_proto::resp::encode::command(&mut body, words.iter().copied());
+        let header = client.header(RecordOp::Command, client.next);
+        client.next += 1;
+        client.send(header, &body).remove(0).2
+    };
+    run(&[b"RPUSH", b"k", &payload[..3], &payload[3..9]]);
+    assert!(
+        run(&[b"RESTORE", b"k", b"0", &payload[10..], b"REPLACE", b"JOIN"]).contains("checksum")
     );
-    assert_eq!(client.run("LRANGE b 0 -1"), "*1\r\n$1\r\n3\r\n");
-    assert_eq!(client.engine.stats().blocked_commands, 0);
+    assert_eq!(run(&[b"RESTORE", b"k", b"0", &payload[9..], b"REPLACE", b"JOIN"]), "+OK\r\n");
+    assert_eq!(run(&[b"GET", b"k"]), "$12\r\na long value\r\n");
 }
 
 #[test]
@@ -572,114 +598,6 @@ fn a_short_command_cannot_ask_for_gigabytes() {
     }
     for sort in ["BY nosort GET bi* STORE out", "BY bi* ALPHA"] {
         assert!(client.run(&format!("SORT names {sort}")).contains("too long together"), "{sort}");
-    }
-}
-
-#[test]
-fn a_served_move_serves_the_next() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLMOVE a b LEFT RIGHT 0"), blocked(1));
-    assert_eq!(client.all("BRPOP b 0"), blocked(2));
-    assert_eq!(
-        client.all("LPUSH a x"),
-        [reply(3, ":1\r\n"), reply(1, "$1\r\nx\r\n"), reply(2, "*2\r\n$1\r\nb\r\n$1\r\nx\r\n"),]
-    );
-    assert_eq!(client.run("DBSIZE"), ":0\r\n");
-}
-
-#[test]
-fn a_transaction_wakes_after_its_end() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0"), blocked(1));
-    // What was pushed is gone again when the transaction ends.
-    let answers = client.exec(&[], &["LPUSH k x", "DEL k"]);
-    assert_eq!(answers, [reply(2, "*2\r\n:1\r\n:1\r\n")]);
-    let answers = client.exec(&[], &["LPUSH k x", "LPUSH k y"]);
-    assert_eq!(answers[1], reply(1, "*2\r\n$1\r\nk\r\n$1\r\ny\r\n"));
-    assert_eq!(client.exec(&[], &["BLPOP none 0"])[0].2, "*1\r\n*-1\r\n");
-}
-
-#[test]
-fn a_key_of_another_type_wakes_nobody() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BZPOPMIN k 0"), blocked(1));
-    assert_eq!(client.run("RPUSH k x"), ":1\r\n");
-    assert_eq!(client.run("DEL k"), ":1\r\n");
-    assert_eq!(client.all("ZADD k 1 m")[1].0, 1);
-}
-
-#[test]
-fn a_resent_wait_goes_on_under_its_new_tag() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0"), blocked(1));
-    let header = RecordHeader { tag: 77, ..client.header(RecordOp::Command, 1) };
-    assert_eq!(client.send(header, &encode("BLPOP k 0")), blocked(77));
-    assert_eq!(client.all("LPUSH k x")[1].0, 77);
-    // The final answer is kept until the worker says that it has it, whatever it confirmed.
-    let resent = RecordHeader { first_unacked: 2, ..header };
-    let text = "*2\r\n$1\r\nk\r\n$1\r\nx\r\n";
-    assert_eq!(client.send(resent, &encode("BLPOP k 0")), [reply(77, text)]);
-    client.unblock(1, UnblockReason::Gone);
-    assert!(client.send(resent, &encode("BLPOP k 0"))[0].2.starts_with("-ERR"));
-}
-
-#[test]
-fn waits_end_by_time_out() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0.5"), blocked(1));
-    let deadline = client.engine.next_unblock_at().unwrap();
-    assert_eq!(deadline, client.time_ms + 500);
-    let mut due = Vec::new();
-    client.engine.due_unblocks(deadline - 1, 10, &mut due);
-    assert_eq!(due, []);
-    assert_eq!(client.unblock(1, UnblockReason::Timeout), [], "too early");
-    client.engine.due_unblocks(deadline, 10, &mut due);
-    assert_eq!(due, [(WorkerId(1), Slot::default(), 1)]);
-    client.time_ms = deadline;
-    assert_eq!(client.unblock(1, UnblockReason::Timeout), [reply(1, "*-1\r\n")]);
-    assert_eq!(client.run("LPUSH k x"), ":1\r\n");
-    assert_eq!(client.engine.next_unblock_at(), None);
-}
-
-#[test]
-fn waits_end_for_clients_that_left() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0"), blocked(1));
-    assert_eq!(client.all("BLPOP k 0"), blocked(2));
-    assert_eq!(client.unblock(1, UnblockReason::Gone), []);
-    let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-    assert_eq!(client.unblock(2, UnblockReason::Error), [reply(2, error)]);
-    assert_eq!(client.engine.stats().blocked_commands, 0);
-}
-
-#[test]
-fn a_wait_that_is_ended_by_order_ends_before_its_time() {
-    let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0"), blocked(1));
-    assert_eq!(client.all("BLPOP k 100"), blocked(2));
-    assert_eq!(client.unblock(1, UnblockReason::Released), [reply(1, "*-1\r\n")]);
-    assert_eq!(client.unblock(2, UnblockReason::Released), [reply(2, "*-1\r\n")]);
-    assert_eq!(client.run("LPUSH k x"), ":1\r\n");
-}
-
-/// Whether a string is changed in place depends on how it is stored, which a checkpoint changes.
-#[test]
-fn how_a_string_is_stored_does_not_decide_who_is_served_first() {
-    for (make, change) in [("APPEND k x", "SET k world1"), ("INCRBYFLOAT k 10", "INCR k")] {
-        let outcome = |restart: bool| {
-            let mut client = Client::new();
-            client.all("BLMOVE k j LEFT LEFT 0");
-            client.all("BLPOP j 0");
-            let start = if make.starts_with("APPEND") { "SET k hello" } else { "SET k 1" };
-            client.run(start);
-            client.run(make);
-            if restart {
-                client.restart();
-            }
-            let answers = client.exec(&[], &[change, "RPUSH j a", "DEL k", "RPUSH k b"]);
-            (answers, client.engine.digest())
-        };
-        assert_eq!(outcome(false), outcome(true), "{make}, {change}");
     }
 }
 
@@ -851,103 +769,6 @@ fn event(class: EventClasses, event: &'static str, key: &str) -> Effect {
 }
 
 #[test]
-fn eviction_prefers_what_was_not_used() {
-    let mut client = Client::new();
-    for key in 0..200 {
-        client.run(&format!("SET key{key} x"));
-    }
-    client.run("SET volatile x EX 1000000");
-    client.time_ms += 100_000;
-    for key in 100..200 {
-        client.run(&format!("GET key{key}"));
-    }
-    let now_ms = client.time_ms;
-    let choose = |client: &mut Client, policy, bytes, count| {
-        client.engine.set_eviction(EvictionConfig { policy, ..EvictionConfig::default() });
-        let mut victims = Vec::new();
-        let freed = client.engine.choose_victims(now_ms, bytes, count, &mut victims);
-        (freed, victims)
-    };
-    let (freed, victims) = choose(&mut client, EvictPolicy::AllKeysLru, usize::MAX, 80);
-    let used = |victim: &&Victim| {
-        let text = std::str::from_utf8(&victim.key).unwrap();
-        text.strip_prefix("key").is_some_and(|number| number.parse::<u32>().unwrap() >= 100)
-    };
-    let wrong = victims.iter().filter(used).count();
-    assert!(victims.len() == 80 && wrong < 8, "{wrong} of {}", victims.len());
-    assert!(freed >= 80 * 32);
-    let distinct: std::collections::BTreeSet<_> = victims.iter().collect();
-    assert_eq!(distinct.len(), victims.len());
-    let (_, all) = choose(&mut client, EvictPolicy::AllKeysRandom, usize::MAX, 1000);
-    assert!(all.len() > 150, "{} of 201 keys", all.len());
-    let (freed, few) = choose(&mut client, EvictPolicy::AllKeysRandom, 100, 1000);
-    assert!(freed >= 100 && few.len() < 5);
-    for policy in [EvictPolicy::VolatileLru, EvictPolicy::VolatileTtl, EvictPolicy::VolatileLfu] {
-        let (_, victims) = choose(&mut client, policy, 1, 1);
-        assert_eq!(victims[0].key, b"volatile");
-    }
-    client.own(RecordOp::Evict, 0, &encode("volatile nothing"));
-    assert_eq!(client.engine.stats().evicted_keys, 1);
-    assert_eq!(choose(&mut client, EvictPolicy::VolatileTtl, 1, 1), (0, Vec::new()));
-    assert_eq!(choose(&mut client, EvictPolicy::NoEviction, 1, 1), (0, Vec::new()));
-}
-
-#[test]
-fn frequencies_and_idle_times_are_shown_by_the_policy() {
-    let mut client = Client::new();
-    client.run("SET key x");
-    client.time_ms += 50_000;
-    assert_eq!(client.run("OBJECT IDLETIME key"), ":50\r\n");
-    assert!(client.run("OBJECT FREQ key").starts_with("-ERR An LFU maxmemory policy is not"));
-    let policy = EvictPolicy::VolatileLfu;
-    client.engine.set_eviction(EvictionConfig { policy, ..EvictionConfig::default() });
-    assert_eq!(client.run("OBJECT FREQ key"), ":5\r\n");
-    assert!(client.run("OBJECT IDLETIME key").starts_with("-ERR An LFU maxmemory policy is sel"));
-    for _ in 0..300 {
-        client.run("GET key");
-    }
-    let frequency: u32 = client.run("OBJECT FREQ key")[1..].trim().parse().unwrap();
-    assert!((8..20).contains(&frequency), "{frequency}");
-    client.run("SET key another-value-of-another-length-that-moves-the-entry");
-    assert_eq!(client.run("OBJECT FREQ key"), format!(":{frequency}\r\n"));
-    // Nor is it forgotten when another encoding takes the entry's place.
-    client.run("SET key 1");
-    client.run("INCRBYFLOAT key 0.5");
-    client.run("APPEND key x");
-    let kept: u32 = client.run("OBJECT FREQ key")[1..].trim().parse().unwrap();
-    assert!((frequency..frequency + 3).contains(&kept), "{kept}");
-}
-
-#[test]
-fn without_memory_commands_that_need_some_are_refused() {
-    let mut client = Client::new();
-    client.run("SET key x");
-    client.flags = flags::OUT_OF_MEMORY;
-    let error = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-    assert_eq!(client.run("SET other x"), error);
-    assert_eq!(client.run("LPUSH list x"), error);
-    assert_eq!(client.run("DEL key"), ":1\r\n");
-    assert_eq!(client.engine.key_count(0), 0);
-}
-
-#[test]
-fn a_transaction_without_memory_is_refused_for_a_script_that_declares_itself() {
-    let mut client = Client::new();
-    client.flags = flags::OUT_OF_MEMORY;
-    let aborted = "-EXECABORT Transaction discarded because of: OOM command not allowed when used \
-                   memory > 'maxmemory'.\r\n";
-    let mut exec = |commands: &[&str]| client.exec(&[], commands).remove(0).2;
-    assert_eq!(exec(&["DEL x", "EVAL #!lua\nreturn(1) 0"]), aborted);
-    let allowed = "EVAL #!lua\tflags=allow-oom\nreturn(redis.call('INCR','x')) 0";
-    assert_eq!(exec(&[allowed]), "*1\r\n:1\r\n");
-    // One without flags is judged by its commands, of which none had written before.
-    let reply = exec(&["DEL x", "EVAL return(redis.call('INCR','x')) 0"]);
-    assert!(reply.starts_with("*2\r\n:1\r\n-OOM command not allowed when used memory"), "{reply}");
-    let reply = exec(&["EVAL redis.call('DEL','y')return(redis.call('INCR','x')) 0"]);
-    assert_eq!(reply, "*1\r\n:1\r\n");
-}
-
-#[test]
 fn without_replicas_commands_that_write_are_refused() {
     let mut client = Client::new();
     client.run("SET key x");
@@ -964,36 +785,6 @@ fn without_replicas_commands_that_write_are_refused() {
     let aborted = format!("-EXECABORT Transaction discarded because of: {}", &error[1..]);
     assert_eq!(exec(&["GET key", "SET key y"]), aborted);
     assert_eq!(exec(&["GET key"]), "*1\r\n$1\r\nx\r\n");
-}
-
-#[test]
-fn looking_a_key_up_is_a_use_unless_the_client_says_otherwise() {
-    let mut client = Client::new();
-    let mut idle_after = |flags: u8, command: &str| {
-        client.flags = 0;
-        client.run("SET key x");
-        client.time_ms += 100_000;
-        client.flags = flags;
-        client.run(command);
-        client.flags = 0;
-        client.run("OBJECT IDLETIME key")
-    };
-    assert_eq!(idle_after(0, "GET key"), ":0\r\n");
-    assert_eq!(idle_after(0, "EXISTS key"), ":100\r\n");
-    assert_eq!(idle_after(0, "TOUCH key"), ":0\r\n");
-    for command in ["GET key", "APPEND key x", "EVAL return(redis.call('GET','key')) 0"] {
-        assert_eq!(idle_after(flags::NO_TOUCH, command), ":100\r\n", "{command}");
-    }
-    assert_eq!(idle_after(flags::NO_TOUCH, "TOUCH key"), ":0\r\n");
-    // A read has the flags of its own frame, and the next record its own.
-    client.time_ms += 100_000;
-    let mut out = Vec::new();
-    client.engine.heed_flags(flags::NO_TOUCH);
-    let (time_ms, body) = (client.time_ms, encode("GET key"));
-    client.engine.read(time_ms, 0, false, ReadOp::Command, &body, &mut out);
-    assert_eq!(client.run("OBJECT IDLETIME key"), ":100\r\n");
-    client.run("GET key");
-    assert_eq!(client.run("OBJECT IDLETIME key"), ":0\r\n");
 }
 
 #[test]

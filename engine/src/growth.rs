@@ -42,8 +42,17 @@ impl Growth {
 
     /// The same for a value that a command has made.
     pub(crate) fn add_value(&mut self, value: &Value) -> Result<(), CommandError> {
+        self.add_value_for(value, 0)
+    }
+
+    /// The same for one that takes the place of so many bytes.
+    pub(crate) fn add_value_for(
+        &mut self,
+        value: &Value,
+        freed: usize,
+    ) -> Result<(), CommandError> {
         // To look through it costs something, and without a limit nobody wants to know.
-        if self.limit == 0 { Ok(()) } else { self.add(content_len(value)) }
+        if self.limit == 0 { Ok(()) } else { self.add(content_len(value).saturating_sub(freed)) }
     }
 }
 

@@ -16,6 +16,7 @@
 //! | 1 | the first |
 //! | 2 | slots move between shards (`migration`); a write that overtakes the first of its lane is a gap |
 //! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM`; what the patterns of `SORT` fetch has a bound |
+//! | 2 | `MEMORY USAGE` of short strings and numbers is less; `RESTORE … JOIN`; naming a key again and again has a bound; links carry moments (`Request::After`) |
 
 /// The highest level that this build knows.
 pub const LEVEL: u16 = 2;

@@ -1,11 +1,12 @@
 //! A log applied outside of a replica, to have the state of some moment again.
 
 use crate::checkpoint::CheckpointStep;
-use crate::{Engine, LEVEL, Outcomes};
+use crate::{Engine, LEVEL, MoveError, Outcomes};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
 use holdfast_proto::ids::LogIndex;
+use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
@@ -68,11 +69,13 @@ pub struct Replay {
     outcomes: Outcomes,
     /// Records that are not to be executed, by entry.
     aside: BTreeMap<LogIndex, u32>,
+    /// It goes through moves of slots: the state will not be put together with other shards'.
+    pub alone: bool,
 }
 
 impl Replay {
     pub fn new(engine: Engine) -> Self {
-        Self { engine, outcomes: Outcomes::new(), aside: BTreeMap::new() }
+        Self { engine, outcomes: Outcomes::new(), aside: BTreeMap::new(), alone: false }
     }
 
     /// Learns what an entry says about earlier ones. Before those are applied: their records have ended the
@@ -116,11 +119,18 @@ impl Replay {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
             }
             self.outcomes.clear();
-            if self.engine.has_frozen_slots() || self.engine.slots_epoch() != slots_epoch {
+            let moves = self.engine.has_frozen_slots() || self.engine.slots_epoch() != slots_epoch;
+            if moves && !self.alone {
                 return Err(ReplayError::Resharded { index });
             }
         }
         Ok(false)
+    }
+
+    /// Makes the state that of a shard with these slots, under these co-location rules.
+    pub fn adopt_slots(&mut self, shard: &v1::ShardInfo, rules: &str) -> Result<(), MoveError> {
+        crate::hash::enter(self.engine.cfg.hash_seed);
+        self.engine.adopt_slots(shard, rules)
     }
 
     pub fn engine(&self) -> &Engine {

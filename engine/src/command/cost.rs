@@ -72,16 +72,36 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
     }
     let Some(rate) = rate_of(spec.name) else { return 0 };
     let Ok(found) = table::keys(spec, args) else { return 0 };
-    let of_key = |position: &table::KeyPosition| {
-        let value = keys.peek_live(args[position.index as usize]).map(|entry| entry.value());
-        match value.unwrap_or(ValueRef::Int(0)) {
-            ValueRef::Int(_) => 0,
-            ValueRef::Str(bytes) => (bytes.len() as u64 * rate.kib) >> 10,
-            ValueRef::Stream(stream) => stream.log.len() * rate.element,
-            value => value.aggregate_len().unwrap_or(0) as u64 * rate.element,
-        }
+    found.iter().map(|position| of_key(keys, &rate, args[position.index as usize])).sum()
+}
+
+fn of_key(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
+    match keys.peek_live(key).map_or(ValueRef::Int(0), |entry| entry.value()) {
+        ValueRef::Int(_) => 0,
+        ValueRef::Str(bytes) => (bytes.len() as u64 * rate.kib) >> 10,
+        ValueRef::Stream(stream) => stream.log.len() * rate.element,
+        value => value.aggregate_len().unwrap_or(0) as u64 * rate.element,
+    }
+}
+
+/// Whether a command looks through the values of any number of keys.
+pub(super) fn combines(spec: &CommandSpec) -> bool {
+    rate_of(spec.name).is_some() && (spec.last_key < 0 || spec.flags.has(table::flag::MOVABLEKEYS))
+}
+
+/// Whether such a command names large values so often that it takes a second more than to look through each twice.
+/// It would be taken for one that never ends, which costs a process.
+pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    const SECOND: u64 = 100_000_000;
+    let (Some(rate), Ok(found)) = (rate_of(spec.name), table::keys(spec, args)) else {
+        return false;
     };
-    found.iter().map(of_key).sum()
+    let mut names: Vec<&[u8]> =
+        found.iter().map(|position| args[position.index as usize]).collect();
+    names.sort_unstable();
+    let repeated = names.chunk_by(|a, b| a == b).filter(|same| same.len() > 2);
+    repeated.map(|same| (same.len() as u64 - 2) * of_key(keys, &rate, same[0])).sum::<u64>()
+        > SECOND
 }
 
 fn string_len(keys: &mut Keys<'_>, key: &[u8]) -> u64 {

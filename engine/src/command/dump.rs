@@ -5,6 +5,7 @@ use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
 use crate::num::int_arg;
 use crate::rdb::{self, kind, payload};
+use crate::value::packed::IntText;
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] =
@@ -29,16 +30,27 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 /// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ count]. The checks are made
 /// in Redis's order, since each has its own error.
+///
+/// With JOIN, which Redis does not have, the payload's beginning is the list at the key, element after element: so a
+/// value comes in that is longer than a command may be.
 fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     const BUSY_KEY: CommandError = CommandError::Text("BUSYKEY Target key name already exists.");
     const NEGATIVE_TTL: CommandError = CommandError::Text("ERR Invalid TTL value, must be >= 0");
     let (key, ttl, payload) = (args[1], args[2], args[3]);
-    let options = Options::parse(&args[4..])?;
+    let options = Options::parse(&args[4..], ctx.keys.level())?;
     if !options.replace && ctx.keys.exists(key) {
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
     let ahead_ms = ctx.keys.clock_ahead_ms();
+    let mut joined = if options.join { pieces(ctx, key)? } else { Vec::new() };
+    let counted = joined.len();
+    let payload = if options.join {
+        joined.extend_from_slice(payload);
+        &joined
+    } else {
+        payload
+    };
     let value = payload::read(payload, ahead_ms, ctx.limits).map_err(payload_error)?;
     if payload[0] == kind::STREAM_LISTPACKS_5 && ctx.keys.level() < 2 {
         return Err(CommandError::Text("ERR Bad data format"));
@@ -55,13 +67,23 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        ctx.keys.space().growth.add_value(&value)?;
+        ctx.keys.space().growth.add_value_for(&value, counted)?;
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);
     }
     ctx.reply.ok();
     Ok(())
+}
+
+/// The elements of a list, one behind the other.
+fn pieces(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Vec<u8>, CommandError> {
+    let mut joined = Vec::new();
+    for piece in ctx.keys.list(key)?.into_iter().flat_map(|list| list.iter()) {
+        joined.extend_from_slice(piece.bytes(&mut IntText::new()));
+    }
+    ctx.keys.charge(joined.len());
+    Ok(joined)
 }
 
 fn payload_error(error: rdb::Error) -> CommandError {
@@ -80,6 +102,7 @@ fn payload_error(error: rdb::Error) -> CommandError {
 
 #[derive(Default)]
 struct Options {
+    join: bool,
     replace: bool,
     absolute: bool,
     idle_s: Option<u32>,
@@ -87,12 +110,14 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
+    fn parse(args: &[&[u8]], level: u16) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut rest = args;
         while let Some((&option, mut after)) = rest.split_first() {
             if is_option(option, "REPLACE") {
                 options.replace = true;
+            } else if is_option(option, "JOIN") && level >= 2 {
+                options.join = true;
             } else if is_option(option, "ABSTTL") {
                 options.absolute = true;
             } else if is_option(option, "IDLETIME")

@@ -168,6 +168,8 @@ pub(crate) struct Registered {
     spec: &'static CommandSpec,
     /// Never changes data; may run on the read path.
     readonly: bool,
+    /// See [`cost::combines`].
+    combines: bool,
 }
 
 impl Registered {
@@ -197,10 +199,15 @@ impl Registered {
 
     /// Runs the command; its reply, be it an error, is written.
     pub(crate) fn run(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) {
-        let result = if self.spec.arity_fits(args.len()) {
-            (self.run)(ctx, args)
-        } else {
+        let result = if !self.spec.arity_fits(args.len()) {
             Err(CommandError::Arity(self.spec.name.to_owned()))
+        } else if self.combines
+            && ctx.keys.level() >= 2
+            && cost::repeats_too_much(&mut ctx.keys, self.spec, args)
+        {
+            Err(CommandError::Text("ERR the same large key is named too often"))
+        } else {
+            (self.run)(ctx, args)
         };
         if let Err(error) = result {
             ctx.blocked = None;
@@ -288,7 +295,12 @@ impl Registry {
     fn add(&mut self, command: &Command) {
         let spec =
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
-        let command = Registered { run: command.run, spec, readonly: is_readonly(spec) };
+        let command = Registered {
+            combines: cost::combines(spec),
+            run: command.run,
+            spec,
+            readonly: is_readonly(spec),
+        };
         let Some(packed) = pack(spec.name.as_bytes()) else { return self.long.push(command) };
         let mut at = place(packed);
         while self.places[at].1.is_some() {

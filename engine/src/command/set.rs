@@ -402,10 +402,20 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
 
 fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut members = members_of(ctx, keys[0])?;
+    // Much smaller sets are taken away together: a pass for each of thousands would take minutes.
+    let mut small = Set::new();
     for key in &keys[1..] {
-        if let Some(set) = ctx.keys.set(key)? {
+        let Some(set) = ctx.keys.set(key)? else { continue };
+        if set.len() < members.len() / 4 {
+            for member in set.iter() {
+                small.add(member.bytes(&mut IntText::new()), ctx.limits);
+            }
+        } else {
             members.retain(|member| !set.contains(member));
         }
+    }
+    if !small.is_empty() {
+        members.retain(|member| !small.contains(member));
     }
     Ok(members)
 }

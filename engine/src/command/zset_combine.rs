@@ -204,10 +204,17 @@ impl<'a> Request<'a> {
 
     fn difference(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
         let mut members = source(ctx, self.sources[0].0)?.members();
+        // As for sets: much smaller ones are taken away together.
+        let mut small = std::collections::BTreeSet::new();
         for (key, _) in &self.sources[1..] {
             let source = source(ctx, key)?;
-            members.retain(|(member, _)| source.score(member).is_none());
+            if source.len() < members.len() / 4 {
+                source.visit(|member, _| _ = small.insert(member.to_vec()));
+            } else {
+                members.retain(|(member, _)| source.score(member).is_none());
+            }
         }
+        members.retain(|(member, _)| !small.contains(member));
         Ok(members)
     }
 }

@@ -83,6 +83,38 @@ impl Engine {
         Ok(())
     }
 
+    /// For a state out of an archive, which may lack the last steps: it owns what the sentinels say, and takes part
+    /// in no move.
+    pub(crate) fn adopt_slots(
+        &mut self,
+        shard: &v1::ShardInfo,
+        rules: &str,
+    ) -> Result<(), MoveError> {
+        let (state, out) = (&mut self.migration, &mut Outcomes::new());
+        if shard.slots_epoch < state.epoch {
+            return Err(MoveError::Stale);
+        }
+        // Its waiters' sessions end anyway.
+        let frozen = state.frozen.take();
+        let import = state.import.take();
+        let begun =
+            frozen.map(|frozen| frozen.of.id).max(import.as_ref().map(|import| import.of.id));
+        state.settled = state.settled.max(shard.slots_epoch).max(begun.unwrap_or(0));
+        if shard.slots_epoch == state.epoch {
+            return Ok(());
+        }
+        let owned = SlotSet::of(&shard.slots);
+        let lost = Selection::new(SlotSet::all().without(&owned), rules)?;
+        (state.owned, state.epoch) = (owned, shard.slots_epoch);
+        self.release(&lost);
+        if let Some(import) =
+            import.filter(|import| import.sealed && import.of.id == shard.slots_epoch)
+        {
+            self.install(import, out);
+        }
+        Ok(())
+    }
+
     fn release(&mut self, lost: &Selection) {
         for (db, slot) in lost.tables(&self.space) {
             let table = self.space.dbs[usize::from(db)].slot(slot).into_iter();

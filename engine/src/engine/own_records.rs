@@ -1,0 +1,133 @@
+//! Records that the shard itself puts into its log: expiry, eviction, the clock, retired workers.
+
+use super::{Engine, Place};
+use crate::config::EncodingLimits;
+use crate::keyspace::Clock;
+use crate::outcome::Outcomes;
+use holdfast_proto::events::EventClasses;
+use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp};
+use holdfast_proto::ids::WorkerId;
+use holdfast_proto::resp::parse_array;
+use smallvec::SmallVec;
+use std::ops::RangeInclusive;
+
+impl Engine {
+    /// Executes a record that the shard's primary made by itself.
+    pub(super) fn apply_own(
+        &mut self,
+        batch: &BatchHeader,
+        index: u32,
+        header: &RecordHeader,
+        body: &[u8],
+        out: &mut Outcomes,
+    ) {
+        match header.op {
+            // Whoever applies an audit takes the digest afterwards, and whoever applies entries heeds what is
+            // set aside.
+            RecordOp::Tick | RecordOp::Audit | RecordOp::SetAside => {}
+            RecordOp::SetClock => {
+                if let Some(ahead_ms) = body.first_chunk::<8>() {
+                    self.space.set_clock(i64::from_le_bytes(*ahead_ms));
+                }
+            }
+            RecordOp::SetLimits => {
+                if let Some(limits) = body.first_chunk() {
+                    self.cfg.limits = EncodingLimits::from_bytes(limits);
+                }
+            }
+            RecordOp::Unblock => {
+                self.unblock(header.slot, WorkerId(header.tag), body, out);
+            }
+            RecordOp::MoveSlots => {
+                let result = self.take_step(body, out);
+                out.steps.push((header.tag, result));
+            }
+            // The next owner may have the keys already, and will tell of their end.
+            RecordOp::Expire | RecordOp::ExpireFields if self.is_frozen(header.slot) => {}
+            RecordOp::Expire | RecordOp::Evict => self.delete_keys(header, body),
+            RecordOp::ExpireFields => self.delete_fields(header, body),
+            RecordOp::RetireWorker => {
+                if let Some((first, last)) = body.split_first_chunk::<8>()
+                    && let Some(last) = last.first_chunk::<8>()
+                {
+                    let [first, last] = [first, last].map(|id| WorkerId(u64::from_le_bytes(*id)));
+                    self.retire(first..=last, out);
+                }
+            }
+            RecordOp::Recover => {
+                // Workers and watching clients may go by answers to what is lost.
+                for worker in self.lanes.workers() {
+                    self.retire(worker..=worker, out);
+                }
+                self.space.change_all_versions();
+            }
+            RecordOp::Command | RecordOp::Exec => {
+                let start = out.buf.len();
+                let place = Place {
+                    db: header.db,
+                    resp3: false,
+                    in_exec: true,
+                    out_of_memory: false,
+                    no_replicas: false,
+                    seed: batch.seed,
+                    index,
+                    position: 0,
+                };
+                if usize::from(place.db) < self.space.dbs.len() {
+                    self.execute_command(place, body, &mut out.buf);
+                }
+                out.buf.truncate(start);
+            }
+        }
+    }
+
+    pub(crate) fn retire(&mut self, workers: RangeInclusive<WorkerId>, out: &mut Outcomes) {
+        if workers.is_empty() {
+            return;
+        }
+        // Who waits has a lane.
+        for worker in self.lanes.workers().range(workers.clone()) {
+            for waiter in self.space.waiters.remove_worker(*worker) {
+                // A proxy that was only cut off still has the client, and asks again under another id;
+                // without an answer it would wait for ever.
+                let end = out.buf.len();
+                out.finish(*worker, waiter.tag, AnswerStatus::SessionExpired, end);
+            }
+        }
+        self.lanes.retire(workers);
+    }
+
+    /// Expire deletes what is due by the batch's time, Evict whatever is named.
+    fn delete_keys(&mut self, header: &RecordHeader, body: &[u8]) {
+        let mut keys = SmallVec::new();
+        if parse_array(body, &mut keys).is_err() || usize::from(header.db) >= self.space.dbs.len() {
+            return;
+        }
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        for key in keys {
+            let mut view = self.space.keys(header.db, clock);
+            // Looking a due key up deletes it.
+            if header.op == RecordOp::Expire {
+                view.exists(key);
+            } else if view.remove(key) {
+                view.notify(EventClasses::EVICTED, "evicted", key);
+                self.space.stats.evicted += 1;
+            }
+        }
+    }
+
+    /// Deletes the named fields of a hash that are due by the batch's time.
+    fn delete_fields(&mut self, header: &RecordHeader, body: &[u8]) {
+        let mut names = SmallVec::new();
+        let valid = parse_array(body, &mut names).is_ok();
+        let Some((key, fields)) = names.split_first().filter(|_| valid) else { return };
+        if usize::from(header.db) < self.space.dbs.len() {
+            let now_ms = self.time_ms;
+            let clock = Clock { now_ms, applied_ms: now_ms, apply: true, script: false };
+            // Nobody used the key.
+            self.space.no_touch = true;
+            self.space.keys(header.db, clock).forget_due(key, fields);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Reads: commands that change nothing and are not in the log.
+
+use super::{Engine, ReadOutcome};
+use crate::command::{self, Ctx};
+use crate::effect::Effect;
+use crate::hash;
+use crate::keyspace::Clock;
+use crate::random::Rng;
+use crate::reply::Reply;
+use holdfast_proto::acl;
+use holdfast_proto::frame::ReadOp;
+use holdfast_proto::resp::parse_array;
+use smallvec::SmallVec;
+
+impl Engine {
+    /// Did the last read have effects?
+    pub fn has_read_effects(&self) -> bool {
+        !self.space.effects.list.is_empty()
+    }
+
+    /// Moves the effects of reads (`keymiss` events, what scripts did) to `out`.
+    pub fn take_read_effects(&mut self, out: &mut Vec<Effect>) {
+        out.append(&mut self.space.effects.list);
+    }
+
+    /// Executes a read-only command, or tells the versions of watched keys, and appends the reply.
+    /// `now_ms` is the greater of [`Engine::time_ms`] and the wall clock.
+    pub fn read(
+        &mut self,
+        now_ms: u64,
+        db: u16,
+        resp3: bool,
+        op: ReadOp,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> ReadOutcome {
+        hash::enter(self.cfg.hash_seed);
+        let mut args = SmallVec::new();
+        if parse_array(body, &mut args).is_err() || args.is_empty() {
+            Reply::new(out, resp3).error("ERR Protocol error: malformed request");
+            return ReadOutcome::Done;
+        }
+        if usize::from(db) >= self.space.dbs.len() {
+            Reply::new(out, resp3).error("ERR DB index is out of range");
+            return ReadOutcome::Done;
+        }
+        match op {
+            ReadOp::Command => self.read_command(now_ms, db, resp3, &args, out),
+            ReadOp::WatchVersions => self.watch_versions(now_ms, db, &args, out),
+            // Messages are handed out by the node; the engine knows no subscribers.
+            ReadOp::Publish | ReadOp::NameSlow => ReadOutcome::NotReadOnly,
+        }
+    }
+
+    fn read_command(
+        &mut self,
+        now_ms: u64,
+        db: u16,
+        resp3: bool,
+        args: &[&[u8]],
+        out: &mut Vec<u8>,
+    ) -> ReadOutcome {
+        let (caller, args) = acl::split_caller(args);
+        self.space.scripting.run_for(caller);
+        let Some(command) = command::lookup(args[0], self.space.level) else {
+            Reply::new(out, resp3).error(&command::unknown(args).to_string());
+            return ReadOutcome::Done;
+        };
+        if !command.is_readonly(args) {
+            return ReadOutcome::NotReadOnly;
+        }
+        self.commands += 1;
+        let clock = Clock {
+            now_ms: now_ms.max(self.time_ms),
+            applied_ms: self.time_ms,
+            apply: false,
+            script: false,
+        };
+        let start = out.len();
+        let mut ctx = Ctx {
+            keys: self.space.keys(db, clock),
+            reply: Reply::new(out, resp3),
+            rng: Rng::new(self.read_rng.next(), 0, 0),
+            limits: &self.cfg.limits,
+            in_exec: false,
+            out_of_memory: false,
+            blocked: None,
+        };
+        command.run(&mut ctx, args);
+        if ctx.keys.saw_due() {
+            out.truncate(start);
+            self.space.effects.list.clear();
+            return ReadOutcome::Expired;
+        }
+        if ctx.blocked.is_some() {
+            // XREAD with BLOCK: only a record can wait.
+            out.truncate(start);
+            return ReadOutcome::NotReadOnly;
+        }
+        ReadOutcome::Done
+    }
+
+    fn watch_versions(
+        &mut self,
+        now_ms: u64,
+        db: u16,
+        keys: &[&[u8]],
+        out: &mut Vec<u8>,
+    ) -> ReadOutcome {
+        let clock = Clock { now_ms, applied_ms: self.time_ms, apply: false, script: false };
+        let start = out.len();
+        for key in keys {
+            // A key that is due must be deleted first: its deletion would change the version.
+            let mut view = self.space.keys(db, clock);
+            view.peek(key);
+            if view.saw_due() {
+                out.truncate(start);
+                return ReadOutcome::Expired;
+            }
+            let (index, version) = self.space.version(db, key);
+            out.extend_from_slice(&index.to_le_bytes());
+            out.extend_from_slice(&version.to_le_bytes());
+        }
+        ReadOutcome::Done
+    }
+}

@@ -1,0 +1,342 @@
+//! Clients' records: their place in their lane, and their commands.
+
+use super::{Engine, NO_REPLICAS, Place};
+use crate::blocking::{BlockRequest, Waiter, WaiterName};
+use crate::command::{self, Ctx};
+use crate::growth::OUT_OF_MEMORY;
+use crate::keyspace::Clock;
+use crate::lane::{Admission, Kept};
+use crate::migration::Gate;
+use crate::outcome::Outcomes;
+use crate::random::Rng;
+use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
+use holdfast_proto::acl;
+use holdfast_proto::frame::{AnswerStatus, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags};
+use holdfast_proto::resp::parse_array;
+use smallvec::SmallVec;
+
+impl Engine {
+    /// Asks the record's lane; `true` if the record is to be executed, otherwise it is answered.
+    pub(super) fn admit(&mut self, header: &RecordHeader, out: &mut Outcomes) -> bool {
+        let RecordHeader { slot, worker, seq, first_unacked, tag, .. } = *header;
+        let start = out.buf.len();
+        if self.gate_of_slot(slot) != Gate::Open {
+            out.finish(worker, tag, AnswerStatus::Moving, start);
+            return false;
+        }
+        let status = match self.lanes.admit(slot, worker, seq, first_unacked) {
+            Admission::Execute => return true,
+            Admission::Kept(reply) => {
+                reply.write(&mut out.buf);
+                AnswerStatus::Reply
+            }
+            Admission::StillBlocked => {
+                self.space.waiters.set_tag(WaiterName { worker, slot, seq }, tag);
+                AnswerStatus::Blocked
+            }
+            Admission::Forgotten => {
+                Reply::new(&mut out.buf, false).error("ERR the reply was already confirmed");
+                AnswerStatus::Reply
+            }
+            Admission::Gap { next } => {
+                out.buf.extend_from_slice(&next.to_le_bytes());
+                AnswerStatus::Gap
+            }
+            // The lane's first write is still to come: it met a frozen slot, or another primary.
+            Admission::SessionExpired
+                if first_unacked == 1
+                    && self.space.level >= 2
+                    && !self.lanes.is_retired(worker) =>
+            {
+                out.buf.extend_from_slice(&first_unacked.to_le_bytes());
+                AnswerStatus::Gap
+            }
+            Admission::SessionExpired => AnswerStatus::SessionExpired,
+        };
+        out.finish(worker, tag, status, start);
+        false
+    }
+
+    /// The body of an admitted record, unless it has to come again because slots move.
+    #[inline]
+    pub(super) fn pass<'a>(
+        &self,
+        header: &RecordHeader,
+        body: &'a [u8],
+        out: &mut Outcomes,
+    ) -> Option<&'a [u8]> {
+        let body = self.migration.pass(header, body);
+        if body.is_none() {
+            out.finish(header.worker, header.tag, AnswerStatus::Moving, out.buf.len());
+        }
+        body
+    }
+
+    /// Puts off an admitted script that has to wait, or what its client sent behind one.
+    pub(super) fn put_off(
+        &mut self,
+        header: &RecordHeader,
+        body: &[u8],
+        out: &mut Outcomes,
+    ) -> bool {
+        if self.overtakes(header, out) {
+            return true;
+        }
+        let puts_off = self.space.scripting.queue.puts_off(header.op, body);
+        if puts_off {
+            answer_busy(header, out);
+        }
+        puts_off
+    }
+
+    /// Would an admitted record be executed before one that its client sent earlier? Then it is put off.
+    #[inline]
+    pub(super) fn overtakes(&self, header: &RecordHeader, out: &mut Outcomes) -> bool {
+        let overtakes = header.after.is_some_and(|after| {
+            let next = self.lanes.next(after.slot, header.worker);
+            !next.is_some_and(|next| after.is_before(next))
+        });
+        if overtakes {
+            answer_busy(header, out);
+        }
+        overtakes
+    }
+
+    /// Executes an admitted record, keeps its reply and answers.
+    pub(super) fn execute(
+        &mut self,
+        place: Place,
+        header: &RecordHeader,
+        body: &[u8],
+        out: &mut Outcomes,
+        position: &mut u32,
+    ) {
+        let RecordHeader { slot, worker, seq, tag, .. } = *header;
+        self.heed_flags(header.flags);
+        // A transaction cannot be put off for the sake of a script: it may have begun with other commands.
+        self.space.scripting.whole =
+            header.op != RecordOp::Command || header.flags & flags::LONG != 0;
+        let mut start = out.buf.len();
+        let request = if header.flags & flags::REFUSED != 0 {
+            let text = std::str::from_utf8(body).ok().filter(|text| !text.is_empty());
+            Reply::new(&mut out.buf, place.resp3).error(text.unwrap_or(OUT_OF_ROOM));
+            None
+        } else if usize::from(place.db) >= self.space.dbs.len() {
+            Reply::new(&mut out.buf, place.resp3).error("ERR DB index is out of range");
+            None
+        } else {
+            match header.op {
+                RecordOp::Command => self.execute_command(place, body, &mut out.buf),
+                RecordOp::Exec => {
+                    self.execute_all(place, body, &mut out.buf, position);
+                    None
+                }
+                RecordOp::Unblock => {
+                    let waited = self.unblock(slot, worker, body, out);
+                    start = out.buf.len();
+                    Reply::new(&mut out.buf, false).flag(waited);
+                    None
+                }
+                _ => {
+                    Reply::new(&mut out.buf, false).error("ERR only a shard may send this record");
+                    None
+                }
+            }
+        };
+        *position += 1;
+        if std::mem::take(&mut self.space.scripting.put_off) {
+            out.buf.truncate(start);
+            out.buf.extend_from_slice(RUNS_LONG);
+            return out.finish(worker, tag, AnswerStatus::Busy, start);
+        }
+        let Some(mut request) = request else {
+            self.lanes.keep(slot, worker, Kept::from_bytes(&out.buf[start..]));
+            return out.finish(worker, tag, AnswerStatus::Reply, start);
+        };
+        out.buf.truncate(start);
+        self.lanes.keep(slot, worker, Kept::Blocked);
+        let command = request.command.take().unwrap_or_else(|| body.into());
+        self.space.waiters.add(Waiter {
+            name: WaiterName { worker, slot, seq },
+            db: place.db,
+            resp3: place.resp3,
+            tag,
+            request,
+            command,
+        });
+        out.finish(worker, tag, AnswerStatus::Blocked, start);
+    }
+
+    /// Runs one command in apply mode; `Some` if it has to wait.
+    pub(super) fn execute_command(
+        &mut self,
+        place: Place,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Option<BlockRequest> {
+        let mut args = SmallVec::new();
+        if parse_array(body, &mut args).is_err() || args.is_empty() {
+            Reply::new(out, place.resp3).error("ERR Protocol error: malformed request");
+            return None;
+        }
+        self.run(place, &args, Reply::new(out, place.resp3))
+    }
+
+    fn run(&mut self, place: Place, args: &[&[u8]], mut reply: Reply<'_>) -> Option<BlockRequest> {
+        let (caller, args) = acl::split_caller(args);
+        self.space.scripting.run_for(caller);
+        let Some(command) = command::lookup(args[0], self.space.level) else {
+            reply.error(&command::unknown(args).to_string());
+            return None;
+        };
+        self.space.scripting.no_replicas = place.no_replicas;
+        // EXEC has looked at all of its commands before it ran the first.
+        let refused = if place.in_exec { None } else { self.refusal(place, args) };
+        if let Some(text) = refused {
+            reply.error(text);
+            return None;
+        }
+        self.commands += 1;
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        let mut ctx = Ctx {
+            keys: self.space.keys(place.db, clock),
+            reply,
+            rng: Rng::new(place.seed, place.index, place.position),
+            limits: &self.cfg.limits,
+            in_exec: place.in_exec,
+            out_of_memory: place.out_of_memory,
+            blocked: None,
+        };
+        command.run(&mut ctx, args);
+        ctx.blocked
+    }
+
+    /// The error for a command that the shard lacks something for.
+    #[inline]
+    fn refusal(&self, place: Place, args: &[&[u8]]) -> Option<&'static str> {
+        if !place.out_of_memory && !place.no_replicas {
+            return None;
+        }
+        let (command, scripting) =
+            (command::lookup(args[0], self.space.level)?, &self.space.scripting);
+        if place.out_of_memory && command.needs_memory(args, scripting) {
+            return Some(OUT_OF_MEMORY);
+        }
+        (place.no_replicas && command.writes(args, scripting)).then_some(NO_REPLICAS)
+    }
+
+    /// MULTI/EXEC: compares the watched versions, then runs every command.
+    fn execute_all(&mut self, place: Place, body: &[u8], out: &mut Vec<u8>, position: &mut u32) {
+        let start = out.len();
+        if self.try_execute_all(place, body, out, position).is_none() {
+            out.truncate(start);
+            Reply::new(out, place.resp3).error("ERR Protocol error: malformed transaction");
+        }
+    }
+
+    /// `None` if the body is malformed (nothing was executed).
+    fn try_execute_all(
+        &mut self,
+        mut place: Place,
+        body: &[u8],
+        out: &mut Vec<u8>,
+        position: &mut u32,
+    ) -> Option<()> {
+        let (exec, start) = (ExecBody::parse(body)?, out.len());
+        let unchanged = exec
+            .watches
+            .iter()
+            .all(|&(index, version)| self.space.version_at(index) == Some(version));
+        let mut reply = Reply::new(out, place.resp3);
+        if !unchanged {
+            reply.null_array();
+            return Some(());
+        }
+        let refusal = |args: &SmallVec<_>| self.refusal(place, acl::split_caller(args).1);
+        if let Some(text) = exec.commands.iter().find_map(refusal) {
+            reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
+            return Some(());
+        }
+        reply.array(exec.commands.len());
+        place.in_exec = true;
+        // Of the replies together. When it is used up the commands go on, and write no values.
+        let mut room = REPLY_BYTES_MAX;
+        for args in &exec.commands {
+            let before = out.len();
+            place.position = *position;
+            *position += 1;
+            match self.selected(args) {
+                None => {
+                    self.run(place, args, Reply::new(out, place.resp3).within(room));
+                }
+                Some(Ok(db)) => {
+                    place.db = db;
+                    Reply::new(out, place.resp3).ok();
+                }
+                Some(Err(error)) => Reply::new(out, place.resp3).error(error),
+            }
+            let too_long = out[before..]
+                .strip_prefix(b"-")
+                .is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));
+            room = if too_long { 0 } else { room.saturating_sub(out.len() - before) };
+        }
+        if room == 0 {
+            out.truncate(start);
+            Reply::new(out, place.resp3).error(TOO_LONG);
+        }
+        Some(())
+    }
+
+    /// SELECT, which only means something inside EXEC: elsewhere the record names the database.
+    fn selected(&self, args: &[&[u8]]) -> Option<Result<u16, &'static str>> {
+        let &[name, db] = args else { return None };
+        if !name.eq_ignore_ascii_case(b"select") {
+            return None;
+        }
+        Some(match crate::num::parse_i64(db) {
+            None => Err("ERR value is not an integer or out of range"),
+            Some(db) => u16::try_from(db)
+                .ok()
+                .filter(|db| usize::from(*db) < self.space.dbs.len())
+                .ok_or("ERR DB index is out of range"),
+        })
+    }
+}
+
+/// The record is to be sent again; its place in the lane stays free for it.
+fn answer_busy(header: &RecordHeader, out: &mut Outcomes) {
+    let end = out.buf.len();
+    out.finish(header.worker, header.tag, AnswerStatus::Busy, end);
+}
+
+/// The parsed body of an Exec record.
+struct ExecBody<'a> {
+    watches: SmallVec<[(u32, u64); 4]>,
+    commands: Vec<SmallVec<[&'a [u8]; 8]>>,
+}
+
+impl<'a> ExecBody<'a> {
+    fn parse(body: &'a [u8]) -> Option<Self> {
+        let (count, mut rest) = body.split_first_chunk::<2>()?;
+        let mut watches = SmallVec::new();
+        for _ in 0..u16::from_le_bytes(*count) {
+            let (index, after) = rest.split_first_chunk::<4>()?;
+            let (version, after) = after.split_first_chunk::<8>()?;
+            watches.push((u32::from_le_bytes(*index), u64::from_le_bytes(*version)));
+            rest = after;
+        }
+        let (count, mut rest) = rest.split_first_chunk::<4>()?;
+        let mut commands = Vec::new();
+        for _ in 0..u32::from_le_bytes(*count) {
+            let mut args = SmallVec::new();
+            let used = parse_array(rest, &mut args).ok()?;
+            if args.is_empty() {
+                return None;
+            }
+            commands.push(args);
+            rest = &rest[used..];
+        }
+        Some(Self { watches, commands })
+    }
+}

@@ -1,0 +1,131 @@
+//! Blocked commands: how they are served, and how they end otherwise.
+
+use super::{Engine, Place};
+use crate::blocking::{BlockKind, Waiter, WaiterName};
+use crate::keyspace::Clock;
+use crate::lane::Kept;
+use crate::outcome::Outcomes;
+use crate::reply::Reply;
+use crate::value::ValueRef;
+use holdfast_proto::frame::{AnswerStatus, UnblockReason};
+use holdfast_proto::ids::WorkerId;
+use holdfast_proto::slot::Slot;
+
+impl Engine {
+    /// Ends the wait of a blocked command and answers it (unless its client is gone); whether it
+    /// waited.
+    pub(super) fn unblock(
+        &mut self,
+        slot: Slot,
+        worker: WorkerId,
+        body: &[u8],
+        out: &mut Outcomes,
+    ) -> bool {
+        let parsed = body.first_chunk::<8>().zip(body.get(8));
+        let Some((seq, reason)) = parsed else {
+            return false;
+        };
+        let seq = u64::from_le_bytes(*seq);
+        let name = WaiterName { worker, slot, seq };
+        let waiter = match self.space.waiters.find(name) {
+            Some(order) if *reason == UnblockReason::Timeout as u8 => {
+                // A time-out proposed too early (by a primary whose clock ran ahead) is void.
+                let request = self.space.waiters.get(order).map(|waiter| &waiter.request);
+                let is_due = |at: Option<u64>| at.is_some_and(|at| at <= self.time_ms);
+                let over = is_due(request.and_then(|request| request.deadline_ms));
+                if !over && is_due(request.and_then(|request| request.look_again_ms)) {
+                    self.space.waiters.look_again(order);
+                }
+                if over { self.space.waiters.remove(order) } else { None }
+            }
+            Some(order) => self.space.waiters.remove(order),
+            None => None,
+        };
+        let waited = waiter.is_some();
+        if *reason == UnblockReason::Gone as u8 {
+            self.lanes.forget_blocked(slot, worker, seq);
+        } else if let Some(waiter) = waiter {
+            let start = out.buf.len();
+            let mut reply = Reply::new(&mut out.buf, waiter.resp3);
+            if *reason == UnblockReason::Error as u8 {
+                reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+            } else {
+                reply.null_array();
+            }
+            self.answer_waiter(&waiter, start, out);
+        }
+        waited
+    }
+
+    /// Runs the commands again that wait for keys changed by this record, until nothing changes.
+    pub(super) fn serve_waiters(
+        &mut self,
+        seed: u64,
+        index: u32,
+        position: &mut u32,
+        out: &mut Outcomes,
+    ) {
+        while let Some(place) = self.space.waiters.take_ready() {
+            for order in self.space.waiters.waiting_for(&place) {
+                let kind = self.kind_of(&place);
+                self.serve(order, kind, seed, index, position, out);
+            }
+        }
+    }
+
+    /// Which waits the key can end now.
+    fn kind_of(&mut self, (db, key): &(u16, Box<[u8]>)) -> Option<BlockKind> {
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        match self.space.keys(*db, clock).peek(key)? {
+            ValueRef::List(_) => Some(BlockKind::List),
+            ValueRef::ZSet(_) => Some(BlockKind::ZSet),
+            ValueRef::Stream(_) => Some(BlockKind::Stream),
+            _ => None,
+        }
+    }
+
+    fn serve(
+        &mut self,
+        order: u64,
+        kind: Option<BlockKind>,
+        seed: u64,
+        index: u32,
+        position: &mut u32,
+        out: &mut Outcomes,
+    ) {
+        let Some(waiter) = self.space.waiters.get(order) else { return };
+        let wanted = waiter.request.kind;
+        if Some(wanted) != kind && wanted != BlockKind::StreamGroup {
+            return;
+        }
+        let waiter = waiter.clone();
+        *position += 1;
+        let place = Place {
+            db: waiter.db,
+            resp3: waiter.resp3,
+            in_exec: false,
+            out_of_memory: false,
+            no_replicas: false,
+            seed,
+            index,
+            position: *position,
+        };
+        let start = out.buf.len();
+        if let Some(request) = self.execute_command(place, &waiter.command, &mut out.buf) {
+            if request.look_again_ms != waiter.request.look_again_ms {
+                self.space.waiters.set_look_again(order, request.look_again_ms);
+            }
+            return out.buf.truncate(start);
+        }
+        self.space.waiters.remove(order);
+        self.answer_waiter(&waiter, start, out);
+    }
+
+    /// Keeps and sends the final reply of a blocked command, which stands from `start` on.
+    pub(crate) fn answer_waiter(&mut self, waiter: &Waiter, start: usize, out: &mut Outcomes) {
+        let WaiterName { worker, slot, seq } = waiter.name;
+        self.lanes.unblocked(slot, worker, seq, Kept::from_bytes(&out.buf[start..]));
+        out.finish(worker, waiter.tag, AnswerStatus::Reply, start);
+    }
+}

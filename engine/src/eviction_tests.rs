@@ -1,0 +1,128 @@
+use super::*;
+
+#[test]
+fn eviction_prefers_what_was_not_used() {
+    let mut client = Client::new();
+    for key in 0..200 {
+        client.run(&format!("SET key{key} x"));
+    }
+    client.run("SET volatile x EX 1000000");
+    client.time_ms += 100_000;
+    for key in 100..200 {
+        client.run(&format!("GET key{key}"));
+    }
+    let now_ms = client.time_ms;
+    let choose = |client: &mut Client, policy, bytes, count| {
+        client.engine.set_eviction(EvictionConfig { policy, ..EvictionConfig::default() });
+        let mut victims = Vec::new();
+        let freed = client.engine.choose_victims(now_ms, bytes, count, &mut victims);
+        (freed, victims)
+    };
+    let (freed, victims) = choose(&mut client, EvictPolicy::AllKeysLru, usize::MAX, 80);
+    let used = |victim: &&Victim| {
+        let text = std::str::from_utf8(&victim.key).unwrap();
+        text.strip_prefix("key").is_some_and(|number| number.parse::<u32>().unwrap() >= 100)
+    };
+    let wrong = victims.iter().filter(used).count();
+    assert!(victims.len() == 80 && wrong < 8, "{wrong} of {}", victims.len());
+    assert!(freed >= 80 * 32);
+    let distinct: std::collections::BTreeSet<_> = victims.iter().collect();
+    assert_eq!(distinct.len(), victims.len());
+    let (_, all) = choose(&mut client, EvictPolicy::AllKeysRandom, usize::MAX, 1000);
+    assert!(all.len() > 150, "{} of 201 keys", all.len());
+    let (freed, few) = choose(&mut client, EvictPolicy::AllKeysRandom, 100, 1000);
+    assert!(freed >= 100 && few.len() < 5);
+    for policy in [EvictPolicy::VolatileLru, EvictPolicy::VolatileTtl, EvictPolicy::VolatileLfu] {
+        let (_, victims) = choose(&mut client, policy, 1, 1);
+        assert_eq!(victims[0].key, b"volatile");
+    }
+    client.own(RecordOp::Evict, 0, &encode("volatile nothing"));
+    assert_eq!(client.engine.stats().evicted_keys, 1);
+    assert_eq!(choose(&mut client, EvictPolicy::VolatileTtl, 1, 1), (0, Vec::new()));
+    assert_eq!(choose(&mut client, EvictPolicy::NoEviction, 1, 1), (0, Vec::new()));
+}
+
+#[test]
+fn frequencies_and_idle_times_are_shown_by_the_policy() {
+    let mut client = Client::new();
+    client.run("SET key x");
+    client.time_ms += 50_000;
+    assert_eq!(client.run("OBJECT IDLETIME key"), ":50\r\n");
+    assert!(client.run("OBJECT FREQ key").starts_with("-ERR An LFU maxmemory policy is not"));
+    let policy = EvictPolicy::VolatileLfu;
+    client.engine.set_eviction(EvictionConfig { policy, ..EvictionConfig::default() });
+    assert_eq!(client.run("OBJECT FREQ key"), ":5\r\n");
+    assert!(client.run("OBJECT IDLETIME key").starts_with("-ERR An LFU maxmemory policy is sel"));
+    for _ in 0..300 {
+        client.run("GET key");
+    }
+    let frequency: u32 = client.run("OBJECT FREQ key")[1..].trim().parse().unwrap();
+    assert!((8..20).contains(&frequency), "{frequency}");
+    client.run("SET key another-value-of-another-length-that-moves-the-entry");
+    assert_eq!(client.run("OBJECT FREQ key"), format!(":{frequency}\r\n"));
+    // Nor is it forgotten when another encoding takes the entry's place.
+    client.run("SET key 1");
+    client.run("INCRBYFLOAT key 0.5");
+    client.run("APPEND key x");
+    let kept: u32 = client.run("OBJECT FREQ key")[1..].trim().parse().unwrap();
+    assert!((frequency..frequency + 3).contains(&kept), "{kept}");
+}
+
+#[test]
+fn without_memory_commands_that_need_some_are_refused() {
+    let mut client = Client::new();
+    client.run("SET key x");
+    client.flags = flags::OUT_OF_MEMORY;
+    let error = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
+    assert_eq!(client.run("SET other x"), error);
+    assert_eq!(client.run("LPUSH list x"), error);
+    assert_eq!(client.run("DEL key"), ":1\r\n");
+    assert_eq!(client.engine.key_count(0), 0);
+}
+
+#[test]
+fn a_transaction_without_memory_is_refused_for_a_script_that_declares_itself() {
+    let mut client = Client::new();
+    client.flags = flags::OUT_OF_MEMORY;
+    let aborted = "-EXECABORT Transaction discarded because of: OOM command not allowed when used \
+                   memory > 'maxmemory'.\r\n";
+    let mut exec = |commands: &[&str]| client.exec(&[], commands).remove(0).2;
+    assert_eq!(exec(&["DEL x", "EVAL #!lua\nreturn(1) 0"]), aborted);
+    let allowed = "EVAL #!lua\tflags=allow-oom\nreturn(redis.call('INCR','x')) 0";
+    assert_eq!(exec(&[allowed]), "*1\r\n:1\r\n");
+    // One without flags is judged by its commands, of which none had written before.
+    let reply = exec(&["DEL x", "EVAL return(redis.call('INCR','x')) 0"]);
+    assert!(reply.starts_with("*2\r\n:1\r\n-OOM command not allowed when used memory"), "{reply}");
+    let reply = exec(&["EVAL redis.call('DEL','y')return(redis.call('INCR','x')) 0"]);
+    assert_eq!(reply, "*1\r\n:1\r\n");
+}
+
+#[test]
+fn looking_a_key_up_is_a_use_unless_the_client_says_otherwise() {
+    let mut client = Client::new();
+    let mut idle_after = |flags: u8, command: &str| {
+        client.flags = 0;
+        client.run("SET key x");
+        client.time_ms += 100_000;
+        client.flags = flags;
+        client.run(command);
+        client.flags = 0;
+        client.run("OBJECT IDLETIME key")
+    };
+    assert_eq!(idle_after(0, "GET key"), ":0\r\n");
+    assert_eq!(idle_after(0, "EXISTS key"), ":100\r\n");
+    assert_eq!(idle_after(0, "TOUCH key"), ":0\r\n");
+    for command in ["GET key", "APPEND key x", "EVAL return(redis.call('GET','key')) 0"] {
+        assert_eq!(idle_after(flags::NO_TOUCH, command), ":100\r\n", "{command}");
+    }
+    assert_eq!(idle_after(flags::NO_TOUCH, "TOUCH key"), ":0\r\n");
+    // A read has the flags of its own frame, and the next record its own.
+    client.time_ms += 100_000;
+    let mut out = Vec::new();
+    client.engine.heed_flags(flags::NO_TOUCH);
+    let (time_ms, body) = (client.time_ms, encode("GET key"));
+    client.engine.read(time_ms, 0, false, ReadOp::Command, &body, &mut out);
+    assert_eq!(client.run("OBJECT IDLETIME key"), ":100\r\n");
+    client.run("GET key");
+    assert_eq!(client.run("OBJECT IDLETIME key"), ":0\r\n");
+}

@@ -1,0 +1,127 @@
+use super::*;
+
+#[test]
+fn the_first_to_wait_is_served_first() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP a b 0"), blocked(1));
+    assert_eq!(client.all("BLPOP b 0"), blocked(2));
+    client.restart();
+    assert_eq!(
+        client.all("RPUSH b 1 2 3"),
+        [
+            reply(3, ":3\r\n"),
+            reply(1, "*2\r\n$1\r\nb\r\n$1\r\n1\r\n"),
+            reply(2, "*2\r\n$1\r\nb\r\n$1\r\n2\r\n"),
+        ]
+    );
+    assert_eq!(client.run("LRANGE b 0 -1"), "*1\r\n$1\r\n3\r\n");
+    assert_eq!(client.engine.stats().blocked_commands, 0);
+}
+
+#[test]
+fn a_served_move_serves_the_next() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLMOVE a b LEFT RIGHT 0"), blocked(1));
+    assert_eq!(client.all("BRPOP b 0"), blocked(2));
+    assert_eq!(
+        client.all("LPUSH a x"),
+        [reply(3, ":1\r\n"), reply(1, "$1\r\nx\r\n"), reply(2, "*2\r\n$1\r\nb\r\n$1\r\nx\r\n"),]
+    );
+    assert_eq!(client.run("DBSIZE"), ":0\r\n");
+}
+
+#[test]
+fn a_transaction_wakes_after_its_end() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0"), blocked(1));
+    // What was pushed is gone again when the transaction ends.
+    let answers = client.exec(&[], &["LPUSH k x", "DEL k"]);
+    assert_eq!(answers, [reply(2, "*2\r\n:1\r\n:1\r\n")]);
+    let answers = client.exec(&[], &["LPUSH k x", "LPUSH k y"]);
+    assert_eq!(answers[1], reply(1, "*2\r\n$1\r\nk\r\n$1\r\ny\r\n"));
+    assert_eq!(client.exec(&[], &["BLPOP none 0"])[0].2, "*1\r\n*-1\r\n");
+}
+
+#[test]
+fn a_key_of_another_type_wakes_nobody() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BZPOPMIN k 0"), blocked(1));
+    assert_eq!(client.run("RPUSH k x"), ":1\r\n");
+    assert_eq!(client.run("DEL k"), ":1\r\n");
+    assert_eq!(client.all("ZADD k 1 m")[1].0, 1);
+}
+
+#[test]
+fn a_resent_wait_goes_on_under_its_new_tag() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0"), blocked(1));
+    let header = RecordHeader { tag: 77, ..client.header(RecordOp::Command, 1) };
+    assert_eq!(client.send(header, &encode("BLPOP k 0")), blocked(77));
+    assert_eq!(client.all("LPUSH k x")[1].0, 77);
+    // The final answer is kept until the worker says that it has it, whatever it confirmed.
+    let resent = RecordHeader { first_unacked: 2, ..header };
+    let text = "*2\r\n$1\r\nk\r\n$1\r\nx\r\n";
+    assert_eq!(client.send(resent, &encode("BLPOP k 0")), [reply(77, text)]);
+    client.unblock(1, UnblockReason::Gone);
+    assert!(client.send(resent, &encode("BLPOP k 0"))[0].2.starts_with("-ERR"));
+}
+
+#[test]
+fn waits_end_by_time_out() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0.5"), blocked(1));
+    let deadline = client.engine.next_unblock_at().unwrap();
+    assert_eq!(deadline, client.time_ms + 500);
+    let mut due = Vec::new();
+    client.engine.due_unblocks(deadline - 1, 10, &mut due);
+    assert_eq!(due, []);
+    assert_eq!(client.unblock(1, UnblockReason::Timeout), [], "too early");
+    client.engine.due_unblocks(deadline, 10, &mut due);
+    assert_eq!(due, [(WorkerId(1), Slot::default(), 1)]);
+    client.time_ms = deadline;
+    assert_eq!(client.unblock(1, UnblockReason::Timeout), [reply(1, "*-1\r\n")]);
+    assert_eq!(client.run("LPUSH k x"), ":1\r\n");
+    assert_eq!(client.engine.next_unblock_at(), None);
+}
+
+#[test]
+fn waits_end_for_clients_that_left() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0"), blocked(1));
+    assert_eq!(client.all("BLPOP k 0"), blocked(2));
+    assert_eq!(client.unblock(1, UnblockReason::Gone), []);
+    let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+    assert_eq!(client.unblock(2, UnblockReason::Error), [reply(2, error)]);
+    assert_eq!(client.engine.stats().blocked_commands, 0);
+}
+
+#[test]
+fn a_wait_that_is_ended_by_order_ends_before_its_time() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0"), blocked(1));
+    assert_eq!(client.all("BLPOP k 100"), blocked(2));
+    assert_eq!(client.unblock(1, UnblockReason::Released), [reply(1, "*-1\r\n")]);
+    assert_eq!(client.unblock(2, UnblockReason::Released), [reply(2, "*-1\r\n")]);
+    assert_eq!(client.run("LPUSH k x"), ":1\r\n");
+}
+
+/// Whether a string is changed in place depends on how it is stored, which a checkpoint changes.
+#[test]
+fn how_a_string_is_stored_does_not_decide_who_is_served_first() {
+    for (make, change) in [("APPEND k x", "SET k world1"), ("INCRBYFLOAT k 10", "INCR k")] {
+        let outcome = |restart: bool| {
+            let mut client = Client::new();
+            client.all("BLMOVE k j LEFT LEFT 0");
+            client.all("BLPOP j 0");
+            let start = if make.starts_with("APPEND") { "SET k hello" } else { "SET k 1" };
+            client.run(start);
+            client.run(make);
+            if restart {
+                client.restart();
+            }
+            let answers = client.exec(&[], &[change, "RPUSH j a", "DEL k", "RPUSH k b"]);
+            (answers, client.engine.digest())
+        };
+        assert_eq!(outcome(false), outcome(true), "{make}, {change}");
+    }
+}
