@@ -69,9 +69,20 @@ impl ShardArchive<'_> {
         &self,
         backup: Option<&Manifest>,
         parts: &[Part],
-        mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+        stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
     ) -> anyhow::Result<Replay> {
-        let mut replay = Replay::new(match backup {
+        self.replay(self.begin(backup, parts)?, parts, stop)
+    }
+
+    /// Applies all of `parts`, also moves of slots.
+    pub fn latest(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
+        let mut replay = self.begin(backup, parts)?;
+        replay.alone = true;
+        self.replay(replay, parts, |_, _, _| false)
+    }
+
+    fn begin(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
+        Ok(Replay::new(match backup {
             Some(backup) => {
                 self.check_history(backup, parts)?;
                 self.load(backup)?
@@ -80,7 +91,15 @@ impl ShardArchive<'_> {
                 let Heading { databases, hash_seed, .. } = self.heading(parts)?;
                 Engine::new(EngineConfig { databases, hash_seed, ..EngineConfig::default() })
             }
-        });
+        }))
+    }
+
+    fn replay(
+        &self,
+        mut replay: Replay,
+        parts: &[Part],
+        mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+    ) -> anyhow::Result<Replay> {
         // These are read twice: what an entry says about earlier ones must be known when they are applied.
         let telling: Vec<Part> =
             parts.iter().filter(|part| part.piece.sets_aside).copied().collect();

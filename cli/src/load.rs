@@ -17,8 +17,9 @@ const CONNECTIONS: usize = 4;
 /// What one connection sends before it reads the answers.
 const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_KEYS: usize = 1000;
-/// Redis's limit of a single argument.
-const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// A longer value goes in pieces; a command could not have more than 512 MiB.
+const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
+const PIECE_BYTES: usize = 8 * 1024 * 1024;
 /// A cluster that does not serve for so long is given up.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// A proxy holds requests for up to 10 s while a shard has no primary. Once so much has passed since a connection
@@ -129,6 +130,8 @@ struct Batch {
     database: u32,
     keys: Vec<Key>,
     bytes: usize,
+    /// Its key goes in pieces, and some may be there.
+    begun: bool,
 }
 
 /// Takes keys, on a thread for blocking work.
@@ -163,7 +166,8 @@ impl Loader {
         let value = key.dump();
         let name = key.name().to_vec();
         if value.len() > VALUE_BYTES_MAX {
-            bail!("key {:?} is too large to be sent ({} bytes)", lossy(&name), value.len());
+            // It is a batch of its own.
+            self.send()?;
         }
         self.batch.bytes += name.len() + value.len();
         self.batch.keys.push(Key { name, expires_ms: key.expires_ms.unwrap_or_default(), value });
@@ -216,6 +220,12 @@ enum Trouble {
     Lasting(anyhow::Error),
 }
 
+impl Trouble {
+    fn of(reply: &[u8], error: anyhow::Error) -> Self {
+        if passes(reply) { Self::Passing(error) } else { Self::Lasting(error) }
+    }
+}
+
 async fn work(
     target: Arc<Target>,
     existing: Existing,
@@ -223,10 +233,10 @@ async fn work(
     mut batches: mpsc::Receiver<Batch>,
 ) -> anyhow::Result<Option<Instant>> {
     let (mut connection, mut cut) = (None, None);
-    while let Some(batch) = batches.recv().await {
+    while let Some(mut batch) = batches.recv().await {
         let begun = Instant::now();
         loop {
-            match store(&target, existing, number, &mut connection, &batch).await {
+            match store(&target, existing, number, &mut connection, &mut batch).await {
                 Ok(()) => break,
                 Err(Trouble::Lasting(error)) => return Err(error),
                 Err(Trouble::Passing(error)) if begun.elapsed() >= OUTAGE_MAX => {
@@ -249,7 +259,7 @@ async fn store(
     existing: Existing,
     number: usize,
     kept: &mut Option<(Connection, u32)>,
-    batch: &Batch,
+    batch: &mut Batch,
 ) -> Result<(), Trouble> {
     let (connection, database) = match kept {
         Some(kept) => kept,
@@ -258,6 +268,10 @@ async fn store(
             kept.insert((connection, u32::MAX))
         }
     };
+    if batch.keys[0].value.len() > VALUE_BYTES_MAX {
+        *database = batch.database;
+        return store_in_pieces(connection, existing, batch).await;
+    }
     let select = *database != batch.database;
     if select {
         connection.push(&["SELECT", &batch.database.to_string()]);
@@ -279,16 +293,57 @@ async fn store(
                     Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
                     None => anyhow!("database {}: {}", batch.database, lossy(&text)),
                 };
-                stored = stored.and(Err(if passes(&text) {
-                    Trouble::Passing(error)
-                } else {
-                    Trouble::Lasting(error)
-                }));
+                stored = stored.and(Err(Trouble::of(&text, error)));
             }
             _ => continue,
         }
     }
     stored
+}
+
+/// The pieces gather as a list under the key's own name, where `RESTORE … JOIN` finds them. The payload's checksum
+/// says whether each came once.
+async fn store_in_pieces(
+    connection: &mut Connection,
+    existing: Existing,
+    batch: &mut Batch,
+) -> Result<(), Trouble> {
+    let Key { name, expires_ms, value } = &batch.keys[0];
+    ask(connection, name, &[b"SELECT", batch.database.to_string().as_bytes()]).await?;
+    if existing == Existing::Stay
+        && !batch.begun
+        && ask(connection, name, &[b"EXISTS", name]).await? == Value::Integer(1)
+    {
+        return Ok(());
+    }
+    batch.begun = true;
+    ask(connection, name, &[b"DEL", name]).await?;
+    let joined = async {
+        for piece in value.chunks(PIECE_BYTES) {
+            ask(connection, name, &[b"RPUSH", name, piece]).await?;
+        }
+        let expires = expires_ms.to_string();
+        ask(
+            connection,
+            name,
+            &[b"RESTORE", name, expires.as_bytes(), b"", b"ABSTTL", b"REPLACE", b"JOIN"],
+        )
+        .await
+    };
+    let joined = joined.await;
+    if let Err(Trouble::Lasting(_)) = joined {
+        ask(connection, name, &[b"DEL", name]).await?;
+    }
+    joined.map(drop)
+}
+
+async fn ask(connection: &mut Connection, key: &[u8], words: &[&[u8]]) -> Result<Value, Trouble> {
+    match connection.call(words).await.map_err(|error| Trouble::Passing(error.into()))? {
+        Value::Error(text) => {
+            Err(Trouble::of(&text, anyhow!("key {:?}: {}", lossy(key), lossy(&text))))
+        }
+        reply => Ok(reply),
+    }
 }
 
 fn lossy(bytes: &[u8]) -> String {

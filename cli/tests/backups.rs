@@ -263,6 +263,49 @@ async fn the_only_copy_of_a_shard_comes_back_by_itself() {
 }
 
 #[tokio::test]
+async fn only_copies_come_back_although_slots_have_moved_since_their_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(2, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=0"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    // Slots 3300, 7365 and 15495.
+    call(&mut client, &["MSET", "b", "moves", "c", "stays", "a", "stays"]).await;
+    let backup = json(&cluster.folder, &["backup", "create"]).await;
+    json_or_nothing(&cluster.folder, &["shard", "move", "3300-3300", "--to", "2"]).await;
+    crate::losses::lose_disks(&cluster, &["node-1".to_owned()]);
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while client.call(&["MSET", "{a}1", "", "{b}1", "", "{c}1", ""]).await.unwrap().is_error() {
+        assert!(Instant::now() < deadline, "{:?}", cluster.access().events_after(0).await);
+    }
+    json(&cluster.folder, &["restore", backup["id"].as_str().unwrap(), "--only", "b"]).await;
+    assert_eq!(call(&mut client, &["EXISTS", "a", "b", "c"]).await.as_integer(), Some(3));
+    assert_eq!(
+        call(&mut client, &["DBSIZE"]).await.as_integer(),
+        Some(6),
+        "no shard has another's key"
+    );
+}
+
+/// The first is due at once; `sentinel/src/core/metadata/backups.rs` tests the weeks.
+#[tokio::test]
+async fn a_node_drills_a_backup_unasked() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    archived(&cluster, "key").await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let events = cluster.access().events_after(0).await.unwrap();
+        if events.iter().any(|event| event.kind == "backup-verified") {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{events:?}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test]
 async fn what_cannot_be_restored_whole_is_not_restored() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(2, 1)).await.unwrap();

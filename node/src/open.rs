@@ -10,7 +10,7 @@ use crate::identity::DataDir;
 use crate::loads::{Advice, Loads};
 use crate::mailbox::Mailbox;
 use crate::mark::Life;
-use crate::messages::{GroupParts, ShardHandle};
+use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, Restored};
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
@@ -56,7 +56,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     ) -> anyhow::Result<Engine>;
 
     /// Makes a checkpoint of what the store of backups has of a shard.
-    fn restore(&self, _cluster_id: &str, _shard: &v1::ShardInfo) -> anyhow::Result<Restored> {
+    fn restore(&self, _cluster_id: &[u8; 16], _what: &Opening) -> anyhow::Result<Restored> {
         anyhow::bail!("there is no store of backups")
     }
 
@@ -117,8 +117,15 @@ impl ReplicaDisk for DataDisk {
         }
     }
 
-    fn restore(&self, cluster_id: &str, shard: &v1::ShardInfo) -> anyhow::Result<Restored> {
-        restore::run(self.backups.config()?, cluster_id, shard, &self.folder(ShardId(shard.id)))
+    fn restore(&self, cluster_id: &[u8; 16], what: &Opening) -> anyhow::Result<Restored> {
+        let empty = engine_config(cluster_id, what.shard(), &what.spec);
+        restore::run(
+            self.backups.config()?,
+            &to_hex(cluster_id),
+            what,
+            empty,
+            &self.folder(what.shard()),
+        )
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
@@ -237,8 +244,17 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
         None if !matches!(disk.decide(shard, raft_id, None), Decision::Fresh) => return Ok(()),
         None => {}
     }
-    let Restored { index, term, last_term } =
-        disk.restore(&to_hex(&node.cluster_id), &what.info)?;
+    let Restored { index, term, last_term, lacks } = disk.restore(&node.cluster_id, what)?;
+    if let Some(why) = lacks {
+        let text = format!(
+            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has"
+        );
+        node.consensus.send(ToConsensus::Tell(HostEvent::Report {
+            shard,
+            kind: "shard-lacks-keys",
+            text,
+        }));
+    }
     tracing::warn!(%shard, %index, "the shard goes on from its backups");
     let mut state = StoredState::founding(raft_id, &[raft_id]);
     (state.checkpoint.index, state.checkpoint.term) = (index, term);

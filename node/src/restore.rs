@@ -1,10 +1,15 @@
 //! A shard whose only copy is gone for good comes back from the store: its last backup, and the log after that.
 
 use crate::checkpoint_files::Writer;
-use anyhow::{Context, ensure};
+use crate::core::hosting::Opening;
+use anyhow::ensure;
 use holdfast_backup::StoreConfig;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
+use holdfast_engine::replay::Replay;
+use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, Term};
+use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::placement;
 use holdfast_proto::v1;
 use std::io::Read as _;
 use std::path::Path;
@@ -17,34 +22,44 @@ pub(crate) struct Restored {
     pub(crate) term: Term,
     /// The greatest in the archive, which may lie behind a gap.
     pub(crate) last_term: Term,
+    /// Why more may be missing than the last writes.
+    pub(crate) lacks: Option<&'static str>,
 }
 
 /// Writes the latest state that the store has of a shard into `folder`. Blocks, within a runtime.
 pub(crate) fn run(
     config: &StoreConfig,
     cluster_id: &str,
-    shard: &v1::ShardInfo,
+    what: &Opening,
+    empty: EngineConfig,
     folder: &Path,
 ) -> anyhow::Result<Restored> {
-    let vault = Vault::new(config)?;
+    let (vault, shard) = (Vault::new(config)?, &what.info);
     let backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
     let backup = backups.iter().rfind(|backup| backup.part(shard.id).is_some());
     let part = backup.and_then(|backup| backup.part(shard.id));
-    let slots: Vec<_> = shard.slots.iter().map(|range| (range.first, range.last)).collect();
-    ensure!(
-        part.is_none_or(|part| part.slots == slots),
-        "its slots have moved since its last backup"
-    );
     let log = vault.runtime.block_on(vault.store.log(cluster_id, shard.id))?;
     let chain = log.after_checkpoint(part);
     let end = chain.last().map(|last| (last.last, last.piece.term));
-    let (index, term) = end
-        .or_else(|| part.map(|part| (part.index, part.term.max(1))))
-        .context("there is no backup of it")?;
-    let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
-    let replay = archive.rebuild(backup, &chain, |_, _, _| false)?;
-    let is_current = replay.engine().slots_epoch() == shard.slots_epoch;
-    ensure!(is_current, "its slots have moved since its log was archived");
+    let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
+    let mut replay = if end.is_some() {
+        ShardArchive { objects: &vault, cluster_id, shard: shard.id }.latest(backup, &chain)?
+    } else {
+        // An empty store may be a folder that is not mounted yet.
+        ensure!(
+            !backups.is_empty() || !is_archived(&what.spec),
+            "the store has nothing of it. To go on without its keys: `holdfast parameters set backup-log-interval=0`"
+        );
+        Replay::new(Engine::new(empty))
+    };
+    let lacks = match end {
+        None => Some("the store has nothing of it: it goes on empty"),
+        _ if replay.engine().slots_epoch() == shard.slots_epoch => None,
+        _ => Some("slots have moved since it was archived: keys that came with them are missing"),
+    };
+    let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
+    replay.adopt_slots(shard, rules)?;
+    let (index, term) = end.unwrap_or((1, 1));
     let (mut state, mut writer) = (replay.into_file(), Writer::create(folder, "restored")?);
     let mut slice = vec![0; SLICE_BYTES];
     while let len @ 1.. = state.read(&mut slice)? {
@@ -52,5 +67,12 @@ pub(crate) fn run(
     }
     writer.finish(LogIndex(index))?;
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
-    Ok(Restored { index: LogIndex(index), term: Term(term), last_term: Term(last_term) })
+    Ok(Restored { index: LogIndex(index), term: Term(term), last_term: Term(last_term), lacks })
+}
+
+fn is_archived(spec: &v1::ClusterSpec) -> bool {
+    let mut settings = ClusterSettings::default();
+    // The executors say what is not understood.
+    let _ = settings.take(spec);
+    settings.backup_log_interval > 0
 }

@@ -87,7 +87,9 @@ pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard
     let is_gone = |replica: &v1::ReplicaInfo| {
         node(replica.node()).is_none_or(|node| node.heartbeat_addr.is_empty())
     };
-    if places(shard).count() != 1 || !shard.replicas.iter().all(is_gone) {
+    // Builds of the first level would reject the order, and their metadata would differ.
+    if view.topology.level < 2 || places(shard).count() != 1 || !shard.replicas.iter().all(is_gone)
+    {
         return None;
     }
     let heir = node(sites::choose(view, shard, None).ok()?).filter(|node| node.stores_backups)?;

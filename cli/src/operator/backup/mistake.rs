@@ -146,32 +146,8 @@ fn visit(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operator::backup::record::tests::{body, record};
     use holdfast_backup::ShardPart;
-    use holdfast_proto::frame::{RecordHeader, RecordOp};
-    use holdfast_proto::resp::encode;
-    use holdfast_proto::slot::Slot;
-
-    fn body(command: &str) -> Vec<u8> {
-        let (mut body, words) = (Vec::new(), command.split(' ').map(str::as_bytes));
-        encode::command(&mut body, words.collect::<Vec<_>>().into_iter());
-        body
-    }
-
-    fn record(worker: u64, number: u32, body: &[u8]) -> Record<'_> {
-        let header = RecordHeader {
-            op: RecordOp::Command,
-            flags: 0,
-            db: 0,
-            slot: Slot::default(),
-            worker: WorkerId(worker),
-            seq: 1,
-            first_unacked: 1,
-            after: None,
-            tag: 0,
-            body_len: body.len() as u32,
-        };
-        Record { number, header, body }
-    }
 
     /// Record 1 of entry 70 of shard 2, and entries from 1 on of shard 1: moment, worker, command.
     fn mistake(command: &str, others: &[(u64, u64, &str)]) -> Mistake {

@@ -91,32 +91,38 @@ impl Command {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use holdfast_proto::frame::RecordHeader;
     use holdfast_proto::resp::encode;
     use holdfast_proto::slot::Slot;
 
-    fn body(command: &str) -> Vec<u8> {
+    pub(crate) fn body(command: &str) -> Vec<u8> {
         let (mut body, words) = (Vec::new(), command.split(' ').map(str::as_bytes));
         encode::command(&mut body, words.collect::<Vec<_>>().into_iter());
         body
     }
 
-    fn commands(op: RecordOp, worker: WorkerId, body: &[u8]) -> Vec<Command> {
+    pub(crate) fn record(worker: u64, number: u32, body: &[u8]) -> Record<'_> {
         let header = RecordHeader {
-            op,
+            op: RecordOp::Command,
             flags: 0,
             db: 0,
             slot: Slot::default(),
-            worker,
+            worker: WorkerId(worker),
             seq: 1,
             first_unacked: 1,
             after: None,
             tag: 0,
             body_len: body.len() as u32,
         };
-        Command::of(&Record { number: 0, header, body })
+        Record { number, header, body }
+    }
+
+    fn commands(op: RecordOp, worker: WorkerId, body: &[u8]) -> Vec<Command> {
+        let mut record = record(worker.0, 0, body);
+        record.header.op = op;
+        Command::of(&record)
     }
 
     #[test]
