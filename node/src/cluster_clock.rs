@@ -7,7 +7,10 @@ use crate::lock::lock;
 use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+/// An entry's time goes ahead of its primary's clock by no more than this for the sake of a cause on another shard.
+pub(crate) const CAUSE_AHEAD_MAX_MS: u64 = 40;
 
 /// One per process.
 #[derive(Default)]
@@ -16,6 +19,8 @@ pub(crate) struct ClusterClock {
     said: Mutex<Clocks<u64>>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
+    /// See [`Self::cause_ms`]. Only the links' thread writes it.
+    cause_ms: AtomicU64,
 }
 
 impl ClusterClock {
@@ -38,6 +43,19 @@ impl ClusterClock {
             0 => clock::wall_us(),
             distance => (clock::monotonic().as_micros() as i64 + distance) as u64,
         }
+    }
+
+    /// A proxy has seen the state of this moment, on whatever shard.
+    pub(crate) fn note_cause(&self, unix_ms: u64) {
+        let believable = self.unix_us() / 1000 + CAUSE_AHEAD_MAX_MS;
+        // The one before is beyond belief too when the clock was set back since.
+        let latest = [unix_ms, self.cause_ms()].into_iter().filter(|ms| *ms <= believable).max();
+        self.cause_ms.store(latest.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// The latest moment of anything that may have caused the writes which came so far.
+    pub(crate) fn cause_ms(&self) -> u64 {
+        self.cause_ms.load(Ordering::Relaxed)
     }
 
     /// How far this machine's clock is ahead of the cluster's, ms.

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// A request is well under 200 bytes.
 const REQUEST_LEN_MAX: usize = 4096;
 /// How often this thread looks whether its own timers run late.
-const SELF_CHECK_PERIOD: Duration = Duration::from_millis(50);
+const SELF_CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// Later than this the process is starved: three heartbeat intervals.
 const LATE: Duration = Duration::from_millis(300);
 /// For how long a late timer counts.

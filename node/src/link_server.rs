@@ -239,6 +239,10 @@ impl<'a> Reader<'a> {
                     }
                 }
                 RequestRef::Ping { nonce } => self.pongs.push(nonce),
+                RequestRef::After { unix_ms } => {
+                    self.link.want_moments();
+                    self.node.clock.note_cause(unix_ms);
+                }
                 RequestRef::Register { number, entries } => {
                     // Ahead of every message that counts what is registered here. (It leaves after
                     // this turn, when that is done.)

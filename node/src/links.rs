@@ -8,7 +8,7 @@ use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
-use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, Response};
+use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, Response, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -55,6 +55,7 @@ pub(crate) struct Link {
     /// Bytes in `out`, to be read without the lock.
     backlog: AtomicUsize,
     closed: AtomicBool,
+    wants_moments: AtomicBool,
     changed: Notify,
 }
 
@@ -66,6 +67,7 @@ impl Link {
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+            wants_moments: AtomicBool::new(false),
             changed: Notify::new(),
         })
     }
@@ -108,6 +110,11 @@ impl Link {
         } else if was_empty {
             self.changed.notify_one();
         }
+    }
+
+    /// Its worker is told [`Response::Moment`]s from now on.
+    pub(crate) fn want_moments(&self) {
+        self.wants_moments.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -228,8 +235,17 @@ pub(crate) struct Replies {
     /// The workers' links as of `version`, and the frames for each. A node has one link per proxy
     /// worker, a few dozen at most, and neighbours in a batch mostly share a worker: a scan from
     /// the last hit is quicker than a map.
-    outputs: Vec<(Arc<Link>, Vec<u8>)>,
+    outputs: Vec<Gathered>,
     last: usize,
+    /// Of the state that answers come from, ms since the Unix epoch.
+    pub(crate) moment_ms: u64,
+}
+
+struct Gathered {
+    link: Arc<Link>,
+    frames: Vec<u8>,
+    /// The last one that the link was told.
+    moment_ms: u64,
 }
 
 impl Replies {
@@ -241,7 +257,8 @@ impl Replies {
         }
         self.flush();
         self.version = version;
-        self.outputs = lock(&table.links).values().map(|l| (Arc::clone(l), Vec::new())).collect();
+        let begin = |link| Gathered { link, frames: Vec::new(), moment_ms: 0 };
+        self.outputs = lock(&table.links).values().cloned().map(begin).collect();
         self.last = 0;
     }
 
@@ -258,22 +275,37 @@ impl Replies {
 
     /// Hands everything to the links.
     pub(crate) fn flush(&mut self) {
-        for (link, frames) in &mut self.outputs {
+        for Gathered { link, frames, .. } in &mut self.outputs {
             link.push(frames);
         }
     }
 
     /// The workers with a link.
     pub(crate) fn workers(&self) -> Vec<WorkerId> {
-        self.outputs.iter().map(|(link, _)| link.worker).collect()
+        self.outputs.iter().map(|out| out.link.worker).collect()
     }
 
     /// The frames under way to a worker, to be extended with [`begin_answer`]; `None` without a link.
     pub(crate) fn output(&mut self, worker: WorkerId) -> Option<&mut Vec<u8>> {
-        if self.outputs.get(self.last).is_none_or(|(link, _)| link.worker != worker) {
-            self.last = self.outputs.iter().position(|(link, _)| link.worker == worker)?;
+        let moment_ms = self.moment_ms;
+        let out = self.gathered(worker)?;
+        if out.moment_ms != moment_ms && out.link.wants_moments.load(Ordering::Relaxed) {
+            out.moment_ms = moment_ms;
+            put_moment(moment_ms, &mut out.frames);
         }
-        Some(&mut self.outputs[self.last].1)
+        Some(&mut out.frames)
+    }
+
+    /// Bytes that wait to be written to a worker.
+    pub(crate) fn backlog(&mut self, worker: WorkerId) -> usize {
+        self.gathered(worker).map_or(0, |out| out.frames.len() + out.link.backlog())
+    }
+
+    fn gathered(&mut self, worker: WorkerId) -> Option<&mut Gathered> {
+        if self.outputs.get(self.last).is_none_or(|out| out.link.worker != worker) {
+            self.last = self.outputs.iter().position(|out| out.link.worker == worker)?;
+        }
+        Some(&mut self.outputs[self.last])
     }
 }
 

@@ -125,6 +125,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         held_bytes_max: config.held_bytes_max,
         seed: 0,
         process_id: std::process::id(),
+        latest_moment: Default::default(),
     };
     let (outbox, inbox) = mpsc::unbounded_channel();
     let drain = Duration::from_millis(config.drain_ms);

@@ -141,11 +141,12 @@ pub(crate) fn table(
 ) -> bool {
     println!("| bug | noticed by seed | runs tried | invariant |");
     println!("| --- | --- | --- | --- |");
-    let mut missed = 0;
+    let (mut all, mut missed) = (0, 0);
     for bug in Bug::ALL {
         if only.is_some_and(|only| !format!("{bug:?}").eq_ignore_ascii_case(only)) {
             continue;
         }
+        all += 1;
         let first = Some(known(bug)).filter(|_| quick);
         let rest = Run::all(bug, kinds).filter(|run| Some(*run) != first);
         let Search { found, tried } = search(bug, first.into_iter().chain(rest), limit);
@@ -165,7 +166,6 @@ pub(crate) fn table(
         let text = text.replace('|', "/").replace('\n', " ");
         println!("| {bug:?} | {run} | {tried} | {invariant}: {text} |");
     }
-    let all = Bug::ALL.len();
     println!("{missed} of {all} deliberate bugs were not noticed");
-    missed == 0
+    all > 0 && missed == 0
 }

@@ -160,6 +160,7 @@ impl World {
                 held_bytes_max: 1024 * 1024,
                 seed: self.rng.draw(),
                 process_id: 1,
+                latest_moment: Default::default(),
             };
             let topology = Arc::clone(&topology);
             let core = WorkerCore::new(config, WorkerId(*id), topology, proxy.now(now));
@@ -441,7 +442,8 @@ impl World {
             if bytes.is_empty() {
                 continue;
             }
-            let unusual = check_answers(&bytes, conn, &mut self.oracle);
+            let unusual =
+                check_answers(&bytes, conn, &mut self.oracle, &mut self.clients.listeners);
             if self.verbose && !unusual.is_empty() {
                 let ms = self.now.as_secs_f64() * 1000.0;
                 let (from, to) = (at + 1, conn.seat);
@@ -607,7 +609,12 @@ fn note_writes(mut bytes: &[u8], conn: &mut Conn) {
 }
 
 /// Checks a node's frames; returns those that are neither results nor pongs.
-fn check_answers(mut bytes: &[u8], conn: &Conn, oracle: &mut super::oracle::Oracle) -> Vec<String> {
+fn check_answers(
+    mut bytes: &[u8],
+    conn: &Conn,
+    oracle: &mut super::oracle::Oracle,
+    listeners: &mut super::messages::Listeners,
+) -> Vec<String> {
     let mut unusual = Vec::new();
     while bytes.len() >= 4 {
         if let Ok(Some((answer, len))) = AnswerRef::decode(bytes) {
@@ -623,7 +630,11 @@ fn check_answers(mut bytes: &[u8], conn: &Conn, oracle: &mut super::oracle::Orac
             let len = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize;
             let mut frame = BytesMut::from(&bytes[..(4 + len).min(bytes.len())]);
             match Response::decode(&mut frame) {
-                Ok(Some(Response::Pong { .. })) => {}
+                Ok(Some(Response::Pong { .. } | Response::Moment { .. })) => {}
+                Ok(Some(Response::Message { message })) => {
+                    listeners.note_handed_out(&message);
+                    unusual.push(format!("Message {message:?}"));
+                }
                 Ok(Some(other)) => unusual.push(format!("{other:?}")),
                 _ => {}
             }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use holdfast_proto::frame::push::Message;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::Value;
 
@@ -61,6 +62,8 @@ struct Session {
 #[derive(Default)]
 pub(crate) struct Listeners {
     sessions: BTreeMap<usize, Vec<Session>>,
+    /// Tokens of messages that a primary handed out after their `PUBLISH` was sent again.
+    resent: BTreeSet<u64>,
 }
 
 /// A message that is answered this long before a connection ends, or after it is subscribed, ought to be
@@ -76,6 +79,12 @@ impl Listeners {
         if let Some(session) = self.sessions.get_mut(&client).and_then(|all| all.last_mut()) {
             session.until.get_or_insert(now);
         }
+    }
+
+    /// A node sends this message to a proxy.
+    pub(crate) fn note_handed_out(&mut self, encoded: &[u8]) {
+        let resent = Message::decode(encoded).ok().filter(|message| message.resent);
+        self.resent.extend(resent.and_then(|message| token_of(message.payload)));
     }
 
     /// Takes what a subscriber got; the text of what is wrong with it.
@@ -97,8 +106,7 @@ impl Listeners {
             return Ok(());
         }
         let channel = Channel::all().find(|c| name.as_bytes() == Some(c.name().as_bytes()));
-        let token =
-            content.as_bytes().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+        let token = content.as_bytes().and_then(token_of);
         let (Some(channel), Some(token)) = (channel, token) else {
             return Err("not a message that was published".to_owned());
         };
@@ -168,7 +176,8 @@ impl Listeners {
         (due, lost)
     }
 
-    /// What two subscribers both heard on a channel, they heard in the same order.
+    /// What two subscribers both heard on a channel, they heard in the same order. A message that was sent again has
+    /// two places: whoever missed it at the first hears it at the second.
     fn check_one_order(&self, found: &mut Violations) {
         let sessions: Vec<&Session> = self.sessions.values().flatten().collect();
         for (at, session) in sessions.iter().enumerate() {
@@ -180,7 +189,8 @@ impl Listeners {
                 .collect();
             for other in &sessions[..at] {
                 let mut last: BTreeMap<Channel, usize> = BTreeMap::new();
-                for message in &other.heard {
+                for message in other.heard.iter().filter(|(_, token)| !self.resent.contains(token))
+                {
                     let Some(&place) = places.get(message) else { continue };
                     if last.insert(message.0, place).is_some_and(|before| before > place) {
                         let text = format!("two subscribers heard {message:?} in different orders");
@@ -190,6 +200,10 @@ impl Listeners {
             }
         }
     }
+}
+
+fn token_of(payload: &[u8]) -> Option<u64> {
+    std::str::from_utf8(payload).ok()?.parse().ok()
 }
 
 impl World {

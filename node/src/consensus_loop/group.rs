@@ -95,7 +95,7 @@ pub(crate) struct Group {
     /// Workers whose retirement was proposed since we lead.
     retiring: Ranges,
     /// The last entry that the executor was given.
-    handed_over: LogIndex,
+    given_to_executor: LogIndex,
     /// Of those, entries and bytes for which it was not woken yet.
     unapplied: (usize, usize),
     /// Each entry is synced before it counts as persisted.
@@ -153,7 +153,7 @@ impl Group {
             seeds: Seeds(parts.seed),
             ticks_serving: 0,
             retiring: Ranges::default(),
-            handed_over: LogIndex(0),
+            given_to_executor: LogIndex(0),
             unapplied: (0, 0),
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
@@ -321,7 +321,7 @@ impl Group {
             let text = format!(
                 "log entry {} has ended the processes that tried to apply it, and a replica that cannot be \
                  asked may have answered it: the shard waits for that one, for a build that can apply it, or \
-                 for `holdfast recover {shard}`",
+                 for `holdfast recover {shard:#}`",
                 index.0,
             );
             tracing::error!(%shard, text);
@@ -463,6 +463,9 @@ impl Group {
             if self.gathers(now) {
                 return;
             }
+            let ahead_ms = self.handle.shared.clock_ahead_ms();
+            self.clock
+                .not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
             let Some(entry) = self.next_entry(now, shell.level) else { return };
             faults::reach(Point::BeforePropose);
             match self.replica.propose(now, entry.clone()) {
@@ -509,7 +512,8 @@ impl Group {
     /// If so, the executor wakes this thread when it has applied more.
     fn executor_lags(&self) -> bool {
         let shared = &self.handle.shared;
-        let lags = || self.handed_over.0.saturating_sub(shared.applied_index().0) > APPLY_LAG_MAX;
+        let lags =
+            || self.given_to_executor.0.saturating_sub(shared.applied_index().0) > APPLY_LAG_MAX;
         if !lags() {
             return false;
         }
@@ -567,7 +571,7 @@ impl Group {
             self.handle.executor.send(ToExecutor::Restore(meta.index));
         }
         if !out.committed.is_empty() {
-            self.hand_over_committed(std::mem::take(&mut out.committed));
+            self.give_to_executor(std::mem::take(&mut out.committed));
         }
         if let Some(serving) = out.serving.take() {
             self.take_serving(shell, serving);
@@ -593,7 +597,7 @@ impl Group {
         out.membership = None;
     }
 
-    fn hand_over_committed(&mut self, committed: Vec<Committed>) {
+    fn give_to_executor(&mut self, committed: Vec<Committed>) {
         let last = committed.last().map_or(LogIndex(0), |entry| entry.index);
         if !self.awaited.is_empty() {
             for entry in &committed {
@@ -603,7 +607,7 @@ impl Group {
         while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
             self.in_flight.pop_front();
         }
-        self.handed_over = last;
+        self.given_to_executor = last;
         faults::reach(Point::AfterCommit);
         self.unapplied.0 += committed.len();
         self.unapplied.1 += committed.iter().map(|entry| entry.data.len()).sum::<usize>();
@@ -634,7 +638,7 @@ impl Group {
             self.lose_leadership(shell);
         }
         if leads != self.leads {
-            tracing::info!(%shard, term = %role.term, leads, "role changed");
+            tracing::info!(%shard, term = %role.term, leads, %leader, "role changed");
         }
         if let Some(mark) = self.handle.shared.mark.get()
             && leads

@@ -8,6 +8,7 @@
 //! machines were wrong, or are now), time goes on as if nothing had happened, and a record changes the
 //! difference instead. So whoever holds a lock for ten seconds holds it for ten seconds.
 
+use crate::cluster_clock::CAUSE_AHEAD_MAX_MS;
 use holdfast_proto::bugs;
 use std::time::Duration;
 
@@ -54,10 +55,21 @@ impl ShardClock {
     /// their order is the index's business. (With at least a millisecond between them a shard's time
     /// ran ahead as soon as it had more than a thousand entries per second, and keys expired early.)
     pub(crate) fn stamp(&mut self, now: Duration) -> u64 {
-        let time_ms = (now.as_micros() as i64 + self.distance()) / 1000;
         let least = self.last_stamp + 10 * u64::from(bugs::active(bugs::Bug::TimeRunsAway));
-        self.last_stamp = (time_ms as u64).max(least);
+        self.last_stamp = self.time_ms(now).max(least);
         self.last_stamp
+    }
+
+    /// No entry from now on is earlier than `cause_ms`, a time of another shard's entry, so that no moment of
+    /// a restore has an effect without its cause.
+    pub(crate) fn not_before(&mut self, now: Duration, cause_ms: u64) {
+        if cause_ms <= self.time_ms(now) + CAUSE_AHEAD_MAX_MS {
+            self.last_stamp = self.last_stamp.max(cause_ms);
+        }
+    }
+
+    fn time_ms(&self, now: Duration) -> u64 {
+        ((now.as_micros() as i64 + self.distance()) / 1000) as u64
     }
 
     /// From the monotonic clock to the time, µs.
@@ -104,6 +116,15 @@ mod tests {
             }
             assert_eq!(clock.stamp(now), UNIX + entry / 20);
         }
+    }
+
+    #[test]
+    fn an_effect_is_not_before_its_cause_unless_that_is_beyond_belief() {
+        let mut clock = begun();
+        clock.not_before(ms(0), UNIX + 30);
+        assert_eq!([0, 30, 31].map(|now| clock.stamp(ms(now)) - UNIX), [30, 30, 31]);
+        clock.not_before(ms(32), UNIX + 1000);
+        assert_eq!(clock.stamp(ms(32)), UNIX + 32);
     }
 
     #[test]

@@ -190,6 +190,9 @@ impl Executor {
             self.do_duties();
             *next_duty = now + if self.is_idle() { IDLE_DUTY_PERIOD } else { DUTY_PERIOD };
         }
+        if self.reads.wait_for_room() {
+            self.serve_ready_reads();
+        }
         self.keep_within_memory();
         self.step_checkpoint();
         self.replies.flush();
@@ -210,6 +213,9 @@ impl Executor {
         }
         if let Some(wait) = self.checkpoint.wait() {
             return now + wait;
+        }
+        if self.reads.wait_for_room() {
+            return now + reads::ROOM_PERIOD;
         }
         if self.primary
             && let Some(at_ms) = self.engine.next_unblock_at()
@@ -345,6 +351,7 @@ impl Executor {
         if bugs::active(bugs::Bug::ExpiryByLocalClock) {
             batch.time_ms = clock::wall_ms();
         }
+        self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
         let mut at = BATCH_HEADER_LEN;
         let mut ordinal = 0;
         let mut clock = clock::instant();

@@ -17,7 +17,7 @@ use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::encode;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,14 @@ use std::time::{Duration, Instant};
 /// The write that it depends on was then refused or lost.
 const PARKED_MAX: Duration = Duration::from_secs(5);
 /// A turn in which one read took longer has no room for scripts any more: they come again, behind what others have
-/// sent meanwhile, or not at all if their clients have left.
+/// sent meanwhile, or not at all if their clients have left. A worker whose reads together took longer lets writes and
+/// other workers go first.
 const LONG_READ: Duration = Duration::from_millis(20);
+/// No read of a worker is executed while so much waits to be written to it: a few short requests can ask for
+/// gigabytes.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// How often reads that wait for that are looked at.
+pub(super) const ROOM_PERIOD: Duration = Duration::from_millis(2);
 
 /// Reads that wait.
 #[derive(Default)]
@@ -38,6 +44,8 @@ pub(crate) struct Reads {
     pub(super) long_turn: bool,
     /// For an index to be applied, for a write of their client, or for the cluster time.
     waiting: Vec<(Condition, Parked)>,
+    /// Workers with reads that wait for [`Condition::Room`]. Their later ones wait behind these.
+    crowded: Vec<WorkerId>,
 }
 
 struct Parked {
@@ -56,6 +64,8 @@ enum Condition {
     Time(u64),
     /// A move of slots is settled. Reads wait for that here, where they keep their order.
     Settled,
+    /// The worker has taken earlier answers, and others have had their turn.
+    Room,
 }
 
 enum Served {
@@ -64,6 +74,16 @@ enum Served {
 }
 
 impl Reads {
+    pub(super) fn wait_for_room(&self) -> bool {
+        !self.crowded.is_empty()
+    }
+
+    fn crowd(&mut self, worker: WorkerId) {
+        if !self.crowded.contains(&worker) {
+            self.crowded.push(worker);
+        }
+    }
+
     fn holds_message(&self) -> bool {
         let parked = self.rounds.iter().flat_map(|(_, reads)| reads);
         let mut all = parked.chain(self.waiting.iter().map(|(_, read)| read));
@@ -95,6 +115,7 @@ impl Executor {
         self.watch_for_others();
         let now_ms = self.engine.time_ms().max(self.shared.now_ms());
         let mut clock = clock::instant();
+        let yield_at = clock + LONG_READ;
         let body_of =
             |item: &ReadItem| &batch.frames[item.body.start as usize..item.body.end as usize];
         let coming = batch.items.iter().map(|item| {
@@ -120,6 +141,9 @@ impl Executor {
                 let begun = clock;
                 clock = self.slowlog.observe(begun, body, (batch.worker, item.header.tag));
                 self.reads.long_turn |= clock.saturating_duration_since(begun) > LONG_READ;
+                if clock > yield_at {
+                    self.reads.crowd(batch.worker);
+                }
             }
         }
         self.ask_for_slow_clients();
@@ -150,10 +174,12 @@ impl Executor {
 
     /// Serves the parked reads whose condition holds now. Called after each apply.
     pub(super) fn serve_ready_reads(&mut self) {
+        self.reads.crowded.clear();
         if self.reads.waiting.is_empty() {
             return;
         }
         let wall_ms = self.shared.now_ms().max(self.engine.time_ms());
+        let yield_at = clock::instant() + LONG_READ;
         for (condition, parked) in std::mem::take(&mut self.reads.waiting) {
             let now_ms = match condition {
                 Condition::Applied(index) if index > self.applied => None,
@@ -167,12 +193,19 @@ impl Executor {
                 self.reads.waiting.push((condition, parked));
                 continue;
             };
+            let begun = clock::instant();
             if let Served::Later(condition) =
                 self.serve(parked.worker, &parked.header, &parked.body, now_ms)
             {
                 self.park(condition, parked);
+            } else if parked.header.op == ReadOp::Command {
+                let request = (parked.worker, parked.header.tag);
+                if self.slowlog.observe(begun, &parked.body, request) > yield_at {
+                    self.reads.crowd(parked.worker);
+                }
             }
         }
+        self.ask_for_slow_clients();
     }
 
     fn park(&mut self, condition: Condition, parked: Parked) {
@@ -197,6 +230,15 @@ impl Executor {
             _ if is_about_node() => lane,
             keys => keys.max(lane),
         }
+    }
+
+    fn is_crowded(&mut self, worker: WorkerId) -> bool {
+        if self.reads.crowded.contains(&worker) {
+            return true;
+        }
+        let crowded = self.replies.backlog(worker) > BACKLOG_BYTES_MAX;
+        self.reads.crowded.extend(crowded.then_some(worker));
+        crowded
     }
 
     /// Answers one read, unless it must wait.
@@ -230,6 +272,9 @@ impl Executor {
         {
             self.answer_node_command(worker, read, &command);
             return Served::Yes;
+        }
+        if self.is_crowded(worker) {
+            return Served::Later(Condition::Room);
         }
         let Some(out) = self.replies.output(worker) else { return Served::Yes };
         let start = begin_answer(out, read.tag);
@@ -304,6 +349,18 @@ impl Executor {
 
     pub(super) fn give_up_old_reads(&mut self) {
         let replies = &mut self.replies;
+        // Those behind one that waited for room go with it: they keep their order, and the proxy drops those of
+        // clients that have left.
+        let mut sent_back = BTreeSet::new();
+        self.reads.waiting.retain(|(condition, read)| {
+            let is_old = clock::since(read.since) >= PARKED_MAX || sent_back.contains(&read.worker);
+            let goes = matches!(condition, Condition::Room) && is_old;
+            if goes {
+                sent_back.insert(read.worker);
+                replies.answer(read.worker, read.header.tag, AnswerStatus::Busy, &[]);
+            }
+            !goes
+        });
         let mut keep = |read: &Parked, status| {
             let keep = clock::since(read.since) < PARKED_MAX;
             if !keep {
@@ -313,6 +370,7 @@ impl Executor {
         };
         self.reads.waiting.retain(|(condition, read)| match condition {
             Condition::Settled => keep(read, AnswerStatus::Moving),
+            Condition::Room => true,
             _ => keep(read, AnswerStatus::Busy),
         });
         self.reads.rounds.retain_mut(|(_, reads)| {

@@ -40,6 +40,7 @@ fn requests() -> Vec<Request> {
             body: Bytes::from_static(body),
         }),
         Request::Ping { nonce: 6 },
+        Request::After { unix_ms: 7 },
         Request::Register { number: 3, entries: Bytes::from_static(b"entries") },
     ]
 }
@@ -88,6 +89,9 @@ fn borrowed_requests_are_the_same_requests() {
                 assert_eq!(header.depends_on_seq, read.depends_on_seq);
                 assert_eq!(body, &read.body[..]);
             }
+            (RequestRef::After { unix_ms: a }, Request::After { unix_ms }) => {
+                assert_eq!(a, unix_ms)
+            }
             (RequestRef::Ping { nonce: a }, Request::Ping { nonce }) => assert_eq!(a, nonce),
             (
                 RequestRef::Register { number: a, entries: e },
@@ -109,6 +113,7 @@ fn responses_round_trip() {
         Response::HelloRefused { reason: Bytes::from_static(b"no") },
         Response::Answer { tag: 9, status: AnswerStatus::Gap, payload: Bytes::from_static(b"x") },
         Response::PrimaryIs { shard: ShardId(1), term: Term(4), node: NodeId(2) },
+        Response::Moment { unix_ms: 8 },
         Response::Pong { nonce: 1 },
         Response::Registered { number: 7 },
         Response::Follows { version: 8 },

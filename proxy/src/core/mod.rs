@@ -29,7 +29,7 @@ pub use drain::Drain;
 pub use rates::SharedLimits;
 pub use respond::TOO_MANY_CLIENTS;
 pub use stats::{CommandStats, Stats};
-pub use upstream::Outage as OutageReport;
+pub use upstream::{LatestMoment, Outage as OutageReport};
 
 use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
@@ -96,6 +96,8 @@ pub struct CoreConfig {
     /// Seed of what little randomness there is (RANDOMKEY's choice of a shard).
     pub seed: u64,
     pub process_id: u32,
+    /// The same for all workers of a proxy.
+    pub latest_moment: LatestMoment,
 }
 
 /// Names a client to the core.
@@ -194,6 +196,7 @@ impl WorkerCore {
             secret: config.secret,
             hold_deadline_us: config.hold_deadline_us,
             held_bytes_max: config.held_bytes_max,
+            latest_moment: config.latest_moment.clone(),
         };
         let mut core = Self {
             now_us: 0,

@@ -88,6 +88,7 @@ fn handle(id: u64, request: Request, data: &Shared, out: &mut BytesMut) {
             Response::HelloOk { node: NodeId(id) }.encode(out);
             return announce(id, data, out);
         }
+        Request::After { .. } => return,
         Request::Ping { nonce } => return Response::Pong { nonce }.encode(out),
         Request::Register { number, .. } => return Response::Registered { number }.encode(out),
         Request::Read(read) => {

@@ -4,6 +4,7 @@ mod acl;
 mod budget;
 mod commands;
 mod failover;
+mod moments;
 mod moves;
 mod placement;
 mod pubsub;
@@ -143,6 +144,7 @@ impl World {
             held_bytes_max: 1024 * 1024,
             seed: 7,
             process_id: 1,
+            latest_moment: Default::default(),
         };
         let now = Now { monotonic: Duration::from_secs(1), unix_us: 1 };
         let core = WorkerCore::new(config, WorkerId(9), Arc::new(topology), now);
@@ -222,7 +224,7 @@ impl World {
         while let Some(frame) = Frame::decode(&mut bytes).unwrap() {
             match frame {
                 Frame::Hello { .. } => self.greeted[link] = true,
-                Frame::Ping { .. } => {}
+                Frame::Ping { .. } | Frame::After { .. } => {}
                 Frame::Register { number, entries } => {
                     self.registered.push((link, number, words_of(&entries)));
                 }

@@ -20,6 +20,7 @@ impl Upstream {
         match frame {
             Response::PrimaryIs { shard, term, node } => self.learn_primary(*shard, *term, *node),
             Response::Follows { version } => self.links[link].follows = *version,
+            Response::Moment { unix_ms } => self.config.latest_moment.hear(self.now_us, *unix_ms),
             Response::OutOfRoom { shard, out } => {
                 let node = self.links[link].node;
                 self.router.note_room(self.now_us, *shard, node, *out);
@@ -49,6 +50,7 @@ impl Upstream {
     /// The link is ready: what waited for its node is sent.
     pub(crate) fn open(&mut self, link: LinkIndex) {
         self.links[link].state = LinkState::Ready;
+        self.tell_moment(link);
         let node = self.links[link].node;
         for shard in self.router.shards.indices() {
             if self.router.shards[shard].primary.node == Some(node) {

@@ -37,6 +37,8 @@ pub(crate) struct Link {
     pub(crate) registered: u64,
     /// Version of the metadata that the node acts by.
     pub(crate) follows: u64,
+    /// The last one that the node was told.
+    pub(crate) moment_ms: Option<u64>,
 }
 
 impl Link {
@@ -53,6 +55,7 @@ impl Link {
             nonce: 0,
             registered: 0,
             follows: 0,
+            moment_ms: None,
         }
     }
 
@@ -71,6 +74,7 @@ impl Link {
         self.stuck = false;
         self.registered = 0;
         self.follows = 0;
+        self.moment_ms = None;
         Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker }.encode(&mut self.out);
     }
 

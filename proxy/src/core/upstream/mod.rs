@@ -27,11 +27,13 @@ mod hold;
 mod lane;
 mod link;
 mod long_replies;
+mod moments;
 mod moves;
 mod request;
 mod router;
 mod session;
 
+pub use moments::LatestMoment;
 pub(crate) use request::{Asker, Handle, Kind, Owner, Request};
 pub use router::Outage;
 pub(crate) use router::Router;
@@ -97,6 +99,7 @@ pub(crate) struct UpstreamConfig {
     pub(crate) secret: [u8; 32],
     pub(crate) hold_deadline_us: u64,
     pub(crate) held_bytes_max: usize,
+    pub(crate) latest_moment: LatestMoment,
 }
 
 /// Counted since the start.
@@ -121,6 +124,7 @@ pub(crate) struct Upstream {
     lanes: Lanes,
     session: Session,
     long_replies: LongReplies,
+    tells_moments: bool,
     /// The link whose answer was handled last.
     answering: Option<LinkIndex>,
     /// Ticks are needed in a millisecond rather than in a tenth of a second.
@@ -143,6 +147,7 @@ impl Upstream {
             lanes: Lanes::new(worker),
             session: Session::Active,
             long_replies: LongReplies::default(),
+            tells_moments: false,
             answering: None,
             hurry: false,
             events: Vec::new(),
@@ -163,6 +168,7 @@ impl Upstream {
         topology: &v1::Topology,
         holds: impl Fn(&Router, &mut Request) -> bool,
     ) {
+        self.configure_moments(topology);
         let changed = self.router.update(topology);
         if !changed.is_empty() {
             self.follow_slots(&changed, holds);
@@ -304,6 +310,9 @@ impl Upstream {
     }
 
     fn send(&mut self, index: RequestIndex, link_index: LinkIndex) {
+        if matches!(self.requests.get(index).kind, Kind::Write(_)) {
+            self.tell_moment(link_index);
+        }
         let tag = self.requests.renew_tag(index);
         let anew = self.requests.get(index).attempts == 0;
         if anew || bugs::active(bugs::Bug::NewSeqOnResend) {

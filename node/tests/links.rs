@@ -1,0 +1,103 @@
+//! What a node sends on a link beside answers, and how much at a time.
+
+#![allow(clippy::unwrap_used)] // Helpers outside of test functions.
+
+use crate::common::{Client, Cluster, Link, command};
+use bytes::BytesMut;
+use holdfast_proto::frame::{AnswerStatus, ReadOp, ReadRequest, Request, Response};
+use holdfast_proto::ids::ShardId;
+use holdfast_proto::slot::Slot;
+use holdfast_proto::v1::PersistenceMode;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The moment that the node tells ahead of its answer to a write whose cause was at `unix_ms`.
+fn moment_of_effect(client: &mut Client<'_>, unix_ms: u64) -> u64 {
+    let mut frames = BytesMut::new();
+    Request::After { unix_ms }.encode(&mut frames);
+    client.next_write(b"k", &[b"INCR", b"k"]).encode(&mut frames);
+    let link = client.link.as_mut().unwrap();
+    link.send_bytes(&frames).unwrap();
+    let mut moment = 0;
+    loop {
+        match link.receive(PATIENCE).unwrap() {
+            Response::Moment { unix_ms } => moment = unix_ms,
+            Response::Answer { .. } => return moment,
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_write_is_not_earlier_than_its_cause_on_a_shard_whose_clock_is_ahead() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"INCR", b"k"]);
+    let tomorrow = holdfast_platform::clock::wall_ms() + 86_400_000;
+    let now = moment_of_effect(&mut client, tomorrow);
+    assert!((1..tomorrow).contains(&now), "a wrong clock is not believed");
+    assert!(moment_of_effect(&mut client, now + 25) >= now + 25);
+}
+
+const READS: u64 = 300;
+
+/// Sends one read many times.
+fn pipeline<'a>(client: &'a mut Client<'_>, words: &[&[u8]]) -> &'a mut Link {
+    let mut frames = BytesMut::new();
+    for tag in 0..READS {
+        let read = ReadRequest {
+            shard: ShardId(1),
+            flags: 0,
+            db: 0,
+            slot: Slot::of_key(b"k"),
+            tag,
+            depends_on_slot: Slot::default(),
+            depends_on_seq: 0,
+            op: ReadOp::Command,
+            body: command(words),
+        };
+        Request::Read(read).encode(&mut frames);
+    }
+    let link = client.link.as_mut().unwrap();
+    link.send_bytes(&frames).unwrap();
+    link
+}
+
+/// They took 2.4 GB at once, for which the link was closed; then the proxy sent them again.
+#[test]
+fn reads_of_a_long_value_are_answered_as_the_link_takes_them() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"SETRANGE", b"k", b"8000000", b"x"]);
+    let link = pipeline(&mut client, &[b"GET", b"k"]);
+    // More than fit at once, far fewer than all.
+    let mut answered = 0;
+    while answered < 30 {
+        if let Response::Answer { tag, status, .. } = link.receive(PATIENCE).unwrap() {
+            assert_eq!(tag, answered);
+            assert!(matches!(status, AnswerStatus::Reply | AnswerStatus::Busy));
+            answered += 1;
+        }
+    }
+    let other = Client::new(&cluster.topology, 2, 1).read(&[b"STRLEN", b"k"]);
+    assert_eq!(other, ":8000001\r\n");
+    assert!(cluster.metric(1, "process_resident_memory_bytes") < 1 << 30);
+}
+
+#[test]
+fn a_write_does_not_wait_for_a_whole_pipeline_of_slow_reads() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"SETRANGE", b"k", b"4999", b"x"]);
+    let link = pipeline(&mut client, &[b"LCS", b"k", b"k", b"LEN"]);
+    let mut answers = std::iter::repeat_with(|| link.receive(PATIENCE).unwrap()).filter_map(
+        |frame| match frame {
+            Response::Answer { payload, .. } => Some(payload),
+            _ => None,
+        },
+    );
+    assert_eq!(answers.next().unwrap(), ":5000\r\n");
+    Client::new(&cluster.topology, 2, 1).write(&[b"DEL", b"k"]);
+    assert_ne!(answers.nth(READS as usize - 2).unwrap(), ":5000\r\n");
+}
