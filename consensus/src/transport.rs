@@ -148,14 +148,14 @@ impl Name {
 struct Peer {
     node: u64,
     addr: String,
-    bulk: Lane,
-    urgent: Lane,
+    bulk: Outbox,
+    urgent: Outbox,
     closed: AtomicBool,
 }
 
 /// The queue of one connection.
 #[derive(Default)]
-struct Lane {
+struct Outbox {
     queue: Mutex<Queue>,
     wake: Notify,
 }
@@ -260,8 +260,8 @@ impl TransportHandle {
             let peer = Arc::new(Peer {
                 node: *node,
                 addr: addr.clone(),
-                bulk: Lane::default(),
-                urgent: Lane::default(),
+                bulk: Outbox::default(),
+                urgent: Outbox::default(),
                 closed: AtomicBool::new(false),
             });
             peers.insert(*node, Arc::clone(&peer));
@@ -302,9 +302,9 @@ impl TransportHandle {
         };
         let mut dropped = false;
         for (shard, message) in messages {
-            let lane = peer.lane(is_urgent(&message));
+            let outbox = peer.outbox(is_urgent(&message));
             let message = GroupMessage { shard: shard.0, message: Some(message) };
-            dropped |= !lane.push(message, &self.shared.cfg);
+            dropped |= !outbox.push(message, &self.shared.cfg);
         }
         if dropped {
             self.shared.events.unreachable(node);
@@ -321,7 +321,7 @@ impl TransportHandle {
 }
 
 impl Peer {
-    fn lane(&self, urgent: bool) -> &Lane {
+    fn outbox(&self, urgent: bool) -> &Outbox {
         if urgent { &self.urgent } else { &self.bulk }
     }
 
@@ -336,7 +336,7 @@ impl Peer {
     }
 }
 
-impl Lane {
+impl Outbox {
     /// False if the queue is full: the message was dropped.
     fn push(&self, message: GroupMessage, cfg: &TransportConfig) -> bool {
         let bytes = payload(&message);
@@ -454,7 +454,7 @@ impl Dialer {
                     tracing::trace!(peer = self.peer.node, urgent = self.urgent, %error, "cannot reach a peer");
                 }
             }
-            if self.peer.lane(self.urgent).clear() {
+            if self.peer.outbox(self.urgent).clear() {
                 self.shared.events.unreachable(self.peer.node);
             }
             sleep(pause).await;
@@ -484,15 +484,15 @@ impl Dialer {
     async fn serve(&self, stream: Stream) -> io::Result<()> {
         let (mut read, stream) = stream.into_split();
         let stream = Arc::new(stream);
-        let lane = self.peer.lane(self.urgent);
+        let outbox = self.peer.outbox(self.urgent);
         let mut messages = Vec::new();
         let mut out = BytesMut::new();
         loop {
-            lane.take(&mut out, &mut messages, &stream);
+            outbox.take(&mut out, &mut messages, &stream);
             if messages.is_empty() && out.is_empty() {
                 // The peer never sends: whatever happens on the reading side is the end.
                 tokio::select! {
-                    () = lane.wake.notified() => {}
+                    () = outbox.wake.notified() => {}
                     end = ended(&mut read) => return Err(end),
                 }
                 if self.peer.is_closed() {

@@ -68,6 +68,8 @@ struct Keys {
     notes: Option<String>,
 }
 
+const COMMANDS_OF_FIRST_LEVEL: u16 = 265;
+
 fn first_level() -> u16 {
     1
 }
@@ -92,6 +94,10 @@ pub(crate) fn compile(folder: &Path) -> Result<String, Error> {
             let source = command(group, name, entry, &entries)
                 .map_err(|error| wrong(format!("[{name}]: {error}").into()))?;
             let number = entry.number.unwrap_or(u16::MAX);
+            if (COMMANDS_OF_FIRST_LEVEL..u16::MAX).contains(&number) && entry.level == first_level()
+            {
+                return Err(wrong(format!("[{name}] is new, so it needs a level").into()).into());
+            }
             if let Some((other, _)) = numbered.insert(number, (name.clone(), source)) {
                 return Err(wrong(format!("{name} and {other} have the same number").into()).into());
             }
@@ -119,6 +125,9 @@ fn command(group: &str, name: &str, entry: &Entry, all: &Group) -> Result<String
     let mut subcommands = String::new();
     let inside = format!("{name}|");
     for (sub_name, sub) in all.iter().filter(|(other, _)| other.starts_with(&inside)) {
+        if sub.level != first_level() {
+            return Err(format!("subcommand {sub_name}: its handler must look at the level").into());
+        }
         let mut sub = sub.clone();
         sub.number = entry.number;
         sub.plan = sub.plan.or_else(|| entry.plan.clone());

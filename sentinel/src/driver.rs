@@ -1,10 +1,10 @@
 //! The metadata group's thread: it finds the sentinel's part in the group ([`Entrance`]), feeds the
 //! [`Group`] and carries out its effects. Changes are rare, so the thread writes its log itself.
 
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_consensus::{LogStore, OpenError};
 use holdfast_platform::{clock, durable, random};
 use holdfast_proto::ids::{RaftId, SentinelId};

@@ -29,13 +29,13 @@ pub(crate) const INPUTS_MAX: usize = 1024;
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct MetadataGroup {
-    inputs: crossbeam_channel::Sender<Input>,
+    inputs: std::sync::mpsc::SyncSender<Input>,
     published: watch::Receiver<Published>,
 }
 
 impl MetadataGroup {
     pub(crate) fn new(
-        inputs: crossbeam_channel::Sender<Input>,
+        inputs: std::sync::mpsc::SyncSender<Input>,
         published: watch::Receiver<Published>,
     ) -> Self {
         Self { inputs, published }

@@ -5,12 +5,12 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use crossbeam_channel::Sender;
 use holdfast_consensus::transport::{Transport, TransportConfig, TransportEvents, TransportHandle};
 use holdfast_platform::mtls::{Mtls, Role};
 use holdfast_platform::starts::Start;
 use holdfast_proto::ids::{RaftId, SentinelId, ShardId};
 use holdfast_proto::v1;
+use std::sync::mpsc::SyncSender;
 
 use crate::config::{Config, Member};
 use crate::core::entrance::sentinel_of;
@@ -18,7 +18,7 @@ use crate::group::Input;
 use crate::orders::Orders;
 
 /// Passes on what the transport hears. A full queue drops: raft repeats.
-struct Inbox(Sender<Input>);
+struct Inbox(SyncSender<Input>);
 
 impl TransportEvents for Inbox {
     fn received(&self, _from: u64, messages: Vec<(ShardId, v1::RaftMessage)>) {
@@ -41,7 +41,7 @@ pub(crate) fn listen(
     mtls: &Mtls,
     start: Start,
     listener: TcpListener,
-    inputs: Sender<Input>,
+    inputs: SyncSender<Input>,
 ) -> std::io::Result<Transport> {
     let cluster_id = Bytes::copy_from_slice(&config.cluster_id.0);
     let options = TransportConfig::new(cluster_id, secret.clone(), config.id, start);
@@ -57,7 +57,7 @@ pub(crate) struct Peers {
     pub(crate) cluster_id: Bytes,
     pub(crate) others: Vec<Member>,
     /// Where their answers go.
-    pub(crate) inputs: Sender<Input>,
+    pub(crate) inputs: SyncSender<Input>,
 }
 
 impl Peers {

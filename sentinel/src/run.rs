@@ -6,7 +6,6 @@
 use holdfast_proto::ids::SentinelId;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -31,7 +30,6 @@ use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
 use crate::{archive, backups, control, expiry, metrics, peers, roles, web};
 
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Put aside on the disk for when it fills up: votes, and thousands of changes of the metadata.
 const RESERVE_BYTES: u64 = 4 << 20;
 
@@ -81,7 +79,7 @@ async fn serve(
         Some(addr) => Some(bind(addr, "metrics-listen").await?),
         None => None,
     };
-    let (inputs, inputs_received) = crossbeam_channel::bounded(INPUTS_MAX);
+    let (inputs, inputs_received) = std::sync::mpsc::sync_channel(INPUTS_MAX);
     let (published, published_receiver) = watch::channel(Published::default());
     let transport = peers::listen(&config, &secret, &mtls, start, peer, inputs.clone())?;
     let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()));
@@ -136,7 +134,7 @@ async fn serve(
     }
     room::stop_waiting();
     // The queue is full only if the thread hangs; then it is left behind.
-    if inputs.send_timeout(Input::Stop, STOP_TIMEOUT).is_err() {
+    if inputs.try_send(Input::Stop).is_err() {
         return Ok(());
     }
     let _ = driver.join();

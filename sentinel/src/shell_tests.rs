@@ -49,7 +49,7 @@ fn config() -> Config {
 
 /// Applies what is proposed, at once and alone.
 fn group_of_one() -> MetadataGroup {
-    let (inputs, received) = crossbeam_channel::bounded(INPUTS_MAX);
+    let (inputs, received) = std::sync::mpsc::sync_channel(INPUTS_MAX);
     let published = Published { leads: true, leader: Some(SentinelId(1)), ..Default::default() };
     let (sender, receiver) = watch::channel(published);
     std::thread::spawn(move || {

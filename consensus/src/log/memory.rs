@@ -22,7 +22,6 @@ struct Disk {
     unsynced: Vec<LogWrite>,
     /// The state at the last sync.
     synced: BTreeMap<ShardId, Group>,
-    syncs: u64,
 }
 
 #[derive(Clone, Default)]
@@ -102,11 +101,6 @@ impl MemoryStore {
         self.disk().unsynced.len()
     }
 
-    /// How often a sync happened.
-    pub fn syncs(&self) -> u64 {
-        self.disk().syncs
-    }
-
     /// Makes everything written durable.
     pub fn sync(&self) {
         let mut disk = self.disk();
@@ -114,7 +108,6 @@ impl MemoryStore {
         for write in disk.unsynced.drain(..) {
             disk.synced.entry(write.shard).or_default().apply(&write);
         }
-        disk.syncs += 1;
     }
 
     /// A record is damaged: reading stops there, so the entries of a group from `from` on are gone,

@@ -137,11 +137,6 @@ impl Detector {
         self.nodes.get(&node).map_or(Opinion::Unknown, |w| w.opinion)
     }
 
-    /// When the node last replied.
-    pub fn last_reply(&self, node: NodeId) -> Option<Duration> {
-        self.nodes.get(&node).and_then(|w| w.replied)
-    }
-
     /// For the other sentinels.
     pub fn opinions(&self, now: Duration) -> Vec<v1::NodeOpinion> {
         let known = self.nodes.iter().filter(|(_, w)| w.opinion != Opinion::Unknown);

@@ -68,6 +68,7 @@ pub struct Policy {
     last_failover: BTreeMap<ShardId, Duration>,
     primaries_asked: BTreeMap<ShardId, (Primary, Duration)>,
     health_asked: BTreeMap<NodeId, ((bool, u64), Duration)>,
+    stepped_at: Duration,
     scratch: Vec<election::Effect>,
 }
 
@@ -85,10 +86,13 @@ impl Policy {
     pub fn next_wake(&self) -> Option<Duration> {
         let waiting = self.leaderless.iter().filter(|(shard, _)| !self.is_busy(**shard));
         let waiting = waiting.map(|(_, since)| *since + LEADERLESS_MAX);
+        // One whose time has passed lacks a majority, and that changes only with the view.
+        let waiting = waiting.filter(|due| *due > self.stepped_at);
         self.elections.values().filter_map(Election::next_wake).chain(waiting).min()
     }
 
     pub fn step(&mut self, now: Duration, view: &ClusterView, input: Input, out: &mut Vec<Effect>) {
+        self.stepped_at = now;
         match input {
             Input::Wake => {}
             Input::Restarted(restarted) => self.restarted(now, view, restarted, out),
@@ -230,7 +234,10 @@ impl Policy {
                 election::Effect::Campaign { node, term } => {
                     out.push(Effect::Campaign { shard, node, term });
                 }
-                election::Effect::CalledOff => drop(self.elections.remove(&shard)),
+                election::Effect::CalledOff => {
+                    tracing::info!(%shard, "failover is called off");
+                    self.elections.remove(&shard);
+                }
                 election::Effect::Won { primary, report, last_alive } => {
                     self.elections.remove(&shard);
                     self.won(now, view, cause, primary, report, last_alive, out);
