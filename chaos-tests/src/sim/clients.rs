@@ -57,6 +57,10 @@ const STREAM_LEN_MIN: usize = 20;
 /// Requests that a client sends by and by are at most this far apart, in microseconds.
 const APART_US: u64 = 3_000;
 
+/// One of so many pushes is a script's, whose reply is long enough to be confirmed by itself.
+const SCRIPT_EVERY: u64 = 23;
+const PUSH_SCRIPT: &str = "return {redis.call('RPUSH', KEYS[1], ARGV[1]), string.rep('x', 3000)}";
+
 /// A record with a token from here on ends the processes that execute it: so many digits are only there.
 const DEADLY: u64 = 666_666_000_000;
 const DEADLY_TEXT: &str = "666666";
@@ -89,6 +93,9 @@ impl Ask {
     fn commands(&self) -> Vec<Vec<String>> {
         let words = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
         match self {
+            Self::Push(key, token) if token % SCRIPT_EVERY == 0 => {
+                vec![words(&["EVAL", PUSH_SCRIPT, "1", &key.name(), &token.to_string()])]
+            }
             Self::Push(key, token) => vec![words(&["RPUSH", &key.name(), &token.to_string()])],
             Self::Range(key) => vec![words(&["LRANGE", &key.name(), "0", "-1"])],
             Self::PushBoth([one, two], token) => {
@@ -539,6 +546,10 @@ impl World {
                 continue;
             }
             state.pending.pop_front();
+            let value = match (&known.ask, value.as_array()) {
+                (Ask::Push(..), Some([place, _padding])) => place.clone(),
+                _ => value,
+            };
             known.returned = now;
             known.outcome = classify(&value);
             match &known.outcome {

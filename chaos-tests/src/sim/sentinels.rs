@@ -651,7 +651,12 @@ impl World {
             heartbeat_addr: format!("heartbeat:{id}"),
             control_addr: format!("control:{id}"),
             metrics_addr: format!("metrics:{id}"),
-            level: self.plan.ambush_percent.map_or(0, |_| holdfast_proto::migration::LEVEL.into()),
+            // Some clusters begin as one does that was just upgraded.
+            level: if self.plan.ambush_percent.is_none() && self.plan.seed % 8 == 7 {
+                1
+            } else {
+                holdfast_proto::migration::LEVEL.into()
+            },
             ..Default::default()
         };
         let command = Command::RegisterNode(RegisterNode { node: Some(node) });

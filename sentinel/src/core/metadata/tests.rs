@@ -418,6 +418,27 @@ fn retired(state: &Metadata) -> Vec<(u64, u64)> {
     retired.iter().map(|range| (range.first, range.last)).collect()
 }
 
+/// Each round is a bad hour: a proxy and a node restart, and a shard changes its primary.
+#[test]
+fn a_year_of_restarts_leaves_the_metadata_as_long_as_half_a_year() {
+    let mut state = cluster();
+    let mut age = |hours: std::ops::Range<u64>| {
+        for hour in hours {
+            apply(&mut state, proxy(4)).unwrap();
+            // The first proxy stays for ever.
+            if hour > 1 {
+                apply(&mut state, retire(hour)).unwrap();
+            }
+            apply(&mut state, register(node("a", 1000, hour + 1))).unwrap();
+            apply(&mut state, primary(1, hour, 1 + hour % 3)).unwrap();
+        }
+        prost::Message::encoded_len(&state)
+    };
+    let (half, whole) = (age(1..4380), age(4380..8760));
+    // Numbers get longer.
+    assert!(whole < half + half / 20, "{half} bytes, then {whole}");
+}
+
 #[test]
 fn worker_ids_are_never_given_twice() {
     let mut state = cluster();
