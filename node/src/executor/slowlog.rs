@@ -86,6 +86,10 @@ impl Slowlog {
                 }
                 holdfast_platform::clock::instant()
             }
+            // A script that was put off comes again, and is noted then.
+            Some(answer) if answer.status == AnswerStatus::Busy => {
+                holdfast_platform::clock::instant()
+            }
             _ => self.observe(begun, command, request),
         }
     }
