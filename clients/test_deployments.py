@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -41,6 +42,26 @@ class Kubernetes(unittest.TestCase):
                 except ImportError:
                     continue
                 run(sys.executable, "-m", "kubernetes_validate", "--strict", str(rendered))
+
+
+class Compose(unittest.TestCase):
+    def test_each_process_gets_the_files_that_it_names_and_no_others(self):
+        text = (DEPLOY / "docker-compose.yml").read_text()
+        flags = re.findall(r"- (--(?:sentinel|node|proxy)=.*)", re.sub(r"\$\{\w+:-(.*?)\}", r"\1", text))
+        volumes = dict(re.findall(r'/config/(\S+)\.toml\]\n +volumes: \["(\S+?):/config:ro"', text))
+        self.assertEqual(len(set(volumes.values())), 8)
+        with tempfile.TemporaryDirectory() as folder:
+            folder = pathlib.Path(folder)
+            init = [cluster.binary, "init", "--dir", folder / "all", "--config-dir=/config", "--backup-store=file:///b", *flags]
+            # The files of a deployment that exists are handed out too.
+            run(*init)
+            run(*init, env={**os.environ, "HOLDFAST_HAND_OUT": str(folder)})
+            for name, volume in volumes.items():
+                self.assertIn(f"- {volume}:/processes/{name}\n", text)
+                own = folder / name
+                named = re.findall(r'"/config/(.*)"', (own / f"{name}.toml").read_text())
+                there = {str(file.relative_to(own)) for file in own.rglob("*") if file.is_file()}
+                self.assertEqual(there, {f"{name}.toml", *named})
 
 
 class Systemd(unittest.TestCase):

@@ -7,7 +7,7 @@
 # Works with `docker compose` and with `docker-compose` 1.29. Variables (environment or .env):
 # HOLDFAST_IMAGE, HOLDFAST_HOST (what clients call this machine), HOLDFAST_PORT_1, HOLDFAST_PORT_2,
 # HOLDFAST_SHARDS, HOLDFAST_PERSISTENCE, HOLDFAST_PASSWORD (default: generated). All but the image are
-# read when the cluster is founded; `docker compose down -v` deletes it with its data.
+# read when the cluster is founded and must stay as they were; `docker compose down -v` deletes it with its data.
 version: "3.8"
 
 x-process: &process
@@ -68,51 +68,62 @@ services:
       - --persistence=${HOLDFAST_PERSISTENCE:-aof-everysec}
     environment:
       HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:-}
-    volumes: ["config:/config"]
+      HOLDFAST_HAND_OUT: /processes
+    # `config` has all keys and is the operator's. A process sees only what is handed out to it.
+    volumes:
+      - config:/config
+      - config-sentinel-1:/processes/sentinel-1
+      - config-sentinel-2:/processes/sentinel-2
+      - config-sentinel-3:/processes/sentinel-3
+      - config-node-1:/processes/node-1
+      - config-node-2:/processes/node-2
+      - config-node-3:/processes/node-3
+      - config-proxy-1:/processes/proxy-1
+      - config-proxy-2:/processes/proxy-2
 
   sentinel-1:
     <<: *sentinel
     hostname: sentinel-1
     command: [sentinel, --config=/config/sentinel-1.toml]
-    volumes: ["config:/config:ro", "sentinel-1:/data"]
+    volumes: ["config-sentinel-1:/config:ro", "sentinel-1:/data"]
   sentinel-2:
     <<: *sentinel
     hostname: sentinel-2
     command: [sentinel, --config=/config/sentinel-2.toml]
-    volumes: ["config:/config:ro", "sentinel-2:/data"]
+    volumes: ["config-sentinel-2:/config:ro", "sentinel-2:/data"]
   sentinel-3:
     <<: *sentinel
     hostname: sentinel-3
     command: [sentinel, --config=/config/sentinel-3.toml]
-    volumes: ["config:/config:ro", "sentinel-3:/data"]
+    volumes: ["config-sentinel-3:/config:ro", "sentinel-3:/data"]
 
   node-1:
     <<: *node
     hostname: node-1
     command: [node, --config=/config/node-1.toml]
-    volumes: ["config:/config:ro", "node-1:/data"]
+    volumes: ["config-node-1:/config:ro", "node-1:/data"]
   node-2:
     <<: *node
     hostname: node-2
     command: [node, --config=/config/node-2.toml]
-    volumes: ["config:/config:ro", "node-2:/data"]
+    volumes: ["config-node-2:/config:ro", "node-2:/data"]
   node-3:
     <<: *node
     hostname: node-3
     command: [node, --config=/config/node-3.toml]
-    volumes: ["config:/config:ro", "node-3:/data"]
+    volumes: ["config-node-3:/config:ro", "node-3:/data"]
 
   proxy-1:
     <<: *proxy
     hostname: proxy-1
     command: [proxy, --config=/config/proxy-1.toml]
-    volumes: ["config:/config:ro"]
+    volumes: ["config-proxy-1:/config:ro"]
     ports: ["${HOLDFAST_PORT_1:-6379}:6379"]
   proxy-2:
     <<: *proxy
     hostname: proxy-2
     command: [proxy, --config=/config/proxy-2.toml]
-    volumes: ["config:/config:ro"]
+    volumes: ["config-proxy-2:/config:ro"]
     ports: ["${HOLDFAST_PORT_2:-6380}:6379"]
 
   # The operator's commands: docker compose run --rm cli status|events|failover 1|connection …
@@ -130,6 +141,14 @@ networks:
 
 volumes:
   config:
+  config-sentinel-1:
+  config-sentinel-2:
+  config-sentinel-3:
+  config-node-1:
+  config-node-2:
+  config-node-3:
+  config-proxy-1:
+  config-proxy-2:
   sentinel-1:
   sentinel-2:
   sentinel-3:

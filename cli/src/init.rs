@@ -6,6 +6,7 @@ use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, Files, SERVER_CERT, SERVER_KEY};
 use crate::deployment::configs::{self, Deployment, NodeSite, ProxySite, SentinelSite, Site};
 use crate::deployment::files;
+use crate::deployment::hand_out::hand_out;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_backup::StoreConfig;
@@ -31,9 +32,7 @@ const DASHBOARD_TLS: &str = "dashboard";
 
 /// Write secrets, certificates and configuration files for several machines or containers.
 ///
-/// Changes nothing if the folder has them already. Copy `sentinel-N.toml`, `node-N.toml` and
-/// `proxy-N.toml` to their machines, each with the `.pem` of the same name, `internal-ca.crt` and `secret`
-/// (and, to the proxies, `tls/`; to the sentinels, `dashboard/`).
+/// Changes nothing if the folder has them already. `--hand-out` sorts out what is to be copied to each process.
 /// Processes may share machines.
 /// `ca.key` and `internal-ca.key` sign certificates: no process needs them.
 #[derive(clap::Args, Debug, Clone)]
@@ -41,6 +40,9 @@ pub(crate) struct InitArgs {
     /// Folder to write into.
     #[arg(long)]
     dir: PathBuf,
+    /// Also copy into FOLDER/node-1 and so on what that process needs, and nothing else; again at each run.
+    #[arg(long, env = "HOLDFAST_HAND_OUT", value_name = "FOLDER")]
+    hand_out: Option<PathBuf>,
     /// Where this folder will lie on the machines [default: --dir].
     #[arg(long)]
     config_dir: Option<PathBuf>,
@@ -86,6 +88,15 @@ pub(crate) struct InitArgs {
 const MADE_WITH: &str = "init.json";
 
 pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
+    write(args)?;
+    if let Some(folder) = &args.hand_out {
+        hand_out(&args.dir, folder)?;
+        say!("each process's own files are in {}", folder.display());
+    }
+    Ok(())
+}
+
+fn write(args: &InitArgs) -> anyhow::Result<()> {
     let cluster_file = args.dir.join(ClusterFile::NAME);
     if cluster_file.exists() {
         args.check_same(&ClusterFile::load(&cluster_file)?)?;

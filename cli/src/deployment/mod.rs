@@ -5,3 +5,4 @@ pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod configs;
 pub(crate) mod files;
+pub(crate) mod hand_out;
