@@ -138,7 +138,7 @@ impl ComposeCluster {
         };
         cluster.compose(0, &["up", "-d"])?;
         let config = folder.join("config");
-        let from = format!("{}:/config", cluster.container("sentinel-1")?);
+        let from = format!("{}:/config", cluster.container("init")?);
         docker(&["cp", &from, config.to_str().context("a plain path")?])?;
         cluster.file = ClusterFile::load(&config.join(ClusterFile::NAME))?;
         cluster.tls = ClientTls::new(Some(&config.join("tls").join("ca.crt")), false)?;
@@ -308,6 +308,10 @@ impl Endpoint for ComposeCluster {
 
     fn meaning(&self, error: &str) -> ErrorMeaning {
         meaning(error)
+    }
+
+    fn answers_before_closing(&self) -> bool {
+        true
     }
 }
 

@@ -30,6 +30,11 @@ pub trait Endpoint: Send + Sync {
     fn connect(&self, client: u32) -> Later<'_, anyhow::Result<(Connection, String)>>;
 
     fn meaning(&self, error: &str) -> ErrorMeaning;
+
+    /// Whether a connection that is closed in order (TLS `close_notify`) has answered all that was executed.
+    fn answers_before_closing(&self) -> bool {
+        false
+    }
 }
 
 /// What Holdfast's errors say.

@@ -336,6 +336,10 @@ impl Endpoint for LocalCluster {
     fn meaning(&self, error: &str) -> ErrorMeaning {
         meaning(error)
     }
+
+    fn answers_before_closing(&self) -> bool {
+        true
+    }
 }
 
 impl Target for LocalCluster {

@@ -64,9 +64,10 @@ impl Report {
     /// The last line of a run's output.
     pub fn totals(&self) -> String {
         let word = if self.is_fine() { "OK" } else { "VIOLATION" };
-        let excused: usize = self.excused.values().sum();
+        let reconnects = self.excused.get(RECONNECTED).copied().unwrap_or(0);
+        let excused = self.excused.values().sum::<usize>() - reconnects;
         format!(
-            "{word}: seed {}, {:.0} s, {} faults, {} failovers; {}; {} client errors ({excused} more where they must be), {} crashes, {} troubles; longest wait {:.0} ms, p99 {:.1} ms",
+            "{word}: seed {}, {:.0} s, {} faults, {} failovers; {}; {} client errors ({excused} more where they must be), {reconnects} reconnects, {} crashes, {} troubles; longest wait {:.0} ms, p99 {:.1} ms",
             self.seed,
             self.seconds,
             self.episodes.len(),
@@ -101,6 +102,9 @@ const AFTER_PROXY_NS: u64 = 2_000_000_000;
 /// Nodes and proxies notice within a second that a disk has room again.
 const AFTER_FULL_DISK_NS: u64 = 2_000_000_000;
 
+const PROXY_GONE: &str = "its proxy was killed or stopped";
+const RECONNECTED: &str = "its proxy was restarted: it connected again, and no request failed";
+
 /// Why a client had to see this, if it had to.
 pub fn excuse(incident: &Incident, episodes: &[Episode]) -> Option<&'static str> {
     for episode in episodes {
@@ -122,25 +126,28 @@ pub fn excuse(incident: &Incident, episodes: &[Episode]) -> Option<&'static str>
         {
             return Some("a disk was full");
         }
-        let connection = match incident.kind {
-            // However late a client that paused notices it.
-            IncidentKind::ConnectionLost => {
-                matches!(episode.kind, FaultKind::ProxyKill | FaultKind::Upgrade)
-                    && episode.targets.contains(&incident.via)
-                    && incident.connected <= episode.end
-                    && incident.at >= episode.start
+        // However late a client that paused notices it.
+        let was_connected = episode.targets.contains(&incident.via)
+            && incident.connected <= episode.end
+            && incident.at >= episode.start;
+        match (incident.kind, episode.kind) {
+            (IncidentKind::Dismissed, FaultKind::Upgrade | FaultKind::ProxyKill)
+                if was_connected =>
+            {
+                return Some(RECONNECTED);
             }
-            IncidentKind::CannotConnect => {
-                touches
-                    && matches!(
-                        episode.kind,
-                        FaultKind::ProxyKill | FaultKind::ProxyPause | FaultKind::Upgrade
-                    )
+            (IncidentKind::CannotConnect, FaultKind::Upgrade) if touches => {
+                return Some(RECONNECTED);
             }
-            _ => false,
-        };
-        if connection {
-            return Some("its proxy was killed or stopped");
+            (IncidentKind::ConnectionLost, FaultKind::ProxyKill) if was_connected => {
+                return Some(PROXY_GONE);
+            }
+            (IncidentKind::CannotConnect, FaultKind::ProxyKill | FaultKind::ProxyPause)
+                if touches =>
+            {
+                return Some(PROXY_GONE);
+            }
+            _ => {}
         }
     }
     None
@@ -221,6 +228,12 @@ mod tests {
         assert!(excuse(&lost(50, 90), &episodes).is_none());
         let other = Incident { via: "proxy-1".to_owned(), ..lost(50, 110) };
         assert!(excuse(&other, &episodes).is_none());
+        // An upgrade may close a connection in order, but not break it.
+        let upgrade = episodes.map(|episode| Episode { kind: FaultKind::Upgrade, ..episode });
+        assert_eq!(excuse(&lost(50, 110), &upgrade), None);
+        let dismissed = Incident { kind: IncidentKind::Dismissed, ..lost(50, 110) };
+        assert_eq!(excuse(&dismissed, &upgrade), Some(RECONNECTED));
+        assert_eq!(excuse(&dismissed, &[]), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::{Incident, IncidentKind, LISTS_PER_GROUP, Object, Recording, Shared};
 use crate::check::history::{Call, Model, NEVER, Operation, Outcome, Reply, Step};
 use crate::random::Random;
 use crate::target::ErrorMeaning;
-use holdfast_cli::client::Connection;
+use holdfast_cli::client::{CallError, Connection};
 use holdfast_proto::resp::reply::Value;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -93,35 +93,58 @@ impl Client {
         true
     }
 
-    /// Sends commands at once and reads their answers.
+    /// Sends commands at once and reads their answers. What a proxy that ends has left unanswered is sent again, as
+    /// libraries do. It stays one operation, so the checkers notice if it was executed twice.
     pub(super) async fn exchange(&mut self, commands: &[Words]) -> Exchange {
-        let start = self.shared.now();
-        let mut exchange = Exchange { start, answers: Vec::with_capacity(commands.len()) };
-        let Some(mut connection) = self.connection.take() else { return exchange };
+        let mut exchange = Exchange { start: self.shared.now(), answers: Vec::new() };
+        while self.attempt(commands, &mut exchange).await == Some(IncidentKind::Dismissed)
+            && self.connect().await
+        {
+            // These end with their connection.
+            if matches!(commands[0][0].as_str(), "MULTI" | "WATCH") {
+                exchange.answers.clear();
+            }
+        }
+        exchange
+    }
+
+    /// Sends the commands that have no answer yet; says how the connection ended, if it did.
+    async fn attempt(
+        &mut self,
+        commands: &[Words],
+        exchange: &mut Exchange,
+    ) -> Option<IncidentKind> {
+        let mut connection = self.connection.take()?;
         let shared = self.shared.clone();
         let talk = async {
-            for words in commands {
+            for words in &commands[exchange.answers.len()..] {
                 connection.push(words);
             }
-            connection.flush().await?;
+            // If that fails, what is left to read tells how the connection ended.
+            let _ = connection.flush().await;
             while exchange.answers.len() < commands.len() {
                 let value = connection.reply().await?;
                 exchange.answers.push((value, shared.now()));
             }
-            Ok::<(), holdfast_cli::client::CallError>(())
+            Ok(())
         };
-        let limit = self.shared.options.answer_limit;
-        match tokio::time::timeout(limit, talk).await {
-            Ok(Ok(())) => self.connection = Some(connection),
-            Ok(Err(error)) => {
-                self.incident(start, IncidentKind::ConnectionLost, error.to_string());
+        let limit = shared.options.answer_limit;
+        let (kind, text) = match tokio::time::timeout(limit, talk).await {
+            Ok(Ok(())) => {
+                self.connection = Some(connection);
+                return None;
             }
-            Err(_) => {
-                let text = format!("no answer to {} in {limit:?}", commands[0].join(" "));
-                self.incident(start, IncidentKind::NoAnswer, text);
+            Ok(Err(error @ CallError::Closed)) if shared.endpoint.answers_before_closing() => {
+                (IncidentKind::Dismissed, error.to_string())
             }
-        }
-        exchange
+            Ok(Err(error)) => (IncidentKind::ConnectionLost, error.to_string()),
+            Err(_) => (
+                IncidentKind::NoAnswer,
+                format!("no answer to {} in {limit:?}", commands[0].join(" ")),
+            ),
+        };
+        self.incident(exchange.start, kind, text);
+        Some(kind)
     }
 
     /// Puts an operation on record. `answer` is none if the connection broke.
@@ -278,8 +301,18 @@ impl Client {
             return;
         }
         let set = commands::command(&key, &Call::Set { value: to });
-        let write = self.exchange(&[vec!["MULTI".to_owned()], set, vec!["EXEC".to_owned()]]).await;
+        let commands = [vec!["MULTI".to_owned()], set, vec!["EXEC".to_owned()]];
+        let mut write = Exchange { start: self.shared.now(), answers: Vec::new() };
         let call = Call::Cas { from, to };
+        // The watch is gone with its connection: to a library that is a conflict.
+        if self.attempt(&commands, &mut write).await == Some(IncidentKind::Dismissed) {
+            return self.record_outcome(
+                object,
+                (write.start, self.shared.now()),
+                call,
+                Outcome::Failed,
+            );
+        }
         match write.answer(2) {
             Some((Value::Array(_), end)) => {
                 let outcome = Outcome::Ok(Reply::Did(true));

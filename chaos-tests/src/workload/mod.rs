@@ -93,6 +93,8 @@ pub struct Incident {
 pub enum IncidentKind {
     ErrorReply,
     ConnectionLost,
+    /// The server closed the connection in order, and the client went on with another one.
+    Dismissed,
     NoAnswer,
     CannotConnect,
     /// The answers of a pipeline show another order than it was sent in.
