@@ -4,6 +4,7 @@ import concurrent.futures
 import json
 import pathlib
 import re
+import secrets
 import socket
 import subprocess
 import tempfile
@@ -105,6 +106,34 @@ class OwnCluster(unittest.TestCase):
                               (["add", "shops", "a", "holdfast-internal"], "cluster's own")]:
             self.assertIn(reason, self.holdfast("groups", *words, code=1))
         self.assertEqual(keys(), {"default": ["~*"], "stays": ["~b:*"], "removed": [], "own": ["~own"]})
+
+    def test_no_password_is_in_the_sentinels_folder(self):
+        first, chosen = re.search(":([^:]+)@", self.uri)[1], secrets.token_hex()
+        self.holdfast("users", "set", "visible-name", "+ping")
+        self.addCleanup(self.holdfast, "users", "delete", "visible-name")
+        rotated = self.holdfast("auth", "rotate", "--user", "visible-name")["password"]
+        client = self.client()
+        for password in (chosen, first):
+            client.config_set("RequirePass", password)
+            self.assertIn(password, self.holdfast("connection")["uris"][0])
+        stored = b"".join(file.read_bytes() for file in self.folder.glob("**/sentinel-1/log/*.raftlog"))
+        self.assertEqual([text for text in ("visible-name", first, chosen, rotated) if text.encode() in stored],
+                         ["visible-name"])
+
+    def test_no_password_is_taken_that_is_about_to_expire(self):
+        self.holdfast("users", "set", "fickle", "+ping")
+        self.addCleanup(self.holdfast, "users", "delete", "fickle")
+        rotate = ["auth", "rotate", "--user", "fickle", "--password-command"]
+        self.holdfast(*rotate, "echo one")
+        self.holdfast(*rotate, "echo two")
+        self.assertIn("would end with the credential", self.holdfast(*rotate, "echo one", code=1))
+
+    def test_a_script_that_was_put_off_is_once_in_the_slow_log(self):
+        client = self.client()
+        client.config_set("slowlog-log-slower-than", 0)
+        self.addCleanup(client.config_set, "slowlog-log-slower-than", 10000)
+        client.eval("for i = 1, 3000000 do end", 0)
+        self.assertEqual(sum(b"3000000" in entry["command"] for entry in client.slowlog_get(128)), 1)
 
     def test_proxies_are_reached_via_another_address(self):
         self.holdfast("slowlog", "get", "--via", f"localhost:{self.plain_port - 1}")

@@ -13,6 +13,8 @@ use holdfast_platform::random;
 use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
 
+use crate::core::cipher::Cipher;
+
 use crate::core::entrance::SENTINEL_MAX;
 
 /// What a sentinel needs to know to start. All sentinels of a cluster have the same `[cluster]`
@@ -31,6 +33,9 @@ pub struct Config {
     /// A file with the secret's hexadecimal digits, so that this file can be public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_file: Option<PathBuf>,
+    /// Files with the secrets before this one, to decrypt what the data folders hold from then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_secret_files: Vec<PathBuf>,
     /// Mutual TLS with the other processes. Default: off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal_tls: Option<MtlsConfig>,
@@ -153,6 +158,14 @@ impl Config {
     /// The secret, from wherever it is configured.
     pub fn load_secret(&self) -> Result<[u8; 32], ConfigError> {
         config_file::load_secret(self.secret.as_ref(), self.secret_file.as_deref())
+    }
+
+    /// The keys of the data folder.
+    pub(crate) fn load_cipher(&self) -> Result<Cipher, ConfigError> {
+        let former =
+            self.former_secret_files.iter().map(|file| config_file::load_secret(None, Some(file)));
+        let secrets: Result<Vec<_>, _> = [self.load_secret()].into_iter().chain(former).collect();
+        secrets.map(Cipher::new)
     }
 
     /// How many nodes to wait for before shards are placed.

@@ -229,7 +229,10 @@ impl Driver {
     }
 
     fn join(&mut self, own: RaftId) -> anyhow::Result<()> {
-        let config = GroupConfig::new(own, self.sentinels.clone());
+        let config = GroupConfig {
+            cipher: self.disk.cipher.clone(),
+            ..GroupConfig::new(own, self.sentinels.clone())
+        };
         let (now, seed) = (clock::monotonic(), random::number());
         let (stored, metadata) = (self.disk.stored.take(), std::mem::take(&mut self.disk.metadata));
         let reader = self.disk.store.reader();

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -26,11 +27,11 @@ use holdfast_platform::starts::{self, Start};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
-use prost::Message;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
+use crate::core::cipher::Cipher;
 use crate::core::entrance::{Place, sentinel_of};
 use crate::core::group::stored_snapshot;
 use crate::core::metadata::command::RecordEvent;
@@ -59,6 +60,7 @@ struct Owner {
 pub(crate) struct Folder {
     dir: PathBuf,
     owner: Owner,
+    cipher: Cipher,
     _lock: File,
 }
 
@@ -68,6 +70,7 @@ pub(crate) struct Disk {
     pub(crate) snapshots: Snapshots,
     pub(crate) stored: Option<StoredState>,
     pub(crate) metadata: Metadata,
+    pub(crate) cipher: Cipher,
     side: SideRecord,
     synced: BTreeMap<ShardId, SyncedTo>,
 }
@@ -104,19 +107,22 @@ impl Folder {
     pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
         let dir = config.data_dir.clone();
         let named = || format!("data-dir {}", dir.display());
-        fs::create_dir_all(&dir).with_context(named)?;
+        let cipher = config.load_cipher()?;
+        // Other users' processes may have their folders beside this one.
+        dir.parent().map_or(Ok(()), fs::create_dir_all).with_context(named)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).with_context(named)?;
         let lock = File::create(dir.join("lock")).with_context(named)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .with_context(|| format!("{} is used by another process", dir.display()))?;
         let identity = dir.join(IDENTITY);
         if let Some(owner) = read_owner(config, &identity)? {
-            return Ok(Self { dir, owner, _lock: lock });
+            return Ok(Self { dir, owner, cipher, _lock: lock });
         }
         // Without a whole identity nobody knows any more whose log it is.
         let is_new = !identity.exists() && !dir.join(LOG).exists();
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
         let owner = Owner { cluster_id, sentinel, standing: String::new(), raft_id: 0 };
-        let mut folder = Self { dir, owner, _lock: lock };
+        let mut folder = Self { dir, owner, cipher, _lock: lock };
         folder.take_place(if is_new { Place::NEW } else { Place::LOST })?;
         Ok(folder)
     }
@@ -195,10 +201,18 @@ impl Folder {
         }
         let snapshots = Snapshots::new(&self.dir);
         let metadata = match stored_snapshot(stored.as_ref()) {
-            Some(index) => snapshots.load(index)?,
+            Some(index) => snapshots.load(index, &self.cipher)?,
             None => Metadata::default(),
         };
-        Ok(Disk { store, snapshots, stored, metadata, side, synced: BTreeMap::new() })
+        Ok(Disk {
+            store,
+            snapshots,
+            stored,
+            metadata,
+            cipher: self.cipher.clone(),
+            side,
+            synced: BTreeMap::new(),
+        })
     }
 }
 
@@ -220,12 +234,12 @@ impl Disk {
     pub(crate) fn found_anew(&mut self, own: RaftId, now_ms: u64) -> anyhow::Result<()> {
         let stored = self.store.load(ShardId::METADATA)?.context("there is no log")?;
         let mut metadata = match stored_snapshot(Some(&stored)) {
-            Some(index) => self.snapshots.load(index)?,
+            Some(index) => self.snapshots.load(index, &self.cipher)?,
             None => Metadata::default(),
         };
         for data in data_after_checkpoint(&*self.store.reader(), ShardId::METADATA, &stored)? {
             // What was refused then is refused again.
-            let _ = metadata.apply(&LogRecord::decode(data)?);
+            let _ = metadata.apply(&self.cipher.read(&data)?);
         }
         let text =
             "the sentinels' group was founded anew by an operator, from the data of sentinel";
@@ -237,7 +251,7 @@ impl Disk {
         let command = Some(Command::RecordEvent(event));
         let _ = metadata.apply(&LogRecord { time_ms: now_ms, command, ..Default::default() });
         let ((index, term), before) = (stored.last, stored.hard_state);
-        self.snapshots.save(index, &metadata.encode_snapshot())?;
+        self.snapshots.save(index, &self.cipher.snapshot(&metadata))?;
         let membership = v1::Membership { voters: vec![own.0], ..Default::default() };
         let term_now = Term(before.term.0 + TERMS_AHEAD);
         let write = LogWrite {
@@ -258,7 +272,7 @@ impl Disk {
         let stored = self.store.load(ShardId::METADATA).ok().flatten();
         let Some(stored) = stored else { return Default::default() };
         let newest = newest_data(&*self.store.reader(), ShardId::METADATA, &stored);
-        let record = newest.and_then(|data| LogRecord::decode(data).ok());
+        let record = newest.and_then(|data| self.cipher.read::<LogRecord>(&data).ok());
         (stored.last.0, stored.last.1, record.map_or(0, |record| record.time_ms))
     }
 

@@ -41,6 +41,15 @@ pub(crate) fn check_drain(request: &Request<v1::DrainNodeRequest>) -> Result<(),
     Ok(())
 }
 
-fn comes_from<T>(request: &Request<T>, role: Role) -> bool {
+/// The topology without passwords and their hashes, which a node has no use for.
+pub(crate) fn for_node(mut topology: v1::Topology) -> v1::Topology {
+    if let Some(spec) = &mut topology.spec {
+        spec.password.clear();
+        spec.users.clear();
+    }
+    topology
+}
+
+pub(crate) fn comes_from<T>(request: &Request<T>, role: Role) -> bool {
     request.extensions().get() == Some(&Caller::Certified(role))
 }

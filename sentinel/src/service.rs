@@ -222,7 +222,7 @@ impl Api for Service {
         let Outcome::NodeRegistered { id } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };
-        let topology = Some(self.topology());
+        let topology = Some(roles::for_node(self.topology()));
         let time_us = self.sentinel.sight.time_us();
         Ok(Response::new(v1::RegisterNodeReply { id, topology, time_us }))
     }
@@ -254,10 +254,15 @@ impl Api for Service {
         &self,
         request: Request<v1::WatchTopologyRequest>,
     ) -> Answer<Self::WatchTopologyStream> {
+        let shown = if roles::comes_from(&request, Role::Node) {
+            roles::for_node
+        } else {
+            std::convert::identity
+        };
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         let (to, stream) = mpsc::channel(1);
-        tokio::spawn(feed(self.sentinel.group.watch(), request.from_version, to));
+        tokio::spawn(feed(self.sentinel.group.watch(), request.from_version, shown, to));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
@@ -585,6 +590,9 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         let change = request.change.unwrap_or_default();
+        self.check_leader()?;
+        let metadata = self.sentinel.group.published().metadata;
+        metadata.access().check(&change).map_err(|rejection| refusal(&rejection))?;
         self.propose_for(request.author, Command::ChangeAccess(change)).await?;
         Ok(Response::new(v1::ChangeAccessReply {}))
     }
@@ -655,6 +663,7 @@ impl Api for Service {
 async fn feed(
     mut published: watch::Receiver<Published>,
     mut sent: u64,
+    shown: fn(v1::Topology) -> v1::Topology,
     to: mpsc::Sender<Result<v1::Topology, Status>>,
 ) {
     let mut leaderless_since = None;
@@ -663,7 +672,7 @@ async fn feed(
             let Ok(room) = to.reserve().await else { return };
             let topology = Arc::clone(&published.borrow_and_update().topology);
             sent = topology.version;
-            room.send(Ok((*topology).clone()));
+            room.send(Ok(shown((*topology).clone())));
         }
         leaderless_since = match published.borrow().leader {
             Some(_) => None,

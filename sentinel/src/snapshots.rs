@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use holdfast_platform::durable;
 use holdfast_proto::ids::LogIndex;
 
+use crate::core::cipher::{Cipher, ReadError};
 use crate::core::metadata::Metadata;
 
 const PREFIX: &str = "metadata-";
@@ -32,12 +33,17 @@ impl Snapshots {
         durable::replace(&self.path(index), state)
     }
 
-    pub(crate) fn load(&self, index: LogIndex) -> io::Result<Metadata> {
+    pub(crate) fn load(&self, index: LogIndex, cipher: &Cipher) -> io::Result<Metadata> {
         let path = self.path(index);
         let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
         let bytes = fs::read(&path).map_err(named)?;
-        Metadata::decode_snapshot(&bytes)
-            .map_err(|e| named(io::Error::new(io::ErrorKind::InvalidData, e)))
+        cipher.read(&bytes).map_err(|error| {
+            named(match error {
+                // A mistake in the configuration must not make the sentinel give up its data.
+                ReadError::UnknownKey => io::Error::other(error),
+                _ => io::Error::new(io::ErrorKind::InvalidData, error),
+            })
+        })
     }
 
     /// Deletes those that the log no longer needs.
@@ -71,9 +77,10 @@ mod tests {
         for index in [3, 9, 12] {
             snapshots.save(LogIndex(index), &state.encode_snapshot()).unwrap();
         }
-        assert_eq!(snapshots.load(LogIndex(9)).unwrap(), state);
+        assert_eq!(snapshots.load(LogIndex(9), &Cipher::default()).unwrap(), state);
         snapshots.drop_before(LogIndex(9)).unwrap();
-        let left = [3, 9, 12].map(|index| snapshots.load(LogIndex(index)).is_ok());
+        let left =
+            [3, 9, 12].map(|index| snapshots.load(LogIndex(index), &Cipher::default()).is_ok());
         assert_eq!(left, [false, true, true]);
     }
 }

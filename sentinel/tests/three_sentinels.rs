@@ -59,6 +59,7 @@ fn configs(dir: &Path) -> Vec<Config> {
         cluster_id: Hex(CLUSTER),
         secret: Some(Hex(SECRET)),
         secret_file: None,
+        former_secret_files: Vec::new(),
         internal_tls: None,
         data_dir: dir.join(format!("sentinel-{}", m.id)),
         api_listen: m.api_addr.parse().unwrap(),
@@ -304,7 +305,7 @@ async fn the_longest_metadata_that_are_accepted_reach_everybody() {
     .await;
     let users = |topology: &v1::Topology| topology.spec.as_ref().map_or(0, |s| s.users.len());
     let registered = client.register_node(node("b", 1002)).await.unwrap();
-    assert_eq!(users(&registered.topology.unwrap()), count);
+    assert_eq!(users(&registered.topology.unwrap()), 0, "a node is sent no hashes of passwords");
     let mut watched = client.watch_topology(None);
     watched.wait_for(|topology| users(topology) == count).await.unwrap();
     running.into_iter().for_each(Running::end);

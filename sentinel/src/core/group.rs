@@ -16,10 +16,10 @@ use holdfast_consensus::{
 use holdfast_platform::faults;
 use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
 use holdfast_proto::v1;
-use prost::Message;
 
 use super::Now;
 use super::admission::Admission;
+use super::cipher::{Cipher, ReadError};
 use super::entrance::{raft_id, sentinel_of};
 use super::metadata::{Command, LogRecord, Metadata, Outcome, Rejection};
 
@@ -49,12 +49,21 @@ pub struct GroupConfig {
     /// Of the log behind a snapshot, so that a sentinel that was away shortly needs none; default
     /// 1 MiB.
     pub log_tail_bytes: u64,
+    /// For what holds passwords; default: none.
+    pub cipher: Cipher,
 }
 
 impl GroupConfig {
     pub fn new(own: RaftId, sentinels: Vec<SentinelId>) -> Self {
         let (snapshot_every, cache_bytes, log_tail_bytes) = (1024, 256 << 10, 1 << 20);
-        Self { own, sentinels, snapshot_every, cache_bytes, log_tail_bytes }
+        Self {
+            own,
+            sentinels,
+            snapshot_every,
+            cache_bytes,
+            log_tail_bytes,
+            cipher: Cipher::default(),
+        }
     }
 
     fn replica(&self, now: Duration, seed: u64) -> ReplicaConfig {
@@ -146,6 +155,7 @@ enum Due {
 /// `T` is whoever waits for a proposal's outcome.
 pub struct Group<T> {
     replica: Replica,
+    cipher: Cipher,
     snapshot_every: u64,
     state: Published,
     snapshot_index: LogIndex,
@@ -178,11 +188,12 @@ impl<T> Group<T> {
         let snapshot = stored_snapshot(stored.as_ref());
         let mut replica = Replica::new(config.replica(now, seed), stored, reader)?;
         if snapshot.is_some() {
-            replica.set_snapshot_data(metadata.encode_snapshot());
+            replica.set_snapshot_data(config.cipher.snapshot(&metadata));
         }
         let snapshot_index = snapshot.unwrap_or(StoredState::GENESIS);
         let mut group = Self {
             replica,
+            cipher: config.cipher.clone(),
             snapshot_every: config.snapshot_every,
             state: Published::default(),
             snapshot_index,
@@ -273,11 +284,11 @@ impl<T> Group<T> {
     /// By order of an operator.
     pub fn propose_for(&mut self, now: Now, author: String, command: Command, asker: T) {
         let record = LogRecord { time_ms: now.unix_ms, command: Some(command), author };
-        let data = record.encode_to_vec();
+        let data = self.cipher.entry(&record, &self.state.metadata);
         if self.is_leader() {
             self.rehearse(&record, &data);
         }
-        match self.replica.propose(now.monotonic, data.into()) {
+        match self.replica.propose(now.monotonic, data) {
             Ok((term, index)) => drop(self.waiting.insert(index, (term, asker))),
             Err(RaftProposeError::Busy) => self.answers.push((asker, Err(ProposeError::Busy))),
             Err(_) => self.answers.push((asker, Err(ProposeError::NotLeader))),
@@ -382,7 +393,7 @@ impl<T> Group<T> {
         if let Some(meta) = outputs.restored.take() {
             let (index, metadata) = self.installing.take().expect("a snapshot was offered");
             assert_eq!(index, meta.index, "another snapshot than the one that was offered");
-            self.replica.set_snapshot_data(metadata.encode_snapshot());
+            self.replica.set_snapshot_data(self.cipher.snapshot(&metadata));
             self.replace_state(index, metadata);
             self.snapshot_index = index;
             self.replica.applied(now, index);
@@ -432,14 +443,14 @@ impl<T> Group<T> {
         self.state.leader = (role.leader != RaftId(0)).then(|| sentinel_of(role.leader));
     }
 
-    /// An error: the entry was written by a newer version, and ignoring it on one sentinel only would
+    /// An error: the entry was written by a newer version or under another secret, and ignoring it on one sentinel only would
     /// split them.
-    fn apply(&mut self, entry: Committed) -> Result<(), prost::DecodeError> {
+    fn apply(&mut self, entry: Committed) -> Result<(), ReadError> {
         let outcome = match entry.kind {
             EntryKind::Empty | EntryKind::Membership => None,
             EntryKind::Normal => {
                 faults::strike(&entry.data, || true);
-                let record = LogRecord::decode(entry.data)?;
+                let record = self.cipher.read(&entry.data)?;
                 let applied = Arc::make_mut(&mut self.state.metadata).apply(&record);
                 tracing::debug!(index = %entry.index, ?applied, "applied");
                 Some(applied)
@@ -474,7 +485,7 @@ impl<T> Group<T> {
         let applied = LogIndex(self.state.applied_index);
         let due = applied.0 >= self.snapshot_index.0 + self.snapshot_every;
         if due || (wanted && applied > self.snapshot_index) {
-            let state = self.state.metadata.encode_snapshot();
+            let state = self.cipher.snapshot(&self.state.metadata);
             self.snapshot_index = applied;
             self.replica.set_snapshot_data(state.clone());
             out.push(Effect::SaveSnapshot(applied, state));
@@ -485,7 +496,7 @@ impl<T> Group<T> {
     /// The message brought the state itself.
     fn install(&mut self, now: Duration, offer: SnapshotToInstall, out: &mut Vec<Effect<T>>) {
         let index = offer.meta.index;
-        match Metadata::decode_snapshot(&offer.data) {
+        match self.cipher.read(&offer.data) {
             Ok(metadata) => {
                 self.installing = Some((index, metadata));
                 out.push(Effect::SaveSnapshot(index, offer.data));

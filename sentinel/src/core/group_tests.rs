@@ -53,6 +53,7 @@ impl Cluster {
         let config = GroupConfig {
             snapshot_every: SNAPSHOT_EVERY,
             cache_bytes: 1000,
+            cipher: Cipher::new(["secret"]),
             log_tail_bytes: 1000,
             ..GroupConfig::new(
                 raft_id(SentinelId(id), disk.folder),
@@ -61,7 +62,7 @@ impl Cluster {
         };
         let stored = disk.log.load(ShardId::METADATA).unwrap();
         let metadata = stored_snapshot(stored.as_ref())
-            .map(|index| Metadata::decode_snapshot(&disk.snapshots[&index]).unwrap());
+            .map(|index| config.cipher.read::<Metadata>(&disk.snapshots[&index]).unwrap());
         let (reader, metadata) = (disk.log.reader(), metadata.unwrap_or_default());
         let group = Group::open(&config, self.now.monotonic, id, stored, reader, metadata);
         self.groups.insert(id, group.unwrap());
@@ -188,6 +189,9 @@ impl Cluster {
         (0..20).for_each(|_| self.tick());
         let states = self.groups.values().map(|g| g.published().metadata.encode_snapshot());
         assert_eq!(states.collect::<BTreeSet<_>>().len(), 1);
+        for snapshot in self.disks.values().flat_map(|disk| disk.snapshots.values()) {
+            assert!(Metadata::decode_snapshot(snapshot).is_err(), "a snapshot is stored in clear");
+        }
     }
 }
 

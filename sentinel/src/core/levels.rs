@@ -22,6 +22,8 @@ impl Levels {
     /// The change that is due.
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Option<Command> {
         let level = known_by_all(view).filter(|level| *level > view.topology.level);
+        // A level also changes what the sentinels write.
+        let level = level.filter(|_| view.old_sentinels.is_empty());
         let Some(level) = level.filter(|_| !view.topology.shards.is_empty()) else {
             self.known = None;
             return None;

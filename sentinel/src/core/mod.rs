@@ -8,6 +8,7 @@
 //! [`sites`], [`repair`], [`alone`] for shards of two copies, [`levels`], [`recovery`] from power cuts, [`balance`] and the
 //! [`archive`] of the logs are its slow work; [`backups`] wait for their hour or an operator, [`checks`] and
 //! [`refounding`] for him alone. [`resharding`] moves slots. [`history`] is what the dashboard draws.
+//! [`cipher`] keeps passwords off the disk.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ pub mod audits;
 pub mod backups;
 pub mod balance;
 pub mod checks;
+pub mod cipher;
 pub mod clocks;
 pub mod copies;
 pub mod detector;

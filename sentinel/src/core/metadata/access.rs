@@ -48,6 +48,20 @@ impl Access {
         over.then_some(v1::AccessChange { step: Some(Step::ExpireMs(now_ms)) })
     }
 
+    /// Refuses a new password that is also a credential's, such as the one before a rotation: it would end with that.
+    /// For the leader to call before it proposes; entries that are in a log already must be applied as they were.
+    pub fn check(&self, change: &v1::AccessChange) -> Result<(), Rejection> {
+        let Some(Step::Rotate(rotation)) = &change.step else { return Ok(()) };
+        let hash = acl::hash(rotation.password.as_bytes());
+        let same = self
+            .credentials
+            .iter()
+            .find(|known| known.user == rotation.user && known.password_sha256 == hash);
+        same.map_or(Ok(()), |v1::Credential { name, .. }| Err(invalid(format!(
+"this password would end with the credential '{name}': choose another, or delete that first"
+))))
+    }
+
     /// Applies a change made at `time_ms`. An error may leave a part of it: the caller works on copies.
     pub(super) fn apply(
         &mut self,

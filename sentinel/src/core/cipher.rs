@@ -1,0 +1,165 @@
+//! Encryption of the log entries and snapshots that hold a password. A hash would not do: `holdfast connection` and
+//! `CONFIG GET requirepass` show the default user's.
+//!
+//! ```text
+//! 0x00 | key id (4 bytes) | AES-256-GCM-SIV of the message, with its tag
+//! ```
+//!
+//! No protobuf message begins with a zero: so plain ones are told apart, and an older build stops instead of skipping
+//! an entry. The nonce is fixed, since a core has no random source. With GCM-SIV (RFC 8452) that reveals only whether
+//! two messages are equal, and each has its time in it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
+use bytes::Bytes;
+use holdfast_proto::parameters::REQUIREPASS;
+use holdfast_proto::v1::access_change::Step;
+use prost::Message;
+
+use super::metadata::{Command, LogRecord, Metadata};
+
+/// Below this behaviour level a cluster may go back to a build that cannot decrypt.
+const LEVEL: u32 = 2;
+const MARK: u8 = 0;
+const HEADER_LEN: usize = 5;
+
+/// The keys: the first one encrypts. The default has none, and leaves everything plain.
+#[derive(Clone, Default)]
+pub struct Cipher(Arc<[Key]>);
+
+/// Why an entry or a snapshot cannot be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error(
+        "it was encrypted under another secret: check secret-file, or name that one in former-secret-files"
+    )]
+    UnknownKey,
+    #[error("it is damaged")]
+    Damaged,
+    #[error(transparent)]
+    Malformed(#[from] prost::DecodeError),
+}
+
+impl Cipher {
+    /// From the cluster's secret, followed by its former ones.
+    pub fn new<S: AsRef<[u8]>>(secrets: impl IntoIterator<Item = S>) -> Self {
+        Self(secrets.into_iter().map(|secret| Key::derive(secret.as_ref())).collect())
+    }
+
+    /// The log entry of a record that is proposed in this state.
+    pub fn entry(&self, record: &LogRecord, state: &Metadata) -> Bytes {
+        match self.key_for(state) {
+            Some(key) if record.command.as_ref().is_some_and(has_password) => {
+                key.encrypt(record.encode_to_vec())
+            }
+            _ => record.encode_to_vec().into(),
+        }
+    }
+
+    /// The snapshot of a state.
+    pub fn snapshot(&self, state: &Metadata) -> Bytes {
+        match self.key_for(state) {
+            Some(key) => key.encrypt(state.encode_to_vec()),
+            None => state.encode_snapshot(),
+        }
+    }
+
+    /// An entry or a snapshot, encrypted or not.
+    pub fn read<M: Message + Default>(&self, data: &[u8]) -> Result<M, ReadError> {
+        if data.first() != Some(&MARK) {
+            return Ok(M::decode(data)?);
+        }
+        // A disk that returns zeros has not changed the secret.
+        let parts =
+            data.split_at_checked(HEADER_LEN).filter(|(header, _)| *header != [0; HEADER_LEN]);
+        let (header, body) = parts.ok_or(ReadError::Damaged)?;
+        let key = self.0.iter().find(|key| key.header == header).ok_or(ReadError::UnknownKey)?;
+        let mut body = body.to_vec();
+        let plain = key.aead.open_in_place(nonce(), Aad::empty(), &mut body);
+        Ok(M::decode(&*plain.map_err(|_| ReadError::Damaged)?)?)
+    }
+
+    /// A cluster gets its level with its shards.
+    fn key_for(&self, state: &Metadata) -> Option<&Key> {
+        let may_go_back = state.topology().is_some_and(|t| !t.shards.is_empty() && t.level < LEVEL);
+        self.0.first().filter(|_| !may_go_back)
+    }
+}
+
+impl fmt::Debug for Cipher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cipher").finish_non_exhaustive()
+    }
+}
+
+struct Key {
+    header: [u8; HEADER_LEN],
+    aead: LessSafeKey,
+}
+
+impl Key {
+    fn derive(secret: &[u8]) -> Self {
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, secret), b"holdfast metadata");
+        let (key, id) = derived.as_ref().split_at(AES_256_GCM_SIV.key_len());
+        let key = UnboundKey::new(&AES_256_GCM_SIV, key).expect("it has the algorithm's length");
+        Self { header: [MARK, id[0], id[1], id[2], id[3]], aead: LessSafeKey::new(key) }
+    }
+
+    fn encrypt(&self, mut message: Vec<u8>) -> Bytes {
+        let sealed = self.aead.seal_in_place_append_tag(nonce(), Aad::empty(), &mut message);
+        sealed.expect("metadata are far shorter than 64 GiB");
+        [&self.header[..], &message].concat().into()
+    }
+}
+
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+fn has_password(command: &Command) -> bool {
+    match command {
+        Command::Found(_) => true,
+        Command::SetSettings(set) => {
+            set.settings.keys().any(|name| name.eq_ignore_ascii_case(REQUIREPASS))
+        }
+        Command::ChangeAccess(change) => matches!(change.step, Some(Step::Rotate(_))),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::v1;
+
+    fn state(level: u32) -> Metadata {
+        let spec = Some(v1::ClusterSpec { password: "s3cret".to_owned(), ..Default::default() });
+        let topology =
+            v1::Topology { level, spec, shards: vec![Default::default()], ..Default::default() };
+        let mut snapshot = Vec::new();
+        prost::encoding::message::encode(1, &topology, &mut snapshot);
+        Metadata::decode_snapshot(&snapshot).unwrap()
+    }
+
+    #[test]
+    fn only_its_secret_opens_a_snapshot() {
+        let stored = Cipher::new(["one"]).snapshot(&state(LEVEL));
+        assert!(!String::from_utf8_lossy(&stored).contains("s3cret"));
+        assert!(Metadata::decode_snapshot(&stored).is_err(), "an older build must stop");
+        assert_eq!(Cipher::new(["two", "one"]).read(&stored), Ok(state(LEVEL)));
+        assert_eq!(Cipher::new(["two"]).read::<Metadata>(&stored), Err(ReadError::UnknownKey));
+        for damaged in (1..stored.len()).map(|len| &stored[..len]).chain([&[0; 64][..]]) {
+            assert_eq!(Cipher::new(["one"]).read::<Metadata>(damaged), Err(ReadError::Damaged));
+        }
+    }
+
+    #[test]
+    fn an_upgrade_can_be_taken_back_until_the_level_rises() {
+        let (cipher, old) = (Cipher::new(["one"]), state(LEVEL - 1));
+        assert_eq!(cipher.snapshot(&old), old.encode_snapshot());
+        assert_eq!(cipher.read(&old.encode_snapshot()), Ok(old));
+    }
+}
