@@ -13,7 +13,8 @@ pub(crate) struct EventsArgs {
 }
 
 pub(super) async fn run(args: &EventsArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let events = cluster.access()?.events_after(0).await?;
+    let access = cluster.access()?;
+    let events = access.events_after(0).await?;
     let newest = &events[events.len().saturating_sub(args.last)..];
     if cluster.json {
         for event in newest {
@@ -21,10 +22,13 @@ pub(super) async fn run(args: &EventsArgs, cluster: &ClusterArgs) -> anyhow::Res
         }
         return Ok(());
     }
+    // The history is worth showing without names too.
+    let topology = access.topology().await.unwrap_or_default();
     let mut table = super::table(["time (UTC)", "event", "by", "what happened"]);
     for event in newest {
         let time = date_and_time(event.time_ms);
-        table.add_row([time, event.kind.clone(), event.author.clone(), event.text.clone()]);
+        let text = reports::names::annotate(&topology, &event.text);
+        table.add_row([time, event.kind.clone(), event.author.clone(), text]);
     }
     say!("{table}");
     Ok(())

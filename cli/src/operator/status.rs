@@ -29,6 +29,8 @@ pub(super) async fn run(args: &StatusArgs, cluster: &ClusterArgs) -> anyhow::Res
         let deadline = Instant::now() + Duration::from_secs(seconds);
         while !access.shards_serve().await {
             if Instant::now() >= deadline {
+                // If no sentinel answers, that is the thing to say.
+                access.status().await?;
                 bail!("not every shard has a primary after {seconds} s");
             }
             tokio::time::sleep(WAIT_PAUSE).await;

@@ -66,6 +66,9 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
     for shard in &topology.shards {
         examine_shard(status, shard, &mut report);
     }
+    for finding in &mut report.findings {
+        *finding = names::annotate(topology, finding);
+    }
     // An entry without addresses is that of a node that is gone.
     for node in topology.nodes.iter().filter(|node| !node.link_addr.is_empty()) {
         let seen = status.nodes.iter().find(|seen| seen.node == node.id);
@@ -135,14 +138,16 @@ fn examine_proxies(
         }
     }
     // One that was silent for long is not registered any more; clients still know its address. (A proxy may
-    // call itself by another name than clients do, so only the port tells them apart.)
+    // call itself by another name than clients do, so one is missing only if too few have its port.)
     let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
-    let has = |wanted: &Option<String>| {
-        topology.proxies.iter().any(|proxy| port(&proxy.client_addr) == *wanted)
-    };
-    for uri in uris.iter().filter(|uri| !topology.proxies.is_empty() && !has(&port(uri))) {
+    for uri in uris.iter().filter(|_| !topology.proxies.is_empty()) {
         let address = uri.rsplit_once('@').map_or(uri.as_str(), |(_, address)| address);
-        report.add(Condition::Degraded, format!("proxy {address} is not there"));
+        let there =
+            || topology.proxies.iter().filter(|proxy| port(&proxy.client_addr) == port(uri));
+        let wanted = uris.iter().filter(|other| port(other) == port(uri)).count();
+        if there().count() < wanted && there().all(|proxy| proxy.client_addr != address) {
+            report.add(Condition::Degraded, format!("proxy {address} is not there"));
+        }
     }
 }
 
@@ -334,5 +339,18 @@ mod tests {
         let backups = "the daily backup is overdue: the disk is full";
         assert_eq!(report.findings.last().unwrap(), backups);
         assert!(report.findings.iter().any(|text| text.contains("no leader")));
+    }
+
+    #[test]
+    fn a_proxy_is_missed_though_another_host_has_its_port() {
+        let proxy = holdfast_proto::v1::ProxyInfo {
+            client_addr: "a:6379".to_owned(),
+            ..Default::default()
+        };
+        let topology = Topology { proxies: vec![proxy], ..Default::default() };
+        let uris = ["a", "b"].map(|host| format!("rediss://default:x@{host}:6379"));
+        let mut report = Report::default();
+        examine_proxies(&StatusReply::default(), &topology, &uris, &mut report);
+        assert_eq!(report.findings, ["proxy b:6379 is not there"]);
     }
 }

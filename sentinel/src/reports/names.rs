@@ -25,6 +25,21 @@ fn host(node: &NodeInfo) -> &str {
     node.link_addr.rsplit_once(':').map_or(node.link_addr.as_str(), |(host, _)| host)
 }
 
+/// A sentence of the cores, which know only numbers, with the name behind each `node 3`.
+pub fn annotate(topology: &Topology, text: &str) -> String {
+    let mut parts = text.split("node ");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, part| {
+        let (number, rest) = part.split_at(part.find([' ', ',', ':', ';']).unwrap_or(part.len()));
+        let node = topology.nodes.iter().find(|node| number.parse() == Ok(node.id));
+        // The empty address of a node that is gone is in every text.
+        match node.filter(|node| !text.contains(&node.link_addr)) {
+            Some(node) => format!("{done}node {number} ({}){rest}", name_of(topology, node)),
+            None => format!("{done}node {part}"),
+        }
+    })
+}
+
 /// A sentinel's address.
 pub fn sentinel(topology: &Topology, id: u64) -> String {
     let known = topology.sentinels.iter().find(|sentinel| sentinel.id == id);
@@ -68,5 +83,14 @@ mod tests {
         assert_eq!(find(&topology, "127.0.0.1:2").unwrap(), 4);
         let error = find(&topology, "db9").unwrap_err();
         assert!(error.contains("db9") && error.contains("n3.example"), "{error}");
+    }
+
+    #[test]
+    fn numbers_in_sentences_get_their_names() {
+        let topology = topology(&["a:7001", "b:7001", ""]);
+        assert_eq!(annotate(&topology, "node 1: to node 2"), "node 1 (a): to node 2 (b)");
+        for text in ["node 1.2.3.4 is down", "node 3, node 12, no node ", "node 1 is at a:7001"] {
+            assert_eq!(annotate(&topology, text), text);
+        }
     }
 }
