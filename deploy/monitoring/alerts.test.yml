@@ -154,3 +154,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket }
             exp_annotations: { summary: "2 versions run side by side: an upgrade was not finished" }
+  - name: a resharding moves for half an hour, stands still, and is paused
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_slot_moves{phase="waiting"}', values: 100x60 0x30 }
+      - { series: 'holdfast_slot_moves{phase="paused"}', values: 0x60 100x30 }
+      - { series: holdfast_slot_move_bytes_total, values: 0+1000x30 30000x60 }
+    alert_rule_test:
+      - { eval_time: 40m, alertname: HoldfastReshardingStuck }
+      - eval_time: 50m
+        alertname: HoldfastReshardingStuck
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: "no slot has moved for 15 minutes: holdfast status says why" }
+      - { eval_time: 85m, alertname: HoldfastReshardingStuck }

@@ -130,3 +130,9 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $value }} versions run side by side: an upgrade was not finished"
+      - alert: HoldfastReshardingStuck
+        expr: max(holdfast_slot_moves{phase!="paused"}) > 0 and sum(rate(holdfast_slot_move_bytes_total[5m])) == 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "no slot has moved for 15 minutes: holdfast status says why"

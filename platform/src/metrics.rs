@@ -73,10 +73,12 @@ impl Metric<'_> {
         sum: f64,
     ) {
         let name = self.name;
+        let labels = labels.to_string();
+        let comma = if labels.is_empty() { "" } else { "," };
         for (bound, count) in below {
-            let _ = writeln!(self.page, "{name}_bucket{{{labels},le=\"{bound}\"}} {count}");
+            let _ = writeln!(self.page, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}");
         }
-        let _ = writeln!(self.page, "{name}_bucket{{{labels},le=\"+Inf\"}} {count}");
+        let _ = writeln!(self.page, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}");
         let _ =
             writeln!(self.page, "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {count}");
     }

@@ -42,6 +42,8 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
         tokio::spawn(async move {
             let answer = carry_out(&sentinel, &order).await;
             let answer = answer.map_err(|status| status.message().to_owned());
+            sentinel.counters().archive_gaps +=
+                u64::from(answer.as_ref().is_ok_and(|reply| reply.gap));
             let unix_ms = unix_ms(&sentinel).unwrap_or_else(clock::wall_ms);
             let event = sentinel.archivist().answered(clock::monotonic(), unix_ms, &order, answer);
             if let Some(event) = event

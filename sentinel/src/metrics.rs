@@ -8,6 +8,7 @@ use holdfast_proto::v1;
 
 use crate::core::group::Published;
 use crate::core::quorum::Verdict;
+use crate::core::resharding::totals::Totals;
 use crate::core::view::ClusterView;
 use crate::shared::Sentinel;
 
@@ -47,10 +48,20 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
         ("holdfast_sentinel_failovers_total", "Unplanned failovers led.", counters.failovers),
         ("holdfast_sentinel_transfers_total", "Planned hand-overs led.", counters.transfers),
         ("holdfast_sentinel_opinions_sent_total", "Opinions sent.", counters.opinions_sent),
+        ("holdfast_archive_gaps_total", "Gaps found in the archived log.", counters.archive_gaps),
     ];
     for (name, help, value) in totals {
         page.counter(name, help).is(value);
     }
+    write_backups(&mut page, &published, until_ms);
+    write_moves(&mut page, topology, &observer.move_totals());
+    write_states(&mut page, view);
+    write_view(&mut page, view, &topology.shards);
+    write_copies(&mut page, view, &observer.copies());
+    page.finish()
+}
+
+fn write_backups(page: &mut Page, published: &Published, until_ms: u64) {
     let backups = published.metadata.backups();
     let help = "When the last good backup began; 0: there is none.";
     page.gauge("holdfast_backup_last_success_timestamp_seconds", help)
@@ -63,9 +74,66 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     let help = "Up to when the archived log leads; 0: not known here, as on all but the leader.";
     page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
         .is(format_args!("{:.3}", until_ms as f64 / 1e3));
-    write_view(&mut page, view, &topology.shards);
-    write_copies(&mut page, view, &observer.copies());
-    page.finish()
+    let keep_days = crate::backups::settings(&published.topology).backup_keep_days;
+    let help = "The oldest backup within backup-keep-days; the store may have older ones. 0: none.";
+    page.gauge("holdfast_backup_restorable_from_timestamp_seconds", help)
+        .is(backups.kept_from_ms(keep_days) as f64 / 1e3);
+    let lag = page.gauge("holdfast_archive_lag_seconds", "Age of the end of the archived log.");
+    if until_ms > 0 {
+        lag.is(clock::wall_ms().saturating_sub(until_ms) as f64 / 1e3);
+    }
+}
+
+fn write_moves(page: &mut Page, topology: &v1::Topology, totals: &Totals) {
+    use v1::MovePhase::{Committed, Copying};
+    let job = topology.resharding.as_ref();
+    let left: u32 =
+        job.iter().flat_map(|job| &job.transfers).map(v1::SlotTransfer::slot_count).sum();
+    let slots_in = |phase| {
+        let open = topology.slot_move.filter(|open| open.phase() == phase);
+        open.and_then(|open| open.transfer).map_or(0, |part| part.slot_count())
+    };
+    let rest = left.saturating_sub(slots_in(Copying));
+    let paused = if job.is_some_and(|job| job.paused) { rest } else { 0 };
+    let phases = [
+        ("waiting", rest - paused),
+        ("paused", paused),
+        ("copying", slots_in(Copying)),
+        ("settling", slots_in(Committed)),
+    ];
+    let mut moves = page.gauge("holdfast_slot_moves", "Slots that are to move.");
+    for (phase, slots) in phases {
+        moves.of(format_args!("phase=\"{phase}\""), slots);
+    }
+    page.counter("holdfast_slot_move_bytes_total", "Copied between shards.").is(totals.bytes);
+    page.histogram("holdfast_slot_move_frozen_seconds", "How long hand-overs of slots took.")
+        .distribution("", &totals.freezes_within, totals.freezes, totals.frozen.as_secs_f64());
+}
+
+fn write_states(page: &mut Page, view: &ClusterView) {
+    let mut states = page.gauge("holdfast_node_state", "1 for the state that a node is in.");
+    for node in &view.topology.nodes {
+        let state = match node.duty() {
+            _ if node.heartbeat_addr.is_empty() => "removed",
+            v1::NodeDuty::Restarts => "restarting",
+            _ if view.verdict(node.id()) != Verdict::Up => "down",
+            v1::NodeDuty::Drained if view.hosts(node.id()) => "draining",
+            v1::NodeDuty::Drained => "drained",
+            v1::NodeDuty::Serves if view.hosts(node.id()) => "serving",
+            v1::NodeDuty::Serves => "spare",
+        };
+        states.of(format_args!("node=\"{}\",state=\"{state}\"", node.id), 1);
+    }
+    let mut replicas = page.gauge("holdfast_shard_replicas", "Replicas, up to date or not.");
+    for shard in &view.topology.shards {
+        use v1::ReplicaRole::{Learner, Leaving, Reserve, Voter};
+        for (role, kind) in
+            [(Voter, "voter"), (Learner, "learner"), (Reserve, "reserve"), (Leaving, "leaving")]
+        {
+            let count = shard.replicas.iter().filter(|replica| replica.role() == role).count();
+            replicas.of(format_args!("shard=\"{}\",kind=\"{kind}\"", shard.id), count);
+        }
+    }
 }
 
 /// Only the leader knows how many copies are wanted.

@@ -39,6 +39,7 @@ pub(crate) struct Counters {
     pub(crate) last_failover_ms: f64,
     pub(crate) transfers: u64,
     pub(crate) opinions_sent: u64,
+    pub(crate) archive_gaps: u64,
 }
 
 /// One per process.

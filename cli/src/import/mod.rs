@@ -11,6 +11,7 @@ mod follow;
 mod lanes;
 mod live;
 mod marks;
+mod metrics;
 mod primaries;
 mod route;
 mod scan;
@@ -65,6 +66,9 @@ pub(crate) struct ImportArgs {
     /// Where the server's snapshot, and what it sends meanwhile, is kept.
     #[arg(long, value_name = "FOLDER", default_value = ".")]
     work_dir: PathBuf,
+    /// Where Prometheus reads how far a live import is behind.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<std::net::SocketAddr>,
     #[command(subcommand)]
     command: Option<ImportCommand>,
 }
@@ -78,6 +82,9 @@ enum ImportCommand {
 }
 
 pub(crate) async fn run(args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    if let Some(addr) = args.metrics_listen {
+        metrics::serve(addr, cluster.clone()).await?;
+    }
     match &args.command {
         Some(ImportCommand::Status) => status(cluster).await,
         Some(ImportCommand::Finish) => finish(cluster).await,

@@ -34,6 +34,7 @@ use super::policy::{self, Policy};
 use super::recovery::{self, Recoveries};
 use super::repair::{self, Step};
 use super::resharding::Mover;
+use super::resharding::totals::Totals;
 use super::sites::{self, Traffic};
 use super::view::ClusterView;
 
@@ -146,6 +147,11 @@ impl Leader {
     /// How slots move.
     pub fn resharding(&self) -> v1::ReshardingProgress {
         self.mover.progress()
+    }
+
+    /// Of the moves of slots that it has led.
+    pub fn move_totals(&self) -> Totals {
+        self.mover.totals()
     }
 
     pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {

@@ -18,6 +18,7 @@ use super::metadata::Command;
 use super::policy;
 use super::quorum::{OPINION_REPEAT, Opinions, Verdict};
 use super::refounding;
+use super::resharding::totals::Totals;
 use super::view::{ClusterView, Primary};
 
 /// Without news a sentinel looks around this often: opinions age, damping ends.
@@ -186,6 +187,11 @@ impl Observer {
     /// How the resharding goes, or the last one went; only the leader knows.
     pub fn resharding(&self) -> Option<v1::ReshardingProgress> {
         self.leader.as_ref().map(|(_, leader)| leader.resharding())
+    }
+
+    /// Of the moves of slots since this sentinel leads.
+    pub fn move_totals(&self) -> Totals {
+        self.leader.as_ref().map(|(_, leader)| leader.move_totals()).unwrap_or_default()
     }
 
     /// A proxy could not follow slots that move.

@@ -110,6 +110,16 @@ impl Backups {
         self.backups.last().filter(|backup| backup.ended_ms == 0)
     }
 
+    /// The end of the oldest remembered backup that retention has surely left; 0: there is none.
+    pub fn kept_from_ms(&self, keep_days: u64) -> u64 {
+        let good =
+            || self.backups.iter().filter(|backup| backup.ended_ms != 0 && backup.error.is_empty());
+        // The store is pruned when a backup ends.
+        let Some(last) = good().next_back() else { return 0 };
+        let since_ms = last.ended_ms.saturating_sub(keep_days * 24 * HOUR_MS);
+        good().find(|backup| backup.begun_ms >= since_ms).unwrap_or(last).ended_ms
+    }
+
     pub fn by_nonce(&self, nonce: u64) -> Option<&v1::Backup> {
         self.backups.iter().find(|backup| backup.nonce == nonce)
     }
@@ -434,5 +444,19 @@ mod tests {
         assert!(!is_due(&backups, next_ms + DAY_MS), "the same one again tells nothing new");
         make(&mut backups, next_ms + 2 * DAY_MS);
         assert!(is_due(&backups, next_ms + 3 * DAY_MS));
+    }
+
+    #[test]
+    fn restorable_time_begins_with_a_good_backup_that_is_kept() {
+        let at = |hour| hour * HOUR_MS;
+        let backups =
+            [(1, ""), (30, "failed"), (40, ""), (50, "")].map(|(hour, error)| v1::Backup {
+                begun_ms: at(hour),
+                ended_ms: at(hour + 1),
+                error: error.to_owned(),
+                ..Default::default()
+            });
+        let backups = Backups { backups: backups.into(), ..Default::default() };
+        assert_eq!([0, 1, 3].map(|days| backups.kept_from_ms(days)), [51, 41, 2].map(at));
     }
 }

@@ -10,6 +10,7 @@ mod orders;
 pub mod plan;
 #[cfg(test)]
 mod tests;
+pub mod totals;
 pub mod weights;
 
 pub use mover::Mover;

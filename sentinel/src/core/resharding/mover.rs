@@ -15,6 +15,7 @@ use holdfast_proto::v1::move_step::Action;
 
 use super::copy::Copy;
 use super::orders::Orders;
+use super::totals::Totals;
 use super::weights::{self, MOVE_SLOTS_MAX};
 use crate::core::metadata::resharding::ReshardStep;
 use crate::core::observer::Effect;
@@ -45,12 +46,18 @@ pub struct Mover {
     /// Since when how many bytes were staged.
     meter: (Duration, u64),
     progress: v1::ReshardingProgress,
+    totals: Totals,
 }
 
 impl Mover {
     /// When [`Mover::next`] is due, if nothing else comes first.
     pub fn next_wake(&self) -> Option<Duration> {
         self.resume_at
+    }
+
+    /// For the metrics.
+    pub fn totals(&self) -> Totals {
+        self.totals
     }
 
     /// For people who wait.
@@ -184,6 +191,7 @@ impl Mover {
             return None;
         }
         if let Some(since) = self.copy.take().and_then(|copy| copy.frozen_at) {
+            self.totals.note_freeze(now.saturating_sub(since));
             let frozen_us = now.saturating_sub(since).as_micros() as u64;
             self.progress.longest_freeze_us = self.progress.longest_freeze_us.max(frozen_us);
         }
@@ -262,6 +270,7 @@ impl Mover {
             (Some(action), Some(copy)) => {
                 let len = reply.piece.as_ref().map_or(0, |piece| piece.data.len() as u64);
                 self.meter.1 += len;
+                self.totals.bytes += len;
                 // Frozen slots are never kept waiting for the sake of a limit.
                 if len > 0 && self.rate_max > 0 && copy.frozen_at.is_none() {
                     self.resume_at =
