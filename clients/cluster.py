@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 import subprocess
+import tempfile
 import threading
 import time
 import urllib.parse
@@ -90,6 +91,17 @@ def running(program, data):
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait(30)
+
+
+@contextlib.contextmanager
+def another():
+    """This module stands for a new cluster meanwhile: for tests that move slots or lock clients out."""
+    shared = dict(globals())
+    try:
+        with tempfile.TemporaryDirectory(prefix="holdfast-clients-") as data, running(binary, pathlib.Path(data)):
+            yield
+    finally:
+        globals().update(shared)
 
 
 def give_two_workers(config, port):

@@ -13,6 +13,7 @@ import urllib.request
 
 import cluster
 from test_applications import build
+from test_operations import until
 
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
@@ -24,8 +25,10 @@ def dashboards():
 
 
 def create(name, role):
-    """An operator's token."""
-    return cluster.operator("operators", "create", name, "--role", role, "--for", "1h")["token"]
+    """An operator's token, once every sentinel has heard of it."""
+    token = cluster.operator("operators", "create", name, "--role", role, "--for", "1h")["token"]
+    until(lambda: all(call("GET", "me", token, address=address)[0] == 200 for address in dashboards()))
+    return token
 
 
 def call(method, path, token=None, body=None, headers=None, address=None):
@@ -61,6 +64,7 @@ class Api(unittest.TestCase):
             ("GET", "users"): "dba-operator", ("DELETE", "slowlog"): "dba-operator",
             ("GET", "bigkeys"): "dba-operator", ("POST", "groups/a"): "dba-operator",
             ("POST", "plan"): "cluster-admin", ("PUT", "nodes/1/duty"): "cluster-admin",
+            ("GET", "jobs"): "viewer", ("PATCH", "resharding"): "dba-operator", ("POST", "reshardings"): "cluster-admin",
             # There is no such node: it is refused for that by who may remove nodes.
             ("DELETE", "nodes/999"): "cluster-admin",
         }
@@ -87,7 +91,7 @@ class Api(unittest.TestCase):
             status, _, answer = call("POST", "parameters", token, {"slowlog-max-len": str(300 + number)},
                                      address=address)
             self.assertEqual((status, answer), (204, None))
-        events = call("GET", "events?last=20", token)[2]
+        events = call("GET", "events?last=200", token, address=dashboards()[-1])[2]
         mine = [event for event in events if event["author"] == "api-dba-operator"]
         self.assertGreaterEqual(len(mine), len(dashboards()))
         self.assertIn("slowlog-max-len", mine[-1]["text"])
@@ -115,6 +119,15 @@ class Api(unittest.TestCase):
             last.ping()
         finally:
             self.assertEqual(call("DELETE", "users/rotating", token)[0], 204)
+
+    def test_an_allow_list_without_the_caller_is_refused(self):
+        token = self.tokens["dba-operator"]
+        self.addCleanup(cluster.operator, "allow-list", "clear")
+        status, _, answer = call("POST", "parameters", token, {"Allow-List": "10.0.0.0/8"})
+        self.assertEqual((status, cluster.operator("allow-list", "show")), (428, []))
+        self.assertIn("127.0.0.1", answer["error"])
+        for networks in ("127.0.0.0/8 ::1", ""):
+            self.assertEqual(call("POST", "parameters", token, {"allow-list": networks})[0], 204)
 
     def eventually(self, check):
         import redis
@@ -152,15 +165,72 @@ class Api(unittest.TestCase):
         self.assertEqual(call("GET", "nosuch", token)[0], 404)
 
 
+class Jobs(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.enterClassContext(cluster.another())
+        cls.token = create("jobs", "cluster-admin")
+
+    def begin(self, method, path, body):
+        until(lambda: cluster.operator("status")["condition"] == "healthy")
+        status, headers, answer = call(method, path, self.token, body)
+        self.assertEqual(status, 202, answer)
+        self.assertEqual(headers["location"], f"/api/v1/jobs/{answer['job']}")
+        return answer["job"]
+
+    def state(self, job):
+        """As another sentinel tells it than the one that took the order."""
+        return call("GET", f"jobs/{job}", self.token, address=dashboards()[-1])[2].get("state")
+
+    def metric(self, name):
+        configs = [file.read_text() for file in cluster.folder.glob("conf/sentinel-*.toml")]
+        addresses = [re.search(r'metrics-listen = "(.*)"', text)[1] for text in configs]
+        pages = "".join(urllib.request.urlopen(f"http://{each}/metrics", timeout=60).read().decode() for each in addresses)
+        return max(map(float, re.findall(rf"^{re.escape(name)} (\S+)", pages, re.M)))
+
+    def test_a_backup_a_plan_and_a_drain_come_to_their_end(self):
+        for order in [("POST", "backups", {}), ("POST", "plan", {"persistence": "aof-always"}),
+                      ("PUT", "nodes/1/duty", {"duty": "restarts"})]:
+            job = self.begin(*order)
+            until(lambda: self.state(job) == "done")
+        self.assertEqual(self.metric('holdfast_node_state{node="1",state="restarting"}'), 1)
+        self.assertGreater(self.metric("holdfast_backup_restorable_from_timestamp_seconds"), 0)
+        self.assertEqual(call("PUT", "nodes/1/duty", self.token, {"duty": "serves"})[0], 200)
+        self.assertEqual(call("GET", f"jobs/{job}", self.token)[0], 404)
+
+    def test_reshardings_are_steered_and_remembered(self):
+        # In slot 3300, and too much to move at a byte a second.
+        cluster.client().mset({f"{{b}}{number}": os.urandom(10_000) for number in range(300)})
+        order = {"order": {"move": {"first": 3300, "last": 3300, "to": 2}}, "bytes_per_second": 1}
+        first = self.begin("POST", "reshardings", {**order, "nonce": 7})
+        self.assertEqual(call("POST", "reshardings", self.token, {**order, "nonce": 7})[2]["job"], first)
+        self.assertEqual(call("POST", "reshardings", self.token, order)[0], 409)
+        self.assertEqual(self.state(first), "running")
+        call("PATCH", "resharding", self.token, {"paused": True})
+        self.assertEqual(self.state(first), "paused")
+        until(lambda: self.metric('holdfast_slot_moves{phase="paused"}') == 1)
+        call("DELETE", "resharding", self.token)
+        until(lambda: self.state(first) == "aborted")
+        term = self.metric("holdfast_sentinel_term")
+        second = self.begin("POST", "reshardings", order)
+        call("PATCH", "resharding", self.token, {"bytes_per_second": 0})
+        until(lambda: self.state(second) == "done")
+        self.assertEqual(self.state(first), "aborted")
+        moved, freezes = map(self.metric, ["holdfast_slot_move_bytes_total", 'holdfast_slot_move_frozen_seconds_bucket{le="+Inf"}'])
+        # A new leader counts anew.
+        if self.metric("holdfast_sentinel_term") == term:
+            self.assertTrue(moved > 3_000_000 and freezes > 0, (moved, freezes))
+
+
 class Dashboard(unittest.TestCase):
     @unittest.skipUnless(shutil.which("npm"), "needs Node.js and npm")
     @unittest.skipUnless(any(map(shutil.which, BROWSERS)), "needs chromium")
     def test_pages_and_actions(self):
         folder = build("dashboard", "npm", "install", "--no-audit", "--no-fund")
+        self.enterContext(cluster.another())
         conf = pathlib.Path(cluster.folder) / "conf"
-        cluster.client().flushall()
+        cluster.client().mset({f"user:{number}": "x" * 100 for number in range(3000)})
         cluster.client().set("<b>large</b>", "x" * 3_000_000)
-        self.addCleanup(cluster.client().delete, "<b>large</b>")
         # The first one's dashboard is looked at.
         others = [cluster.pid_of_config(conf / f"sentinel-{number}.toml") for number in (2, 3)]
         environment = {
@@ -171,12 +241,8 @@ class Dashboard(unittest.TestCase):
             "VIEWER": create("browser-viewer", "viewer"),
             "SENTINELS": " ".join(map(str, others)),
         }
-        try:
-            done = subprocess.run(["node", "--test", "pages.test.js"], cwd=folder, env=environment,
-                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=900)
-        finally:
-            for name in ("browser-admin", "browser-viewer"):
-                cluster.operator("operators", "delete", name)
+        done = subprocess.run(["node", "--test", "pages.test.js"], cwd=folder, env=environment,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=900)
         self.assertEqual(done.returncode, 0, done.stdout.decode())
 
 

@@ -87,19 +87,20 @@ pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
 }
 
 /// Answers operators, their programs and browsers until the process ends: with TLS if there are settings for it,
-/// and on connections that stay open for a while.
+/// and on connections that stay open for a while. The peer's `SocketAddr` is among the extensions of each request.
 pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<TlsSettings>) {
     let strangers = Arc::new(Strangers::new(INTERNAL_STRANGERS_MAX));
     let mut http = server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, peer)) = listener.accept().await else {
             sleep(Duration::from_millis(100)).await;
             continue;
         };
         // Answers are short, and somebody waits for them.
         let _ = stream.set_nodelay(true);
-        let (http, pages) = (http.clone(), TowerToHyperService::new(pages.clone()));
+        let (http, pages) =
+            (http.clone(), TowerToHyperService::new(pages.clone().layer(Extension(peer))));
         let (tls, strangers) = (tls.as_ref().map(TlsSettings::current), Arc::clone(&strangers));
         tokio::spawn(async move {
             let answered = async {

@@ -5,6 +5,7 @@ import { Dialog, span } from '/parts.js';
 import { Overview } from '/overview.js';
 import { Topology } from '/topology.js';
 import { Slots } from '/slots.js';
+import { Moves } from '/moves.js';
 import { Events } from '/events.js';
 import { Backups, Settings, SlowLog } from '/lists.js';
 import { BigKeys } from '/keys.js';
@@ -13,7 +14,7 @@ import { Access } from '/access.js';
 const PAGES = [
   ['', 'Overview', Overview],
   ['topology', 'Topology', Topology],
-  ['slots', 'Slots', (page) => html`<${Slots} ...${page} /><${BigKeys} ...${page} />`],
+  ['slots', 'Slots', (page) => html`<${Slots} ...${page} /><${Moves} ...${page} /><${BigKeys} ...${page} />`],
   ['events', 'Events', Events],
   ['slowlog', 'Slow log', SlowLog],
   ['backups', 'Backups', Backups],

@@ -100,8 +100,14 @@ export function Settings({ cluster }) {
     fields: [{ name: 'value', label: 'Value', value, required: false, options: values.length ? values.map((word) => [word, word]) : undefined, help: `Default: ${initial || '(empty)'}` }],
     action: 'Change',
     run: async ({ value }) => {
-      await call('POST', 'parameters', { [name]: value });
-      answer.again();
+      const set = async (query) => {
+        await call('POST', 'parameters' + query, { [name]: value });
+        answer.again();
+      };
+      return set('').catch((error) => {
+        if (error.status !== 428) throw error;
+        return { next: { title: name, text: `Careful: ${error.message}.`, action: 'Force', danger: true, run: () => set('?force=1') } };
+      });
     },
   });
   const search = html`<input type="search" aria-label="Find a setting" placeholder="Find a setting" value=${wanted} onInput=${(event) => setWanted(event.target.value)} />`;

@@ -1,5 +1,6 @@
 // Small parts that all pages are made of, and how figures are written.
-import { html, useEffect, useRef, useState } from '/preact.js';
+import { html, useLayoutEffect, useRef, useState } from '/preact.js';
+import { call } from '/data.js';
 
 export const number = (value) => (value == null ? '–' : Math.round(value).toLocaleString('en'));
 
@@ -89,25 +90,36 @@ let present = () => {};
 // or is `{ next }`, a further question.
 export const ask = (question) => present(question);
 
+// Shows what an order would do, and asks before it is given.
+export async function rehearse(cluster, title, method, path, order) {
+  const { steps } = await call(method, path, { ...order, dry_run: true });
+  const run = async () => {
+    await call(method, path, order);
+    cluster.look();
+  };
+  return { next: { title, text: steps.length ? steps.map((step) => html`${step}<br />`) : 'Nothing has to move.', action: 'Confirm', run } };
+}
+
+// Each question has an element of its own, so that the late end of one cannot touch the next.
 export function Dialog() {
   const [question, setQuestion] = useState(null);
+  present = setQuestion;
+  const closed = () => setQuestion((shown) => (shown === question ? null : shown));
+  return question && html`<${Question} key=${question} question=${question} closed=${closed} />`;
+}
+
+function Question({ question, closed }) {
   const [state, setState] = useState({ busy: false, error: '', result: null });
   const element = useRef();
-  present = (asked) => {
-    setState({ busy: false, error: '', result: null });
-    setQuestion(asked);
-  };
-  useEffect(() => {
-    if (question && !element.current.open) element.current.showModal();
-  }, [question]);
-  if (!question) return null;
-  const close = () => element.current.close();
+  useLayoutEffect(() => element.current.showModal(), []);
+  const close = () => element.current?.close();
   const submit = async (event) => {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
     setState({ busy: true, error: '', result: null });
     try {
       const result = await question.run(values);
+      if (!element.current?.open) return;
       if (result?.next) present(result.next);
       else if (result) setState({ busy: false, error: '', result });
       else close();
@@ -116,7 +128,7 @@ export function Dialog() {
     }
   };
   return html`
-    <dialog ref=${element} onClose=${() => setQuestion(null)} aria-labelledby="question">
+    <dialog ref=${element} onClose=${closed} aria-labelledby="question">
       <form onSubmit=${submit}>
         <h2 id="question">${question.title}</h2>
         ${state.result ?? html`
@@ -134,12 +146,13 @@ export function Dialog() {
     </dialog>`;
 }
 
+// `defaultValue`, since a `value` would replace what was typed whenever news of the cluster come.
 function Field({ name, label, help, options, value = '', type = 'text', required = true }) {
   const control = options
     ? html`<select name=${name}>${options.map(([key, text]) => html`<option value=${key} selected=${String(key) === String(value)}>${text}</option>`)}</select>`
     : type === 'long'
       ? html`<textarea name=${name} rows="4" spellcheck=${false} required=${required}>${value}</textarea>`
-      : html`<input name=${name} type=${type} value=${value} required=${required} autocomplete="off" spellcheck=${false} />`;
+      : html`<input name=${name} type=${type} defaultValue=${value} required=${required} autocomplete="off" spellcheck=${false} />`;
   return html`<label>${label}${control}${help && html`<small>${help}</small>`}</label>`;
 }
 

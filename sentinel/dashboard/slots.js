@@ -35,7 +35,7 @@ function owners(shards) {
 // Neighbours in number are far apart in colour.
 export const colour = (shard) => `hsl(${(212 + (shard - 1) * 222.5) % 360} 55% 48%)`;
 
-function SlotMap({ owner, keys, chosen, choose }) {
+function SlotMap({ owner, keys, transfers, chosen, choose }) {
   const canvas = useRef();
   const most = Math.max(...keys, 1);
   useEffect(() => {
@@ -48,7 +48,16 @@ function SlotMap({ owner, keys, chosen, choose }) {
       paper.fillStyle = colour(owner[slot]);
       paper.fillRect(slot % SIDE, Math.floor(slot / SIDE), 1, 1);
     }
-  }, [owner.join(), keys]);
+    // Slots that are to move get stripes in the colour of their target.
+    paper.globalAlpha = 1;
+    for (const { first, last, to } of transfers) {
+      paper.fillStyle = colour(to);
+      for (let slot = first; slot <= last; slot++) {
+        const [column, row] = [slot % SIDE, Math.floor(slot / SIDE)];
+        if ((column + row) % 6 < 2) paper.fillRect(column, row, 1, 1);
+      }
+    }
+  }, [owner.join(), keys, JSON.stringify(transfers)]);
   const at = (event) => {
     const box = event.currentTarget.getBoundingClientRect();
     const column = Math.min(SIDE - 1, Math.max(0, Math.floor((SIDE * (event.clientX - box.left)) / box.width)));
@@ -74,6 +83,8 @@ export function Slots({ cluster }) {
   const [key, setKey] = useState('');
   const { shards } = cluster.status;
   const owner = owners(shards);
+  const transfers = cluster.status.resharding?.transfers ?? [];
+  const target = transfers.find(({ first, last }) => first <= chosen && chosen <= last)?.to;
   const find = (text) => {
     setKey(text);
     setChosen(text ? slotOf(text) : null);
@@ -82,12 +93,12 @@ export function Slots({ cluster }) {
     <${Section} title="Slots">
       <${Loaded} answer=${answer}>${({ keys }) => html`
         <div class="slots">
-          <${SlotMap} owner=${owner} keys=${keys} chosen=${chosen} choose=${setChosen} />
+          <${SlotMap} owner=${owner} keys=${keys} transfers=${transfers} chosen=${chosen} choose=${setChosen} />
           <div>
             <label>Where is a key?<input value=${key} placeholder="user:1000" onInput=${(event) => find(event.target.value)} spellcheck=${false} /></label>
             <p class="chosen" aria-live="polite">${chosen == null
               ? html`<span class="quiet">The stronger its colour, the more keys a slot has.</span>`
-              : html`Slot <b>${chosen}</b>: shard <b>${owner[chosen] ?? 'none'}</b>, ${number(keys[chosen] ?? 0)} keys`}</p>
+              : html`Slot <b>${chosen}</b>: shard <b>${owner[chosen] ?? 'none'}</b>, ${number(keys[chosen] ?? 0)} keys${target && `; moves to shard ${target}`}`}</p>
             <${Rows} rows=${shards} id=${(shard) => shard.id} columns=${[
               ['Shard', (shard) => html`<span class="swatch" style=${{ background: colour(shard.id) }}></span>${shard.id}`],
               ['Slots', (shard) => number(owner.filter((id) => id === shard.id).length), 'number'],

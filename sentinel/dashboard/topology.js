@@ -1,7 +1,7 @@
 // What runs where: zones, their nodes, and on each node its copies of shards.
 import { html } from '/preact.js';
 import { call, may } from '/data.js';
-import { Badge, Meter, Rows, Section, ask, bytes, number, span } from '/parts.js';
+import { Badge, Meter, Rows, Section, ask, bytes, number, rehearse, span } from '/parts.js';
 
 const SILENT_MS = 5000;
 const DUTY = { restarts: 'is about to restart', drained: 'drained' };
@@ -43,16 +43,6 @@ const remove = (cluster, node) => ask({
     cluster.look();
   },
 });
-
-// Shows what an order would do, and asks before it is given.
-async function rehearse(cluster, title, method, path, order) {
-  const { steps } = await call(method, path, { ...order, dry_run: true });
-  const run = async () => {
-    await call(method, path, order);
-    cluster.look();
-  };
-  return { next: { title, text: steps.length ? steps.map((step) => html`${step}<br />`) : 'Nothing has to move.', action: 'Confirm', run } };
-}
 
 const drain = (cluster, node) => ask({
   title: `Drain ${node.name}`,

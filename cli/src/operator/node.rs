@@ -4,7 +4,7 @@ use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{NodeDuty, StatusReply};
-use holdfast_sentinel::reports::names;
+use holdfast_sentinel::reports::{jobs, names};
 use std::time::Duration;
 
 #[derive(clap::Subcommand)]
@@ -130,9 +130,5 @@ fn is_done(status: &StatusReply, node: u64, duty: NodeDuty) -> Option<bool> {
         // It was cancelled, or has restarted already.
         return Some(true);
     }
-    let seen = status.nodes.iter().find(|seen| seen.node == node)?;
-    Some(match duty {
-        NodeDuty::Restarts => !seen.replicas.iter().any(|replica| replica.serving),
-        _ => !topology.shards.iter().flat_map(|shard| &shard.replicas).any(|r| r.node == node),
-    })
+    Some(jobs::drain(status, topology, info)?.state == jobs::State::Done)
 }

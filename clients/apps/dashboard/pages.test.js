@@ -1,4 +1,4 @@
-// The dashboard in a real browser, as people use it. DASHBOARD and OTHER are the addresses of two sentinels' dashboards,
+// The dashboard in a real browser, as people use it. DASHBOARD is the address of a sentinel's dashboard,
 // ADMIN and VIEWER tokens, SENTINELS the processes that may be paused, PICTURES a folder for pictures, if they are wanted.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
@@ -34,10 +34,14 @@ async function close(page) {
   await page.context().close();
 }
 
-const go = (page, path) => page.goto(`${DASHBOARD}/#/${path}`);
+async function go(page, path) {
+  await page.goto(`${DASHBOARD}/#/${path}`);
+  await page.locator(`nav a[aria-current][href="#/${path}"]`).waitFor();
+}
+
 const api = (page, path) => page.evaluate(async (path) => (await fetch('/api/v1/' + path)).json(), path);
 
-// A dialog is hidden a moment before it is gone, and takes along one that is opened meanwhile.
+// A dialog is hidden a moment before it is gone.
 const noDialog = (page) => page.locator('dialog').waitFor({ state: 'detached' });
 
 async function until(what, check) {
@@ -102,6 +106,7 @@ for (const [width, height] of [[1280, 900], [390, 844]]) {
 test('a shard is handed over by hand, and the events name who did it', async () => {
   const page = await open();
   await go(page, 'topology');
+  await until('healthy', async () => (await api(page, 'status')).condition === 'healthy');
   await page.getByLabel('Hand over shard 1').click();
   await page.getByRole('dialog').getByRole('button', { name: 'Hand over' }).click();
   await page.getByRole('dialog').getByText('is the primary since').waitFor();
@@ -125,6 +130,10 @@ test('a setting is found, changed after a question, and refused with the reason'
   await dialog.getByRole('button', { name: 'Change' }).click();
   await dialog.getByRole('alert').getByText('integer').waitFor();
   await dialog.getByLabel('Value').fill('200');
+  // What is typed outlasts news of the cluster; the first are drawn when the second come.
+  await page.waitForResponse('**/status');
+  await page.waitForResponse('**/status');
+  assert.equal(await dialog.getByLabel('Value').inputValue(), '200');
   await dialog.getByRole('button', { name: 'Change' }).click();
   await page.locator('td .changed', { hasText: '200' }).waitFor();
   // The refusal was asked for.
@@ -247,8 +256,7 @@ test('the keyboard is enough', async () => {
   const page = await open();
   await page.keyboard.press('2');
   await page.getByText('Proxies').waitFor();
-  await page.getByLabel('Hand over shard 1').focus();
-  await page.keyboard.press('Enter');
+  await page.getByLabel('Hand over shard 1').press('Enter');
   await page.getByRole('dialog').waitFor();
   await page.keyboard.press('Escape');
   await page.getByRole('dialog').waitFor({ state: 'detached' });
@@ -257,6 +265,43 @@ test('the keyboard is enough', async () => {
   await page.getByLabel('Where is a key?').fill('{123456789}.x');
   await page.locator('.chosen', { hasText: 'Slot 12739' }).waitFor();
   await close(page);
+});
+
+test('slots that move are shown, paused and left where they are', async () => {
+  const page = await open();
+  await go(page, 'slots');
+  const press = (name) => page.getByRole('dialog').getByRole('button', { name }).click();
+  await until('healthy', async () => (await api(page, 'status')).condition === 'healthy');
+  // At a byte a second it does not end by itself.
+  await page.route('**/reshardings', (route) => route.continue({ postData: { ...route.request().postDataJSON(), bytes_per_second: 1 } }));
+  await page.getByRole('button', { name: 'Move slots' }).click();
+  await page.getByLabel('What for').selectOption({ label: 'Remove shard 3' });
+  await press('Preview');
+  await press('Confirm');
+  await page.getByRole('button', { name: 'Pause' }).click();
+  await press('Pause');
+  await page.getByText('paused', { exact: true }).waitFor();
+  await noDialog(page);
+  await page.getByLabel('Where is a key?').fill('a');
+  await page.locator('.chosen', { hasText: 'moves to shard' }).waitFor();
+  if (PICTURES) await page.screenshot({ path: `${PICTURES}/moves.png`, fullPage: true });
+  await page.getByRole('button', { name: 'Abort' }).click();
+  await press('Abort');
+  await page.getByText('No slots are moving').waitFor();
+  await close(page);
+});
+
+test('an allow-list without this browser is asked for again', async () => {
+  const page = await open();
+  await go(page, 'settings');
+  await page.getByLabel('Change allow-list').click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByLabel('Value').fill('10.0.0.0/8');
+  await dialog.getByRole('button', { name: 'Change' }).click();
+  await dialog.getByText('your address (127.0.0.1)').waitFor();
+  await dialog.getByRole('button', { name: 'Force' }).click();
+  await page.locator('td .changed', { hasText: '10.0.0.0/8' }).waitFor();
+  await page.context().close();
 });
 
 test('without a majority of the sentinels it shows what is known', { skip: !SENTINELS }, async () => {

@@ -3,6 +3,7 @@
 
 pub mod certificates;
 pub mod condition;
+pub mod jobs;
 pub mod names;
 pub mod resharding;
 

@@ -13,7 +13,9 @@ pub struct Progress {
     bytes_per_second: u64,
     /// `None`: not known.
     seconds_left: Option<u64>,
-    paused: bool,
+    pub(super) paused: bool,
+    /// That are left, in order.
+    transfers: Vec<SlotTransfer>,
     trouble: String,
 }
 
@@ -31,12 +33,14 @@ impl Progress {
             bytes_per_second: seen.bytes_per_second,
             seconds_left: bytes_left.checked_div(seen.bytes_per_second).filter(|_| !job.paused),
             paused: job.paused,
+            transfers: job.transfers.clone(),
             trouble: seen.trouble,
         })
     }
 
     /// For programs.
     pub fn to_json(&self) -> Value {
+        let transfer = |t: &SlotTransfer| json!({ "first": t.first, "last": t.last, "from": t.from, "to": t.to });
         json!({
             "purpose": self.purpose,
             "slots_moved": self.slots.0,
@@ -45,6 +49,7 @@ impl Progress {
             "bytes": self.bytes.1,
             "bytes_per_second": self.bytes_per_second,
             "seconds_left": self.seconds_left,
+            "transfers": self.transfers.iter().map(transfer).collect::<Vec<_>>(),
             "paused": self.paused,
             "trouble": self.trouble,
         })

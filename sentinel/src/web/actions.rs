@@ -1,16 +1,18 @@
 //! What operators do. Each action goes to the sentinel that leads, in the operator's name.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use axum::routing::{delete, post, put};
+use axum::routing::{delete, patch, post, put};
 use axum::{Extension, Router};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, random};
 use holdfast_proto::acl;
+use holdfast_proto::networks::Networks;
 use holdfast_proto::placement;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::access_change::Step;
@@ -21,7 +23,7 @@ use serde_json::json as object;
 use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
-use super::{errands, reads, resizing};
+use super::{errands, jobs, reads, resharding, resizing};
 use crate::core::metadata::access::{self, permit, role};
 use crate::reports;
 
@@ -32,6 +34,7 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
         .route("/failovers", post(failover))
         .route("/restarts", post(restart))
         .route("/backups", post(back_up))
+        .route("/resharding", patch(resharding::change).delete(resharding::abort))
         .route("/parameters", post(set_parameters))
         .route("/slowlog", delete(reset_slowlog))
         .route("/users/{name}", put(set_user).delete(delete_user))
@@ -46,15 +49,16 @@ pub(super) fn for_cluster_admins() -> Router<Arc<Desk>> {
         .route("/nodes/{id}", delete(remove_node))
         .route("/nodes/{id}/duty", put(resizing::set_duty))
         .route("/plan", post(resizing::set_plan))
+        .route("/reshardings", post(resharding::begin))
         .route("/operators", post(create_operator))
         .route("/operators/{name}", delete(delete_operator))
 }
 
-fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
+pub(super) fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
     desk.sentinels.acting_for(&caller.name)
 }
 
-fn done() -> Answer {
+pub(super) fn done() -> Answer {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -107,12 +111,14 @@ async fn back_up(
 ) -> Answer {
     let nonce = nonce.unwrap_or_else(random::number);
     let backup = acting(&desk, &caller).begin_backup(nonce).await?.backup.unwrap_or_default();
-    Ok((StatusCode::ACCEPTED, json(&object!({ "id": backup.id }))).into_response())
+    Ok(jobs::accepted(&reports::jobs::of_backup(backup.number), object!({ "id": backup.id })))
 }
 
 async fn set_parameters(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
+    Extension(peer): Extension<SocketAddr>,
+    RawQuery(query): RawQuery,
     Body(changes): Body<BTreeMap<String, String>>,
 ) -> Answer {
     if changes.keys().any(|name| name.eq_ignore_ascii_case(placement::SETTING)) {
@@ -120,8 +126,24 @@ async fn set_parameters(
             "rules of co-location are changed by `holdfast colocation`, which looks for keys first";
         return Err(Problem::bad(text));
     }
+    if reads::number(query.as_deref(), "force")? != Some(1) {
+        check_allow_list(&changes, peer.ip().to_canonical())?;
+    }
     acting(&desk, &caller).set_settings(changes).await?;
     done()
+}
+
+/// A list without the caller is more often a slip than meant, and it disconnects clients at once.
+fn check_allow_list(changes: &BTreeMap<String, String>, caller: IpAddr) -> Result<(), Problem> {
+    for (_, list) in changes.iter().filter(|(name, _)| name.eq_ignore_ascii_case("allow-list")) {
+        if !Networks::parse(list).map_err(Problem::bad)?.admits(caller) {
+            let text = format!(
+                "your address ({caller}) is not in this allow-list: add it, or force the change"
+            );
+            return Err(Problem(StatusCode::PRECONDITION_REQUIRED, text));
+        }
+    }
+    Ok(())
 }
 
 async fn reset_slowlog(State(desk): State<Arc<Desk>>) -> Answer {
@@ -135,7 +157,7 @@ async fn remove_node(
     Path(id): Path<u64>,
 ) -> Answer {
     acting(&desk, &caller).remove_node(id).await?;
-    done()
+    Ok(jobs::accepted(reports::jobs::PLAN, object!({})))
 }
 
 // ----- users --------------------------------------------------------------------------------------

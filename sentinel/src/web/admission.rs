@@ -50,7 +50,13 @@ pub(super) async fn admit(
         return Problem(StatusCode::FORBIDDEN, text).into_response();
     }
     request.extensions_mut().insert(caller);
-    next.run(request).await
+    let changes = !request.method().is_safe();
+    let answer = next.run(request).await;
+    if changes && answer.status().is_success() {
+        // So that the caller's next request sees the change. It is made even if this fails.
+        let _ = desk.catch_up().await;
+    }
+    answer
 }
 
 fn caller(desk: &Desk, method: &Method, headers: &HeaderMap) -> Result<Caller, Problem> {

@@ -15,7 +15,7 @@ macro_rules! file {
 
 const MODULE: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &[u8]); 15] = [
+const FILES: [(&str, &str, &[u8]); 16] = [
     file!("/", "text/html; charset=utf-8", "index.html"),
     file!("/style.css", "text/css; charset=utf-8", "style.css"),
     file!("/icon.svg", "image/svg+xml", "icon.svg"),
@@ -26,6 +26,7 @@ const FILES: [(&str, &str, &[u8]); 15] = [
     file!("/overview.js", MODULE, "overview.js"),
     file!("/topology.js", MODULE, "topology.js"),
     file!("/slots.js", MODULE, "slots.js"),
+    file!("/moves.js", MODULE, "moves.js"),
     file!("/events.js", MODULE, "events.js"),
     file!("/keys.js", MODULE, "keys.js"),
     file!("/lists.js", MODULE, "lists.js"),

@@ -10,12 +10,15 @@ mod answer;
 mod errands;
 mod figures;
 mod files;
+mod jobs;
 mod keys;
 mod reads;
+mod resharding;
 mod resizing;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use axum::Router;
@@ -26,12 +29,17 @@ use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
-use holdfast_proto::v1::OperatorRole;
+use holdfast_proto::v1::{OperatorRole, StatusReply, Topology};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, Dashboard};
 use crate::core::history::History;
+use crate::core::metadata::Metadata;
 use crate::group::MetadataGroup;
+use answer::Problem;
+
+/// A sentinel that follows applies a change within milliseconds of the leader, or within an election.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 /// What all requests share.
 pub(crate) struct Desk {
@@ -50,6 +58,30 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
+    /// The leader's status, once this sentinel knows all that is in it.
+    async fn catch_up(&self) -> Result<StatusReply, Problem> {
+        let status = self.sentinels.status().await?;
+        let version = status.topology.as_ref().map_or(0, |topology| topology.version);
+        self.applied(|topology| topology.version >= version).await?;
+        Ok(status)
+    }
+
+    /// This sentinel's metadata, once they have a change that the leader has made.
+    async fn applied(&self, has_it: impl Fn(&Topology) -> bool) -> Result<Arc<Metadata>, Problem> {
+        let mut published = self.group.watch();
+        match tokio::time::timeout(
+            CATCH_UP_MAX,
+            published.wait_for(|state| has_it(&state.topology)),
+        )
+        .await
+        {
+            Ok(Ok(state)) => Ok(Arc::clone(&state.metadata)),
+            _ => Err(Problem::unavailable(
+                "this sentinel is behind the others: ask another one for the jobs",
+            )),
+        }
+    }
+
     fn history(&self) -> std::sync::MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -33,6 +33,8 @@ pub(super) fn for_viewers() -> Router<Arc<Desk>> {
         .route("/slowlog", get(slowlog))
         .route("/parameters", get(parameters))
         .route("/backups", get(backups))
+        .route("/jobs", get(super::jobs::list))
+        .route("/jobs/{id}", get(super::jobs::one))
 }
 
 pub(super) fn for_connectors() -> Router<Arc<Desk>> {

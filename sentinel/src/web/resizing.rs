@@ -1,4 +1,4 @@
-//! Actions that move copies. With `dry_run` they only say what they would do; `GET status` tells how it goes.
+//! Actions that move copies. With `dry_run` they only say what they would do.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use serde::Deserialize;
 use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
+use super::jobs::accepted;
+use crate::reports::jobs;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,7 +36,8 @@ pub(super) async fn set_duty(
     };
     let reply =
         desk.sentinels.acting_for(&caller.name).drain_node(node, duty, asked.dry_run).await?;
-    outcome(&reply.steps, &reply.obstacles)
+    let begins = !asked.dry_run && duty != NodeDuty::Serves;
+    outcome(&reply.steps, &reply.obstacles, begins.then(|| jobs::of_drain(node)))
 }
 
 /// What is left out stays as it is.
@@ -68,12 +71,14 @@ pub(super) async fn set_plan(
         ..Default::default()
     };
     let reply = desk.sentinels.acting_for(&caller.name).set_plan(plan).await?;
-    outcome(&reply.steps, &reply.obstacles)
+    outcome(&reply.steps, &reply.obstacles, (!dry_run).then(|| jobs::PLAN.to_owned()))
 }
 
-fn outcome(steps: &[String], obstacles: &[String]) -> Answer {
-    match obstacles {
-        [] => Ok(json(&serde_json::json!({ "steps": steps, "obstacles": [] }))),
+pub(super) fn outcome(steps: &[String], obstacles: &[String], job: Option<String>) -> Answer {
+    let body = serde_json::json!({ "steps": steps, "obstacles": [] });
+    match (obstacles, job) {
+        ([], Some(job)) => Ok(accepted(&job, body)),
+        ([], None) => Ok(json(&body)),
         _ => Err(Problem(StatusCode::CONFLICT, obstacles.join("; "))),
     }
 }
