@@ -2,10 +2,11 @@
 //! files change.
 
 use anyhow::{Context, bail};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -112,7 +113,7 @@ impl TlsFiles {
     }
 
     fn load(&self) -> anyhow::Result<ServerConfig> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = provider();
         let chain = certificates(&self.cert)?;
         let key = PrivateKeyDer::from_pem_file(&self.key)
             .with_context(|| format!("reading the private key {}", self.key.display()))?;
@@ -141,8 +142,19 @@ impl TlsFiles {
             rustls::crypto::aws_lc_rs::Ticketer::new().context("making ticket keys")?;
         // One ticket is enough for a client that comes back; each costs a record per handshake.
         config.send_tls13_tickets = 1;
+        config.ignore_client_order = true;
         Ok(config)
     }
+}
+
+/// The library's algorithms with AES-128 first. It is as strong as the keys of the handshake, has 10 rounds instead of
+/// 14, and comes with SHA-256, for which processors have instructions.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 /// When a certificate ends, since the Unix epoch.

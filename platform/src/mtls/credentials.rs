@@ -4,7 +4,6 @@ use super::{MtlsConfig, Role};
 use anyhow::{Context as _, bail, ensure};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -52,7 +51,7 @@ pub(super) struct Credentials {
 impl Credentials {
     /// Judges the process's own certificate as its peers will: a mistake shows here, and not as their silence.
     pub(super) fn new(pem: &Pem, role: Role) -> anyhow::Result<Self> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = crate::tls::provider();
         let chain = certificates(&pem.chain).context("cert-file")?;
         let key = PrivateKeyDer::from_pem_slice(&pem.key).context("no private key")?;
         let authorities = certificates(&pem.authorities).context("ca-file")?;
