@@ -66,8 +66,8 @@ async fn status(State(desk): State<Arc<Desk>>) -> Answer {
 }
 
 async fn whole_status(desk: &Desk) -> Result<(StatusReply, Topology), Problem> {
-    let mut status = desk.sentinels.status().await?;
-    let topology = status.topology.take();
+    let status = desk.sentinels.status().await?;
+    let topology = status.topology.clone();
     let missing = || Problem::unavailable("the sentinel sent no topology");
     Ok((status, topology.ok_or_else(missing)?))
 }
