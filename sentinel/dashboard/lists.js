@@ -22,7 +22,7 @@ export function SlowLog({ cluster }) {
         <${Rows} rows=${entries} id=${(entry) => `${entry.time_ms} ${entry.id} ${entry.duration_us}`} empty="No command was slow." columns=${[
           ['Time', (entry) => html`<${Time} ms=${entry.time_ms} />`, 'time'],
           ['Took', (entry) => milliseconds(entry.duration_us / 1000), 'number'],
-          ['Command', (entry) => html`<code>${entry.command.join(' ')}</code>${!whole && entry.arguments > 0 && html` <span class="quiet">and ${entry.arguments} arguments</span>`}`, 'wide'],
+          ['Command', (entry) => html`<code class="command">${entry.command.join(' ')}</code>${!whole && entry.arguments > 0 && html` <span class="quiet">and ${entry.arguments} arguments</span>`}`, 'wide'],
           ['Client', (entry) => entry.client_name || entry.client, 'value'],
         ]} />`}<//>
     <//>`;
