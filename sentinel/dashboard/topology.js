@@ -118,7 +118,7 @@ function Node({ cluster, node }) {
       </header>
       ${node.memory > 0 && html`
         <p class="quiet">
-          Node ${node.id}: ${bytes(node.used_memory)} of data, machine ${bytes(node.memory)}
+          Node ${node.id}: ${bytes(node.used_memory)} of ${bytes(node.memory)}
           <${Meter} part=${(node.used_memory ?? 0) / node.memory} label="Memory used by data" />
         </p>`}
       ${node.clock_ahead_ms !== 0 && html`<p class="notice warn">Its clock is ${span(Math.abs(node.clock_ahead_ms))} ${node.clock_ahead_ms > 0 ? 'ahead' : 'behind'}.</p>`}
