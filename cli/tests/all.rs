@@ -14,5 +14,6 @@ mod power;
 mod push;
 mod resharding;
 mod scripts;
+mod snapshot_reads;
 mod spares;
 mod startup_errors;

@@ -18,7 +18,7 @@ const COUNTERS: usize = 48;
 /// Between two rounds of a client: the machine is for the cluster, too.
 const BREATH: Duration = Duration::from_millis(5);
 
-async fn order(cluster: &Cluster, words: &str) {
+pub(crate) async fn order(cluster: &Cluster, words: &str) {
     let output = run(&cluster.folder, &words.split(' ').collect::<Vec<_>>()).await;
     assert!(output.status.success(), "{words}: {output:?}");
 }
@@ -29,14 +29,14 @@ async fn assert_refused(cluster: &Cluster, words: &str, reason: &str) {
     assert!(!output.status.success() && said.contains(reason), "{words}: {said}");
 }
 
-async fn client(cluster: &Cluster, database: &str) -> Connection {
+pub(crate) async fn client(cluster: &Cluster, database: &str) -> Connection {
     let mut client = cluster.connect().await.unwrap();
     call(&mut client, &["SELECT", database]).await;
     client
 }
 
 /// Sends the commands at once; all that is in their replies.
-async fn pipeline(client: &mut Connection, commands: &[String]) -> Vec<String> {
+pub(crate) async fn pipeline(client: &mut Connection, commands: &[String]) -> Vec<String> {
     commands.iter().for_each(|command| client.push(&command.split(' ').collect::<Vec<_>>()));
     client.flush().await.unwrap();
     let mut replies = Vec::new();

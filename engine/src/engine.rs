@@ -45,6 +45,8 @@ pub struct Engine {
     read_rng: Rng,
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
+    /// Where commands are evaluated on values of several shards; empty between them.
+    pub(crate) scratch: Option<Box<Self>>,
 }
 
 /// How a read ended.
@@ -115,6 +117,7 @@ impl Engine {
             commands: 0,
             read_rng,
             expiry_cycle: ExpiryCycle::default(),
+            scratch: None,
         }
     }
 
@@ -235,6 +238,7 @@ impl Engine {
         }
         match op {
             ReadOp::Command => self.read_command(now_ms, db, resp3, &args, out),
+            ReadOp::Snapshot => self.read_for_snapshot(now_ms, db, resp3, body, out),
             ReadOp::WatchVersions => self.watch_versions(now_ms, db, &args, out),
             // Messages are handed out by the node; the engine knows no subscribers.
             ReadOp::Publish | ReadOp::NameSlow => ReadOutcome::NotReadOnly,

@@ -41,6 +41,7 @@ pub mod rdb;
 pub mod replay;
 mod reply;
 mod script;
+mod snapshot_read;
 mod table;
 pub mod value;
 

@@ -400,6 +400,8 @@ pub enum ReadOp {
     Publish = 2,
     /// Whose command an entry of the slow log is. Body: an encoded [`push::SlowClient`].
     NameSlow = 3,
+    /// A step of a read over several shards. Body: a [`Question`](crate::snapshot_read::Question).
+    Snapshot = 4,
 }
 
 impl ReadOp {
@@ -409,6 +411,7 @@ impl ReadOp {
             1 => Self::WatchVersions,
             2 => Self::Publish,
             3 => Self::NameSlow,
+            4 => Self::Snapshot,
             _ => return None,
         })
     }

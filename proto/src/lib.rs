@@ -28,6 +28,7 @@ pub mod resp;
 pub mod sentinel_client;
 pub mod sha1;
 pub mod slot;
+pub mod snapshot_read;
 mod status;
 pub mod text;
 

@@ -147,6 +147,8 @@ fn write_stats(page: &mut Page, stats: &Stats) {
         .is(stats.requests_held);
     page.counter("holdfast_proxy_requests_resent_total", "Requests sent again after a failover.")
         .is(stats.requests_resent);
+    page.counter("holdfast_proxy_snapshot_retries_total", "Reads over several shards begun anew.")
+        .is(stats.snapshot_retries);
     page.counter(
         "holdfast_proxy_requests_failed_total",
         "Requests that got an error because no primary came in time.",

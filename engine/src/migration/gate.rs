@@ -47,7 +47,7 @@ impl Engine {
             ReadOp::NameSlow => return Gate::Open,
             ReadOp::Publish => Gate::Open,
             ReadOp::Command => self.migration.gate_of_keys(epoch, Some(body)),
-            ReadOp::WatchVersions => self.migration.gate_of_keys(epoch, None),
+            ReadOp::WatchVersions | ReadOp::Snapshot => self.migration.gate_of_keys(epoch, None),
         };
         keys.max(self.gate_of_slot(read.slot))
     }

@@ -2,11 +2,12 @@
 
 use super::MoveError;
 use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes};
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp};
+use holdfast_proto::frame::{AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::migration::{SlotSet, stamp};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::snapshot_read::{Control, Step};
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use prost::Message;
@@ -280,4 +281,28 @@ fn a_copy_ends_under_writes_that_outrun_it() {
         pair.piece.caught_up
     });
     assert!(caught_up);
+}
+
+#[test]
+fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
+    let version = |shard: &mut Shard| {
+        let (mut body, mut out) = (b"*2\r\n$4\r\nMGET\r\n$3\r\n{m}\r\n".to_vec(), Vec::new());
+        Control { reader: 0, hold_ms: 0, step: Step::Validate }.encode(&mut body);
+        shard.engine.read(shard.time_ms, 0, false, ReadOp::Snapshot, &body, &mut out);
+        out
+    };
+    let mut shard = Shard::new(1);
+    shard.run("SET {m} 1");
+    let mut seen = vec![version(&mut shard)];
+    shard.restart();
+    assert_eq!(version(&mut shard), seen[0]);
+    shard.run("SET {m} 1 PX 5");
+    seen.push(version(&mut shard));
+    shard.time_ms += 5;
+    assert_eq!(version(&mut shard), b"", "the log has to reach that time first");
+    shard.run("SET {other} 1");
+    seen.push(version(&mut shard));
+    shard.settle(1, true);
+    seen.push(version(&mut shard));
+    assert!(seen.windows(2).all(|pair| pair[0] != pair[1]), "{seen:?}");
 }

@@ -8,6 +8,7 @@ mod aside;
 mod audit;
 mod checkpoint;
 mod duties;
+mod holds;
 mod info;
 mod memory;
 mod moves;
@@ -42,6 +43,7 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
+use holds::Holds;
 use memory::MemoryLimit;
 use moves::Moves;
 use reads::Reads;
@@ -91,6 +93,7 @@ pub(crate) struct Executor {
     replies: Replies,
     outcomes: Outcomes,
     reads: Reads,
+    holds: Holds,
     trials: Trials,
     moves: Moves,
     duties: Duties,
@@ -132,6 +135,7 @@ impl Executor {
             replies: Replies::default(),
             outcomes: Outcomes::new(),
             reads: Reads::default(),
+            holds: Holds::default(),
             trials: Trials::default(),
             moves: Moves::default(),
             duties: Duties::default(),
@@ -180,8 +184,13 @@ impl Executor {
             }
         }
         for input in inputs.drain(..) {
-            self.handle(input);
+            if self.holds.is_active() {
+                self.handle_held(input);
+            } else {
+                self.handle(input);
+            }
         }
+        self.expire_holds();
         let now = clock::instant();
         if told {
             *next_duty = (*next_duty).min(now + DUTY_PERIOD);
@@ -208,8 +217,9 @@ impl Executor {
         if self.trials.is_running() {
             return now;
         }
+        let next_duty = self.holds.deadline().map_or(next_duty, |end| end.min(next_duty));
         if let Some(wait) = self.checkpoint.wait() {
-            return now + wait;
+            return next_duty.min(now + wait);
         }
         if self.primary
             && let Some(at_ms) = self.engine.next_unblock_at()

@@ -17,6 +17,7 @@ use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::encode;
+use holdfast_proto::snapshot_read::Question;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -253,10 +254,17 @@ impl Executor {
             }
             ReadOutcome::Done => {
                 let status = match read.op {
-                    ReadOp::Command | ReadOp::Publish | ReadOp::NameSlow => AnswerStatus::Reply,
+                    ReadOp::Command | ReadOp::Publish | ReadOp::NameSlow | ReadOp::Snapshot => {
+                        AnswerStatus::Reply
+                    }
                     ReadOp::WatchVersions => AnswerStatus::WatchVersions,
                 };
                 finish_answer(out, start, status);
+                if read.op == ReadOp::Snapshot
+                    && let Some(question) = Question::decode(body)
+                {
+                    self.holds.note(clock::instant(), worker, question.control);
+                }
                 if read.flags & flags::TRACK != 0 {
                     self.remember_reader(worker, body);
                 }

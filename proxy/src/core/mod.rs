@@ -36,7 +36,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
     LatencyMonitor, Locator, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters, Scripts,
-    Sleepers, SlowRequests, TrackingTable, Users,
+    Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users,
 };
 use holdfast_platform::usage::Usage;
 use holdfast_proto::frame::push::Topic;
@@ -154,6 +154,7 @@ pub struct WorkerCore {
     /// `Some` once the proxy is ending.
     drain: Option<Drain>,
     scatters: Scatters,
+    snapshot_reads: Slab<SnapshotRead>,
     scripts: Scripts,
     pubsub: PubSub,
     tracking: TrackingTable,
@@ -208,6 +209,7 @@ impl WorkerCore {
             rates: rates::Rates::default(),
             drain: None,
             scatters: Scatters::default(),
+            snapshot_reads: Slab::new(),
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0),
             tracking: TrackingTable::default(),
@@ -551,6 +553,9 @@ impl WorkerCore {
             Owner::Client(asker) => self.deliver_to_client(asker, request, status, payload),
             Owner::Scatter { index, part, .. } => {
                 self.deliver_part(index, part, Bytes::copy_from_slice(payload));
+            }
+            Owner::Snapshot { index, part, .. } => {
+                self.snapshot_answered(index as usize, part as usize, payload);
             }
             Owner::Lookup { index } => self.lookup_answered(index, payload),
             Owner::Queued { client, generation, position } => {

@@ -17,6 +17,8 @@ pub(crate) const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
 pub(crate) const CROSSSLOT: &str = holdfast_proto::migration::CROSSSLOT;
 /// What comes of a request that was routed by a map which holds no more. Mostly the proxy routes it again itself.
 pub(crate) const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
+pub(crate) const NO_SNAPSHOT: &str =
+    "TRYAGAIN Keys on several shards kept changing while they were read";
 pub(crate) const SWAPDB_RESHARDING: &str = "TRYAGAIN SWAPDB is not possible during a resharding";
 pub(crate) const SLOT_NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 pub(crate) const EXECABORT: &str = "EXECABORT Transaction discarded because of previous errors.";

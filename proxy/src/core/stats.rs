@@ -30,6 +30,8 @@ pub struct Stats {
     pub net_output_bytes: u64,
     pub requests_resent: u64,
     pub requests_failed: u64,
+    /// Reads over several shards that were begun anew.
+    pub snapshot_retries: u64,
     pub auth_failures: u64,
     /// Refused because the user may not run the command, use the key, use the channel.
     pub denied_commands: u64,
@@ -161,6 +163,7 @@ impl Stats {
         self.net_output_bytes += other.net_output_bytes;
         self.requests_resent += other.requests_resent;
         self.requests_failed += other.requests_failed;
+        self.snapshot_retries += other.snapshot_retries;
         self.auth_failures += other.auth_failures;
         self.denied_commands += other.denied_commands;
         self.denied_keys += other.denied_keys;

@@ -57,6 +57,8 @@ impl Locator<'_> {
                 };
                 return parse_array(&body, &mut args).is_ok() && args.iter().all(is_here);
             }
+            // Its versions are of the former epoch.
+            Kind::Read(ReadOp::Snapshot) => return false,
             // The record does not say which keys were watched.
             Kind::Write(RecordOp::Exec) if !body.starts_with(&NO_WATCHES) => return false,
             Kind::Write(RecordOp::Exec) => &body[COMMANDS_AT..],
@@ -132,20 +134,33 @@ impl WorkerCore {
         }
     }
 
+    fn deliver_outdated(&mut self, request: &Request) {
+        self.deliver(request, AnswerStatus::Reply, &respond::error_bytes(respond::OUTDATED));
+    }
+
     /// An outdated request is known not to have been executed.
     pub(crate) fn route_again(&mut self, request: &Request) {
+        if request.kind == Kind::Read(ReadOp::Snapshot) {
+            return self.deliver_outdated(request);
+        }
         let parsed = Args::parse(&request.body)
             .ok()
             .map(|args| RawRequest { raw: request.body.clone(), args });
         let parsed = parsed.filter(|_| request.kind != Kind::Read(ReadOp::WatchVersions));
-        let split = parsed.and_then(|raw| {
+        let command = parsed.and_then(|raw| {
             let spec = command::resolve(raw.arg(0), (raw.len() > 1).then(|| raw.arg(1))).ok()?;
-            Some((
-                Resolved { spec, index: spec.index, handler: handler_of(spec) },
-                spread_of(spec)?,
-                raw,
-            ))
+            Some((Resolved { spec, index: spec.index, handler: handler_of(spec) }, raw))
         });
+        if let (Some((resolved, raw)), Owner::Client(asker)) = (&command, request.owner)
+            && self.reads_snapshot(*resolved, raw)
+        {
+            if self.reroute_as_snapshot(asker, *resolved, raw.clone()).is_none() {
+                self.deliver_outdated(request);
+            }
+            return;
+        }
+        let split =
+            command.and_then(|(resolved, raw)| Some((resolved, spread_of(resolved.spec)?, raw)));
         let mut reply = BytesMut::new();
         match split {
             Some((resolved, spread, raw)) => {

@@ -45,6 +45,9 @@ impl WorkerCore {
                 }
                 None => self.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             },
+            Route::Many if self.reads_snapshot(resolved, &request) => {
+                self.route_snapshot(index, resolved, request);
+            }
             Route::Many => self.reject(index, resolved.index, respond::CROSSSLOT),
             Route::Unserved => self.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             // The shard words the error.

@@ -1,7 +1,8 @@
 //! Commands that concern several shards: split, sent, and their replies made into one.
 //!
 //! The parts are independent requests, each exactly once by itself; the whole is not atomic over
-//! shards, as in any cluster. On a cluster of one shard nothing is split.
+//! shards, as in any cluster. On a cluster of one shard nothing is split. Reads of named keys come here only
+//! while nodes may be too old for [`super::snapshot_read`].
 
 use super::Resolved;
 use super::local::Gather;
@@ -123,6 +124,9 @@ impl WorkerCore {
             && let Route::One { shard, slot } = self.route(db, resolved.spec, &request)
         {
             return self.forward(index, resolved, request, shard, slot);
+        }
+        if self.reads_snapshot(resolved, &request) {
+            return self.route_snapshot(index, resolved, request);
         }
         let (merge, parts) = match self.split(db, resolved, spread, &request) {
             Ok(split) => split,
@@ -500,7 +504,7 @@ fn aggregate(part: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// Puts the values of MGET's parts back into the order of the keys, without looking into them.
-fn merge_values(positions: &[Vec<u32>], parts: &[Bytes]) -> Bytes {
+pub(super) fn merge_values(positions: &[Vec<u32>], parts: &[Bytes]) -> Bytes {
     let count = positions.iter().map(Vec::len).sum();
     let mut values: Vec<&[u8]> = vec![b"$-1\r\n"; count];
     let mut len = 16;
@@ -522,7 +526,7 @@ fn merge_values(positions: &[Vec<u32>], parts: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-fn merge_sum(parts: &[Bytes]) -> Bytes {
+pub(super) fn merge_sum(parts: &[Bytes]) -> Bytes {
     let sum = parts
         .iter()
         .filter_map(|part| match reply::parse(part) {

@@ -11,6 +11,7 @@ mod random;
 mod scatter;
 mod script;
 mod settings;
+mod snapshot_read;
 mod tracking;
 mod transaction;
 

@@ -11,7 +11,7 @@ fn resharding() -> (World, ClientKey, [String; 2]) {
     (world, client, keys_of_shard(1, 2))
 }
 
-fn commit(world: &mut World, key: &str) {
+pub(super) fn commit(world: &mut World, key: &str) {
     let mut topology = (*world.core.topology).clone();
     let moved = SlotSet::from_iter([Slot::of_key(key.as_bytes())]);
     topology.version += 1;
@@ -23,7 +23,7 @@ fn commit(world: &mut World, key: &str) {
 }
 
 /// Shard 1 refuses what it has got, and the proxy sends it again.
-fn refuse_all(world: &mut World) {
+pub(super) fn refuse_all(world: &mut World) {
     for sent in world.received(0) {
         world.answer(0, sent.tag(), AnswerStatus::Moving, &[]);
     }

@@ -81,7 +81,7 @@ impl Kind {
         matches!(
             self,
             Self::Write(RecordOp::Command | RecordOp::Exec)
-                | Self::Read(ReadOp::Command | ReadOp::WatchVersions)
+                | Self::Read(ReadOp::Command | ReadOp::WatchVersions | ReadOp::Snapshot)
         )
     }
 }

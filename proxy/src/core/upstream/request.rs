@@ -55,6 +55,12 @@ pub(crate) enum Owner {
         generation: u32,
         position: u32,
     },
+    /// One part of a round of a read over several shards.
+    Snapshot {
+        index: u32,
+        part: u32,
+        asker: Asker,
+    },
     /// One part of a command that went to several shards.
     Scatter {
         index: u32,
@@ -68,7 +74,7 @@ impl Owner {
     /// The client that gets an answer made of this one.
     pub(crate) fn asker(self) -> Option<Asker> {
         match self {
-            Self::Client(asker) => Some(asker),
+            Self::Client(asker) | Self::Snapshot { asker, .. } => Some(asker),
             Self::Scatter { asker, .. } => asker,
             Self::Nobody | Self::Lookup { .. } | Self::Queued { .. } => None,
         }

@@ -1,0 +1,98 @@
+//! What a proxy asks of shards to read keys of several at one instant (*double collect*).
+//!
+//! It reads each shard's part together with a [`Version`], and when it has all parts it asks for the versions again.
+//! If none has changed, all parts were true at once between the two rounds.
+
+use crate::migration::unstamp;
+use crate::resp::parse_array;
+use bytes::BufMut;
+use smallvec::SmallVec;
+
+/// The behaviour level from which on all nodes understand it.
+pub const LEVEL: u16 = 2;
+
+/// Of the values that are brought together for one command. Copying them keeps executors from other work.
+pub const VALUES_BYTES_MAX: usize = 32 << 20;
+/// The error beyond that.
+pub const TOO_LARGE: &str =
+    "CROSSSLOT Keys on several shards hold more than 32 MiB; give them a common hash tag";
+
+/// What a shard is to do. Except for [`Step::Evaluate`] all arguments of the command are keys, and the answer is an
+/// error or begins with their [`Version`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The command's reply follows the version.
+    Execute = 0,
+    /// For each key that exists, a RESP array of its name and serialized value follows.
+    Fetch = 1,
+    /// Nothing follows. Ends the reader's hold.
+    Validate = 2,
+    /// Executes the command on fetched values instead of the shard's own; the answer is its reply.
+    Evaluate = 3,
+}
+
+/// What follows the command in the body of a [`ReadOp::Snapshot`](crate::frame::ReadOp::Snapshot).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Control {
+    /// Tells the reads of one worker apart.
+    pub reader: u32,
+    /// The primary is asked to apply nothing until the reader validates, for so long at most.
+    pub hold_ms: u8,
+    pub step: Step,
+}
+
+impl Control {
+    /// Appends it. The step comes last, so that the body does not end like a stamp.
+    pub fn encode(self, out: &mut impl BufMut) {
+        out.put_u32_le(self.reader);
+        out.put_slice(&[self.hold_ms, self.step as u8]);
+    }
+}
+
+/// Such a body, taken apart.
+pub struct Question<'a> {
+    /// A RESP array.
+    pub command: &'a [u8],
+    /// Its elements after the name.
+    pub arguments: SmallVec<[&'a [u8]; 8]>,
+    pub control: Control,
+    /// For [`Step::Evaluate`]: all that was fetched.
+    pub values: &'a [u8],
+}
+
+impl<'a> Question<'a> {
+    /// `None`: it is malformed.
+    pub fn decode(body: &'a [u8]) -> Option<Self> {
+        let (body, mut words) = (unstamp(body).0, SmallVec::new());
+        let (command, rest) = body.split_at(parse_array(body, &mut words).ok()?);
+        let (&[reader @ .., hold_ms, step], values) = rest.split_first_chunk::<6>()?;
+        let steps = [Step::Execute, Step::Fetch, Step::Validate, Step::Evaluate];
+        let step = steps.into_iter().find(|known| *known as u8 == step)?;
+        let control = Control { reader: u32::from_le_bytes(reader), hold_ms, step };
+        Some(Self { command, arguments: words.get(1..)?.into(), control, values })
+    }
+}
+
+/// Of some keys of a shard. It is replicated state, and never comes back once one of them has changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Version {
+    /// The counters say nothing of what happened to a key on another shard.
+    pub slots_epoch: u64,
+    /// The sum of their WATCH counters, which only grow.
+    pub changes: u64,
+    /// How many exist: a key expires before it is deleted, and only that is counted.
+    pub live: u64,
+}
+
+impl Version {
+    /// Bytes in an answer.
+    pub const LEN: usize = 25;
+
+    /// Appends it, behind a byte that no error begins with. Proxies only compare the bytes.
+    pub fn encode(self, out: &mut impl BufMut) {
+        out.put_u8(b'v');
+        for number in [self.slots_epoch, self.changes, self.live] {
+            out.put_u64_le(number);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Read-only commands with keys on several shards see them at one instant ([`holdfast_proto::snapshot_read`]).
+//!
+//! The first attempts disturb nobody. Later ones ask the primaries to hold writes back between the rounds, each time
+//! with more patience. The client's next command waits: it must not see an older state than a repeated attempt does.
+
+mod attempt;
+
+use super::Resolved;
+use super::local::Handler;
+use super::routing::is_logged;
+use crate::core::index::{ClientIndex, ShardIndex};
+use crate::core::stats::NO_COMMAND;
+use crate::core::upstream::{Asker, Draft, Handle, Kind, Owner};
+use crate::core::{WorkerCore, respond};
+use attempt::{Attempt, Next};
+use holdfast_proto::frame::ReadOp;
+use holdfast_proto::resp::RawRequest;
+use holdfast_proto::snapshot_read::{self, Control, Step};
+
+/// The longest hold, by the number of conflicts so far; the last one repeats. A hold mostly ends after a round trip.
+const HOLDS_MS: [u8; 9] = [0, 0, 2, 4, 8, 16, 32, 64, 128];
+/// Those that a move of slots has spoilt count too.
+const ATTEMPTS_MAX: u32 = 32;
+
+/// One such command.
+pub(crate) struct SnapshotRead {
+    asker: Asker,
+    resolved: Resolved,
+    request: RawRequest,
+    db: u16,
+    flags: u8,
+    begun_us: u64,
+    attempt: Attempt,
+    attempts: u32,
+    conflicts: usize,
+}
+
+impl SnapshotRead {
+    fn hold_ms(&self) -> u8 {
+        HOLDS_MS[self.conflicts.min(HOLDS_MS.len() - 1)]
+    }
+}
+
+impl WorkerCore {
+    /// Whether a command is read in this way if its keys are on several shards.
+    pub(super) fn reads_snapshot(&self, resolved: Resolved, request: &RawRequest) -> bool {
+        let names_its_keys = match resolved.handler {
+            Handler::Spread(spread) => spread.has_keys(),
+            Handler::Data => resolved.spec.name != "sort_ro",
+            _ => false,
+        };
+        names_its_keys
+            && !is_logged(resolved.spec, request)
+            && self.topology.level >= snapshot_read::LEVEL.into()
+    }
+
+    pub(super) fn route_snapshot(
+        &mut self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
+        let attempt = Attempt::new(&self.locator(), self.db_of(index), resolved, &request);
+        let Some(attempt) = attempt else {
+            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
+        };
+        let is_stuck = |shard: &ShardIndex| {
+            self.upstream.has_no_room(*shard) || self.is_overdue(index, *shard)
+        };
+        let stuck =
+            attempt.slots().filter_map(|slot| self.upstream.map().shard_of(slot)).find(is_stuck);
+        if let Some(shard) = stuck {
+            return self.park_for_shard(index, shard, request);
+        }
+        self.stats.commands += 1;
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let asker =
+            Asker { client: index, generation: client.generation, reply: client.expect_reply() };
+        self.begin_snapshot(asker, resolved, request, attempt);
+        self.stall_for_last_reply(index);
+    }
+
+    /// A move has parted the keys of a read that was sent to one shard. `None`: a later command of its client may
+    /// have been executed.
+    pub(super) fn reroute_as_snapshot(
+        &mut self,
+        asker: Asker,
+        resolved: Resolved,
+        request: RawRequest,
+    ) -> Option<()> {
+        let client = self.clients.of_generation(asker.client, asker.generation);
+        let db = client.filter(|client| client.is_last_reply(asker.reply))?.db;
+        let attempt = Attempt::new(&self.locator(), db, resolved, &request)?;
+        self.begin_snapshot(asker, resolved, request, attempt);
+        Some(())
+    }
+
+    fn begin_snapshot(
+        &mut self,
+        asker: Asker,
+        resolved: Resolved,
+        request: RawRequest,
+        attempt: Attempt,
+    ) {
+        let Some(client) = self.clients.get(asker.client) else { return };
+        let index = self.snapshot_reads.insert(SnapshotRead {
+            asker,
+            resolved,
+            request,
+            db: client.db,
+            flags: client.frame_flags(self.settings.compatibility),
+            begun_us: self.now_us,
+            attempt,
+            attempts: 1,
+            conflicts: 0,
+        });
+        self.send_round(index, Some(asker));
+    }
+
+    /// Without an `asker` the answers are dropped.
+    fn send_round(&mut self, index: usize, asker: Option<Asker>) {
+        let read = &mut self.snapshot_reads[index];
+        // The map may have changed since the last round. Then so have the versions.
+        if read.attempt.slots().any(|slot| self.upstream.map().shard_of(slot).is_none()) {
+            if asker.is_some() {
+                self.finish_snapshot(index, &respond::error_bytes(respond::SLOT_NOT_SERVED));
+            }
+            return;
+        }
+        let index = index as u32;
+        let control = Control { reader: index, hold_ms: read.hold_ms(), step: read.attempt.step };
+        let client = asker.and_then(|asker| self.clients.get(asker.client));
+        for (part, (slot, body)) in (0..).zip(read.attempt.ask(&read.request, control)) {
+            let shard = self.upstream.map().shard_of(slot).expect("every slot has its shard");
+            self.upstream.submit(Draft {
+                owner: asker.map_or(Owner::Nobody, |asker| Owner::Snapshot { index, part, asker }),
+                kind: Kind::Read(ReadOp::Snapshot),
+                flags: read.flags,
+                db: read.db,
+                slot,
+                shard,
+                depends_on: client.map_or(Handle::NOWHERE, |client| client.last_write(shard)),
+                command: NO_COMMAND,
+                body,
+            });
+        }
+    }
+
+    /// A shard has answered; the last one of a round decides how it goes on.
+    pub(crate) fn snapshot_answered(&mut self, index: usize, part: usize, payload: &[u8]) {
+        let read = &mut self.snapshot_reads[index];
+        let holds = read.hold_ms() > 0 && matches!(read.attempt.step, Step::Execute | Step::Fetch);
+        let Some(next) = read.attempt.answered(part, payload) else { return };
+        let (asker, is_wanted) = (read.asker, self.clients.is_connected(read.asker));
+        read.conflicts += usize::from(matches!(next, Next::Conflict));
+        if holds && !(is_wanted && matches!(next, Next::Round)) {
+            // Only to end the holds.
+            read.attempt.step = Step::Validate;
+            self.send_round(index, None);
+        }
+        match next {
+            _ if !is_wanted => drop(self.snapshot_reads.remove(index)),
+            Next::Round => self.send_round(index, Some(asker)),
+            Next::Reply(reply) => self.finish_snapshot(index, &reply),
+            Next::Conflict | Next::Outdated => self.retry_snapshot(index),
+        }
+    }
+
+    fn retry_snapshot(&mut self, index: usize) {
+        let read = &self.snapshot_reads[index];
+        let error = match Attempt::new(&self.locator(), read.db, read.resolved, &read.request) {
+            _ if read.attempts == ATTEMPTS_MAX => respond::NO_SNAPSHOT,
+            None => respond::SLOT_NOT_SERVED,
+            Some(attempt) => {
+                let read = &mut self.snapshot_reads[index];
+                (read.attempt, read.attempts) = (attempt, read.attempts + 1);
+                self.stats.snapshot_retries += 1;
+                let asker = read.asker;
+                return self.send_round(index, Some(asker));
+            }
+        };
+        self.finish_snapshot(index, &respond::error_bytes(error));
+    }
+
+    fn finish_snapshot(&mut self, index: usize, reply: &[u8]) {
+        let SnapshotRead { asker, resolved, request, begun_us, .. } =
+            self.snapshot_reads.remove(index);
+        self.stats.count_answer(resolved.index, self.now_us - begun_us, reply);
+        self.clients.answer(asker.client, asker.reply, reply);
+        // No primary has noted the reader.
+        if self.tracking_flag(asker.client, resolved.spec) != 0 {
+            self.invalidate_read(asker.client, &request.raw);
+        }
+    }
+}
