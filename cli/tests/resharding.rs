@@ -162,3 +162,35 @@ async fn shards_come_and_go_under_load() {
     // On one shard any keys go together again.
     call(&mut main, &["RENAME", "list", "hash"]).await;
 }
+
+#[tokio::test]
+async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = client(&cluster, "0").await;
+    call(&mut client, &["RPOPLPUSH", "queue:waiting", "queue:active"]).await;
+    let dry_run = async || json(&cluster.folder, &["shard", "add", "--dry-run"]).await;
+    let apply =
+        |plan: &serde_json::Value| format!("shard apply {}", plan["plan"].as_str().unwrap());
+    let plan = dry_run().await;
+    assert_eq!(plan["cross_slot"]["commands"][0]["command"], "RPOPLPUSH");
+    assert_eq!(plan["cross_slot"]["rules"], "prefix queue:");
+    order(&cluster, "parameters set maxmemory=1gb").await;
+    let fresh = dry_run().await;
+    assert_refused(&cluster, &apply(&plan), "has expired").await;
+    order(&cluster, &apply(&fresh)).await;
+    assert_eq!(status(&cluster).await["spec"]["shards"], 2);
+
+    // Both keys are on the first shard, in the slots 3300 and 7365.
+    let load = async {
+        for key in ["b", "c"].into_iter().cycle() {
+            call(&mut client, &["EVAL_RO", "for i = 1, 100000 do end", "1", key]).await;
+        }
+    };
+    tokio::select! {
+        () = load => {}
+        () = order(&cluster, "rebalance --by-load") => {}
+    }
+    let parted = cluster.connect().await.unwrap().call(&["RENAME", "b", "c"]).await.unwrap();
+    assert!(parted.as_bytes().unwrap().starts_with(b"CROSSSLOT"));
+}

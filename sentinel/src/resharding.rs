@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_platform::clock;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
+use holdfast_proto::v1::reshard_request::Order;
 use tokio::time::Instant;
 
 use crate::backups::unix_ms;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
-use crate::core::resharding::plan;
 use crate::core::resharding::weights::Weights;
+use crate::core::resharding::{load, plan};
 use crate::core::view::ClusterView;
 use crate::shared::Sentinel;
 
@@ -21,17 +23,48 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// See [`plan::plan`].
+/// For how long the load is measured while an operator waits, and otherwise: no burst is to move slots.
+const GLANCE: Duration = Duration::from_secs(2);
+const LONG_LOOK: Duration = Duration::from_secs(20);
+
+/// For an operator. See [`plan::plan`].
 pub(crate) async fn make_plan(
     sentinel: &Sentinel,
     request: &v1::ReshardRequest,
 ) -> Result<Option<BeginResharding>, String> {
+    if let Some(Order::ApplyPlan(id)) = request.order {
+        let view = sentinel.observer().view().clone();
+        let mut plan = sentinel.drafts().find(clock::monotonic(), &view, id)?;
+        plan.resharding.nonce = request.nonce;
+        return Ok(Some(plan));
+    }
+    let (view, weights) = survey(sentinel, is_by_load(request).then_some(GLANCE)).await?;
+    let plan = plan::plan(&view, request, &weights)?;
+    if let Some(plan) = plan.as_ref().filter(|_| request.dry_run) {
+        sentinel.drafts().keep(clock::monotonic(), &view, plan.clone());
+    }
+    Ok(plan)
+}
+
+fn is_by_load(request: &v1::ReshardRequest) -> bool {
+    matches!(request.order, Some(Order::RebalanceLoad(_)))
+}
+
+/// What a plan is made of; with a `period`, the load during it too.
+async fn survey(
+    sentinel: &Sentinel,
+    period: Option<Duration>,
+) -> Result<(ClusterView, Weights), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let view = sentinel.observer().view().clone();
         plan::obstacle(&view).map_or(Ok(()), Err)?;
-        match weigh(sentinel, &view).await {
-            Ok(weights) => return plan::plan(&view, request, &weights),
+        let weights = match period {
+            Some(period) => measure(sentinel, &view, period).await,
+            None => weigh(sentinel, &view, false).await,
+        };
+        match weights {
+            Ok(weights) => return Ok((view, weights)),
             Err(_) if Instant::now() < deadline => tokio::time::sleep(ASK_EVERY).await,
             Err(shard) => {
                 return Err(format!(
@@ -42,10 +75,22 @@ pub(crate) async fn make_plan(
     }
 }
 
+async fn measure(
+    sentinel: &Sentinel,
+    view: &ClusterView,
+    period: Duration,
+) -> Result<Weights, ShardId> {
+    let begun = Instant::now();
+    let earlier = weigh(sentinel, view, true).await?;
+    tokio::time::sleep(period).await;
+    let period = begun.elapsed();
+    Ok(weigh(sentinel, view, false).await?.since(&earlier, period))
+}
+
 /// The error is a shard that does not tell.
-async fn weigh(sentinel: &Sentinel, view: &ClusterView) -> Result<Weights, ShardId> {
+async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result<Weights, ShardId> {
     let mut weights = Weights::default();
-    for question in Weights::questions(view)? {
+    for question in Weights::questions(view, measure)? {
         let addr = sentinel.control_addr(question.node).unwrap_or_default();
         let reply = sentinel.orders.order(&addr, &question).await.ok().filter(|reply| reply.done);
         weights.hear(&question, &reply.ok_or(question.shard)?.weights);
@@ -57,18 +102,27 @@ async fn weigh(sentinel: &Sentinel, view: &ClusterView) -> Result<Weights, Shard
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let now_ms = unix_ms(&sentinel).filter(|_| sentinel.group.published().leads);
-        let due = now_ms.and_then(|now_ms| plan::automatic(sentinel.observer().view(), now_ms));
-        if let Some(request) = due
+        if let Some(request) = due(&sentinel)
             && let Err(reason) = begin(&sentinel, &request).await
         {
-            tracing::info!(reason, "the shards are uneven, and no rebalance begins");
+            tracing::info!(reason, "no automatic rebalance begins");
         }
     }
 }
 
+fn due(sentinel: &Sentinel) -> Option<v1::ReshardRequest> {
+    let now_ms = unix_ms(sentinel).filter(|_| sentinel.group.published().leads)?;
+    plan::automatic(sentinel.observer().view(), now_ms)
+}
+
 async fn begin(sentinel: &Sentinel, request: &v1::ReshardRequest) -> Result<(), String> {
-    let Some(plan) = make_plan(sentinel, request).await? else { return Ok(()) };
+    let (view, weights) = survey(sentinel, is_by_load(request).then_some(LONG_LOOK)).await?;
+    let is_needless = is_by_load(request) && !load::is_strained(&view.topology.shards, &weights);
+    // It may have been switched off meanwhile.
+    if is_needless || due(sentinel).is_none() {
+        return Ok(());
+    }
+    let Some(plan) = plan::plan(&view, request, &weights)? else { return Ok(()) };
     let recorded = sentinel.group.propose(ReshardStep::Begin(plan).into()).await;
     recorded.map(drop).map_err(|error| error.to_string())
 }

@@ -17,6 +17,7 @@ use crate::core::backups::Conductor;
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
+use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
 use crate::orders::Orders;
 use crate::sight::Sight;
@@ -55,6 +56,7 @@ pub(crate) struct Sentinel {
     observer: Mutex<Observer>,
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
+    drafts: Mutex<Drafts>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
     counters: Mutex<Counters>,
@@ -78,6 +80,7 @@ impl Sentinel {
             observer: Mutex::new(Observer::new(now(), observer)),
             conductor: Mutex::default(),
             archivist: Mutex::default(),
+            drafts: Mutex::default(),
             cluster_id,
             orders,
             config,
@@ -103,6 +106,10 @@ impl Sentinel {
     /// Of the logs' archive. Never to be locked before the observer.
     pub(crate) fn archivist(&self) -> MutexGuard<'_, Archivist> {
         lock(&self.archivist)
+    }
+
+    pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
+        lock(&self.drafts)
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {

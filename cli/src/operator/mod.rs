@@ -8,6 +8,7 @@ mod certificates;
 mod colocation;
 mod connection;
 mod credentials;
+mod cross_slot;
 mod doctor;
 mod events;
 mod failover;
@@ -54,8 +55,8 @@ pub(crate) enum OperatorCommand {
     /// Add or remove shards, or move slots, while clients work; watch and steer that.
     #[command(subcommand)]
     Shard(shard::ShardCommand),
-    /// Move slots until the shards hold equal amounts of data.
-    Rebalance(shard::How),
+    /// Move slots until the shards hold equal amounts of data, or are equally busy.
+    Rebalance(shard::RebalanceArgs),
     /// Go on from what is left of a shard, or of the sentinels, whose majority is gone for good. First shows
     /// what would be lost.
     Recover(recover::RecoverArgs),
@@ -124,7 +125,7 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Failover(args) => failover::run(args, cluster).await,
             OperatorCommand::Plan(args) => plan::run(args, cluster).await,
             OperatorCommand::Shard(command) => shard::run(command, cluster).await,
-            OperatorCommand::Rebalance(how) => shard::rebalance(how, cluster).await,
+            OperatorCommand::Rebalance(args) => shard::rebalance(args, cluster).await,
             OperatorCommand::Recover(args) => recover::run(args, cluster).await,
             OperatorCommand::Replica(command) => replica::run(command, cluster).await,
             OperatorCommand::Events(args) => events::run(args, cluster).await,

@@ -1,5 +1,6 @@
 //! `holdfast shard` and `holdfast rebalance`. The sentinels do the work: these commands may end at any time.
 
+use super::cross_slot::CrossSlot;
 use super::node::print;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
@@ -45,6 +46,15 @@ pub(crate) enum ShardCommand {
         #[command(flatten)]
         how: How,
     },
+    /// Carry out exactly what a dry run has shown, unless the cluster has changed since.
+    Apply {
+        /// As the dry run has printed it.
+        #[arg(value_parser = plan_id)]
+        plan: u64,
+        /// End when the resharding has begun, not when it is done.
+        #[arg(long)]
+        no_wait: bool,
+    },
     /// Show how the resharding goes, until it ends. Exit code 1: it was aborted.
     Watch,
     /// Move no further slots for now.
@@ -74,6 +84,19 @@ pub(crate) struct How {
     no_wait: bool,
 }
 
+#[derive(clap::Args)]
+pub(crate) struct RebalanceArgs {
+    /// Go by the time that each slot's commands take in the next two seconds, not by bytes.
+    #[arg(long)]
+    by_load: bool,
+    #[command(flatten)]
+    how: How,
+}
+
+fn plan_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16).map_err(|_| format!("'{text}' is no plan: --dry-run prints one"))
+}
+
 fn rate(text: &str) -> Result<u64, String> {
     let checked = Kind::Memory(0, i64::MAX as u64).check(text, "0").map_err(|e| e.to_string())?;
     checked.parse().map_err(|_| format!("'{text}' is no number of bytes"))
@@ -99,6 +122,9 @@ pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow
             )
             .await
         }
+        &ShardCommand::Apply { plan, no_wait } => {
+            begin(Order::ApplyPlan(plan), &How { dry_run: false, rate: 0, no_wait }, cluster).await
+        }
         ShardCommand::Watch => watch(&cluster.access()?, cluster.json).await,
         ShardCommand::Pause => steer(Order::Pause(true), cluster).await,
         ShardCommand::Resume => steer(Order::Pause(false), cluster).await,
@@ -110,20 +136,26 @@ pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow
     }
 }
 
-pub(super) async fn rebalance(how: &How, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    begin(Order::Rebalance(true), how, cluster).await
+pub(super) async fn rebalance(args: &RebalanceArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let order = if args.by_load { Order::RebalanceLoad(true) } else { Order::Rebalance(true) };
+    begin(order, &args.how, cluster).await
 }
 
 async fn begin(order: Order, how: &How, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
+    let nonce = random::number();
     let request = ReshardRequest {
         order: Some(order),
         dry_run: how.dry_run,
         bytes_per_second: how.rate,
-        nonce: random::number(),
+        nonce,
         ..Default::default()
     };
     let reply = access.client().reshard(request).await?;
+    if how.dry_run && !reply.steps.is_empty() {
+        show_plan(nonce, &reply.steps, cluster).await;
+        return Ok(());
+    }
     print(cluster, &reply.steps, &reply.obstacles);
     if !reply.obstacles.is_empty() {
         bail!("everything stays as it is");
@@ -131,10 +163,26 @@ async fn begin(order: Order, how: &How, cluster: &ClusterArgs) -> anyhow::Result
     if reply.steps.is_empty() && !cluster.json {
         say!("no slot needs to move");
     }
-    if reply.steps.is_empty() || how.dry_run || how.no_wait {
+    if reply.steps.is_empty() || how.no_wait {
         return Ok(());
     }
     watch(&access, cluster.json).await
+}
+
+async fn show_plan(id: u64, steps: &[String], cluster: &ClusterArgs) {
+    let (id, seen) = (format!("{id:x}"), CrossSlot::ask(cluster).await);
+    if cluster.json {
+        let seen = seen.ok().map(|seen| seen.to_json());
+        let plan =
+            serde_json::json!({ "plan": id, "steps": steps, "obstacles": [], "cross_slot": seen });
+        return say!("{plan}");
+    }
+    print(cluster, steps, &[]);
+    match seen {
+        Ok(seen) => say!("{seen}"),
+        Err(error) => say!("it is not known which commands would be refused: {error:#}"),
+    }
+    say!("`holdfast shard apply {id}` carries this plan out");
 }
 
 async fn steer(order: Order, cluster: &ClusterArgs) -> anyhow::Result<()> {

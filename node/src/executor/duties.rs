@@ -73,6 +73,7 @@ impl Executor {
 
     pub(super) fn do_duties(&mut self) {
         self.publish_figures();
+        self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.give_up_old_reads();
         self.remind_of_trials();
         self.count_replicas();

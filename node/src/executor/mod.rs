@@ -506,7 +506,7 @@ impl Executor {
             );
         }
         self.slowlog.configure(&self.settings);
-        self.slot_usage.enable(self.settings.cluster_slot_stats_enabled);
+        self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.checkpoint.configure(spec);
         self.configure_memory(spec.memory_divisor());
         self.limits = EncodingLimits::of_settings(&self.settings);

@@ -5,6 +5,7 @@ use super::Executor;
 use crate::messages::{OrderAsker, ToConsensus};
 use crate::records::InternalRecord;
 use holdfast_engine::MoveError;
+use holdfast_platform::clock;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use std::collections::BTreeMap;
@@ -26,10 +27,7 @@ impl Executor {
             return refuse(asker);
         }
         let result = match &step.action {
-            Some(Action::Weigh(_)) => self
-                .engine
-                .weigh(step)
-                .map(|weights| v1::OrderReply { weights, ..Default::default() }),
+            Some(Action::Weigh(weigh)) => self.weigh(step, weigh.measure),
             Some(Action::Fetch(fetch)) => {
                 let piece = self.engine.export(self.shared.now_ms(), step, fetch);
                 piece.map(|piece| v1::OrderReply { piece: Some(piece), ..Default::default() })
@@ -37,6 +35,19 @@ impl Executor {
             _ => return self.propose_move_step(step, asker),
         };
         answer(asker, result);
+    }
+
+    fn weigh(&mut self, step: &v1::MoveStep, measure: bool) -> Result<v1::OrderReply, MoveError> {
+        if measure {
+            self.slot_usage.measure(clock::instant());
+        }
+        let mut weights = self.engine.weigh(step)?;
+        for (weight, busy_us) in
+            weights.iter_mut().zip(self.slot_usage.busy_us(step.first as usize))
+        {
+            weight.busy_us = busy_us;
+        }
+        Ok(v1::OrderReply { weights, ..Default::default() })
     }
 
     fn propose_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {

@@ -237,7 +237,7 @@ impl Executor {
         let resp3 = read.flags & flags::RESP3 != 0;
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
-        let begun = self.settings.cluster_slot_stats_enabled.then(|| (clock::instant(), out.len()));
+        let begun = self.slot_usage.is_on().then(|| (clock::instant(), out.len()));
         let outcome = self.engine.read(now_ms, read.db, resp3, read.op, body, out);
         if let (Some((begun, replied)), ReadOutcome::Done) = (begun, outcome) {
             self.slot_usage.command(read.slot, body.len(), || clock::since(begun));

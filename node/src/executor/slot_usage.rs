@@ -1,7 +1,10 @@
-//! What the commands of each slot have cost this replica, for `CLUSTER SLOT-STATS`.
+//! What the commands of each slot have cost this replica, for `CLUSTER SLOT-STATS` and for a rebalance by load.
 
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// Longer than the sentinels take between their two looks.
+const MEASURED_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Usage {
@@ -10,21 +13,42 @@ struct Usage {
     bytes_out: u64,
 }
 
-/// By slot; empty unless `cluster-slot-stats-enabled` is set.
 #[derive(Default)]
-pub(super) struct SlotUsage(Vec<Usage>);
+pub(super) struct SlotUsage {
+    /// Empty while nobody wants to know.
+    by_slot: Vec<Usage>,
+    /// The sentinels do until then.
+    measured_until: Option<Instant>,
+}
 
 impl SlotUsage {
-    /// Switching it off forgets the counts.
-    pub(super) fn enable(&mut self, on: bool) {
-        self.0.resize(if on { usize::from(SLOT_COUNT) } else { 0 }, Usage::default());
-        self.0.shrink_to_fit();
+    /// Follows `cluster-slot-stats-enabled` and the time. Switching it off forgets the counts.
+    pub(super) fn enable(&mut self, now: Instant, on: bool) {
+        let on = on || self.measured_until.is_some_and(|until| now < until);
+        self.by_slot.resize(if on { usize::from(SLOT_COUNT) } else { 0 }, Usage::default());
+        self.by_slot.shrink_to_fit();
+    }
+
+    /// Counts for a while, whatever the setting.
+    pub(super) fn measure(&mut self, now: Instant) {
+        self.measured_until = Some(now + MEASURED_FOR);
+        self.enable(now, true);
+    }
+
+    #[inline]
+    pub(super) fn is_on(&self) -> bool {
+        !self.by_slot.is_empty()
+    }
+
+    /// Of each slot from this one on.
+    pub(super) fn busy_us(&self, first: usize) -> impl Iterator<Item = u64> {
+        self.by_slot.iter().skip(first).map(|usage| usage.busy.as_micros() as u64)
     }
 
     /// `busy` is only asked if it counts.
     #[inline]
     pub(super) fn command(&mut self, slot: Slot, bytes: usize, busy: impl FnOnce() -> Duration) {
-        if let Some(usage) = self.0.get_mut(slot.index()) {
+        if let Some(usage) = self.by_slot.get_mut(slot.index()) {
             usage.busy += busy();
             usage.bytes_in += bytes as u64;
         }
@@ -32,14 +56,14 @@ impl SlotUsage {
 
     #[inline]
     pub(super) fn reply(&mut self, slot: Slot, bytes: usize) {
-        if let Some(usage) = self.0.get_mut(slot.index()) {
+        if let Some(usage) = self.by_slot.get_mut(slot.index()) {
             usage.bytes_out += bytes as u64;
         }
     }
 
     /// Of each slot that was used: its number, microseconds, bytes in and bytes out.
     pub(super) fn rows(&self) -> impl Iterator<Item = [u64; 4]> {
-        let used = (0..).zip(&self.0).filter(|(_, usage)| **usage != Usage::default());
+        let used = (0..).zip(&self.by_slot).filter(|(_, usage)| **usage != Usage::default());
         used.map(|(slot, usage)| {
             [slot, usage.busy.as_micros() as u64, usage.bytes_in, usage.bytes_out]
         })

@@ -35,8 +35,8 @@ use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
-    LatencyMonitor, Locator, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters, Scripts,
-    Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users,
+    Census, LatencyMonitor, Locator, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters,
+    Scripts, Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users,
 };
 use holdfast_platform::usage::Usage;
 use holdfast_proto::frame::push::Topic;
@@ -155,6 +155,7 @@ pub struct WorkerCore {
     drain: Option<Drain>,
     scatters: Scatters,
     snapshot_reads: Slab<SnapshotRead>,
+    census: Census,
     scripts: Scripts,
     pubsub: PubSub,
     tracking: TrackingTable,
@@ -210,6 +211,7 @@ impl WorkerCore {
             drain: None,
             scatters: Scatters::default(),
             snapshot_reads: Slab::new(),
+            census: Census::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0),
             tracking: TrackingTable::default(),

@@ -5,6 +5,7 @@
 //! The order of the checks is Redis's (`processCommand` in `server.c`): known, arity,
 //! authentication, transaction, then routing.
 
+mod census;
 mod local;
 mod locator;
 mod monitor;
@@ -24,6 +25,7 @@ mod tracking;
 mod transaction;
 mod users;
 
+pub(crate) use census::Census;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;

@@ -160,6 +160,10 @@ impl WorkerCore {
         if self.upstream.has_no_room(shard) {
             return self.park_for_shard(index, shard, request);
         }
+        let single = is_single_key(resolved.spec);
+        if !single {
+            self.take_census(index, resolved.spec, &request);
+        }
         let write = is_logged(resolved.spec, &request);
         let kind = if write { WRITE_COMMAND } else { READ_COMMAND };
         let track = self.tracking_flag(index, resolved.spec);
@@ -169,7 +173,6 @@ impl WorkerCore {
             return;
         };
         if !write && let Some(client) = self.clients.get_mut(index) {
-            let single = is_single_key(resolved.spec);
             client.remember_read(single.then_some(slot), number);
         }
         if write

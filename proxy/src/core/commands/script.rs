@@ -122,6 +122,7 @@ impl WorkerCore {
                 if self.upstream.has_no_room(shard) {
                     return self.park_for_shard(index, shard, request);
                 }
+                self.take_census(index, resolved.spec, &request);
                 let logged = resolved.spec.is_logged();
                 let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
                 let track = if self.tracks_now(index) { flags::TRACK } else { 0 };

@@ -5,6 +5,7 @@
 //! survives a failover like any other write.
 
 use super::Resolved;
+use super::census::Footprint;
 use super::local::{ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug};
 use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
@@ -18,6 +19,7 @@ use crate::core::{WorkerCore, respond, stats};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{ReadOp, RecordOp, Watch, flags};
+use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode, parse_array};
 use holdfast_proto::slot::Slot;
 use std::collections::VecDeque;
@@ -391,6 +393,9 @@ impl WorkerCore {
             Err(text) => return self.reply_error(index, text),
         };
         let Some(client) = self.clients.get(index) else { return };
+        let keys =
+            transaction.footprint(&self.settings.colocation_rules, client.db, watches.as_deref());
+        self.census.note(self.now_us, resolved.spec.name, client.db, &keys);
         let body = encode_exec(&transaction, watches.as_deref(), &client.account);
         let kind = Kind::Write(RecordOp::Exec);
         let flags = self.script_flags(!transaction.unpinned, false);
@@ -614,6 +619,25 @@ impl WorkerCore {
 impl Transaction {
     fn requests(&self) -> impl Iterator<Item = &RawRequest> {
         self.queue.iter().map(Queued::request)
+    }
+
+    fn footprint(
+        &self,
+        rules: &Placement,
+        mut db: u16,
+        watches: Option<&Watches>,
+    ) -> Footprint<'_> {
+        let mut keys = Footprint::default();
+        watches.iter().flat_map(|watches| &watches.slots).for_each(|slot| keys.add_slot(*slot));
+        for queued in &self.queue {
+            let Queued::Shard(request) = queued else { continue };
+            match command::resolve(request.arg(0), request.iter().nth(1)) {
+                Ok(spec) if spec.name == "select" => db = queued.selected().unwrap_or(db),
+                Ok(spec) => keys.add_command(rules, db, spec, request),
+                Err(_) => {}
+            }
+        }
+        keys
     }
 
     /// Bytes of the queued commands.

@@ -94,3 +94,28 @@ fn a_profile_withholds_commands() {
     assert_eq!(told.matches("-NOPERM the command '").count(), 3, "{told}");
     assert!(told.contains("+PONG"));
 }
+
+#[test]
+fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
+    use holdfast_proto::internal::{CROSS_SLOT_COMMANDS, USER, token};
+    let mut world = World::new(1);
+    let harmless =
+        ["MSET a 1 b 2", "SINTER a b", "RENAME {a}1 {a}2", "MULTI\nINCR a\nGET a\nEXEC", "DBSIZE"];
+    let at_risk = [
+        "RENAME q:a q:b",
+        "RENAME q:c q:d",
+        "EVAL x 2 q:a r:a",
+        "SORT q:a BY w*",
+        "SELECT 2\nMULTI\nINCR t:a\nGET t:b\nEXEC",
+    ];
+    for commands in harmless.into_iter().chain(at_risk) {
+        let client = world.client();
+        world.send(client, commands);
+    }
+    let (client, question) = (world.client(), CROSS_SLOT_COMMANDS.join(" "));
+    world.send(client, &question);
+    assert!(world.told(client).starts_with("-ERR"));
+    world.send(client, &format!("AUTH {USER} {}\n{question}", token(&[2; 32])));
+    let lines = "eval 1 0 \nexec 1 2 t:\nrename 2 0 q:\nsort 1 0 \n";
+    assert_eq!(world.told(client).split("\r\n").nth(2), Some(lines));
+}

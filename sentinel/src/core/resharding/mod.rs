@@ -5,6 +5,8 @@
 //! the other (`copy`). `metadata::resharding` records all that is decided.
 
 mod copy;
+pub mod drafts;
+pub mod load;
 mod mover;
 mod orders;
 pub mod plan;

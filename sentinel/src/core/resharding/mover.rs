@@ -140,7 +140,13 @@ impl Mover {
         }
         let Some(part) = part else {
             let slots = next.first..=next.last.min(next.first + MOVE_SLOTS_MAX - 1);
-            self.orders.ask(view, next.from(), slots, Action::Weigh(v1::WeighSlots {}), out);
+            self.orders.ask(
+                view,
+                next.from(),
+                slots,
+                Action::Weigh(v1::WeighSlots::default()),
+                out,
+            );
             return None;
         };
         if self.orders.failures == 0 {

@@ -9,8 +9,8 @@ use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::settings;
 use super::weights::Weights;
+use super::{load, settings};
 use crate::core::metadata::command::PlacedShard;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
 use crate::core::placement::{Site, place_beside};
@@ -20,14 +20,14 @@ use crate::core::view::ClusterView;
 
 const SHARDS_MAX: usize = 64;
 /// Shards that are no further from the mean, in percent, are even enough.
-const EVEN_PERCENT: i64 = 5;
+pub(super) const EVEN_PERCENT: i64 = 5;
 /// An automatic rebalance begins when one is so far from it, and by so many bytes; and not soon after the last.
-const UNEVEN_PERCENT: u64 = 20;
+pub(super) const UNEVEN_PERCENT: u64 = 20;
 const UNEVEN_BYTES: u64 = 64 << 20;
 const HOUR_MS: u64 = 3_600_000;
 
 /// Slots, each with its source and target.
-type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
+pub(super) type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
 
 /// What is to be recorded for an order about the resharding under way; `None`: it asks for a new one.
 pub fn steering(order: &Order) -> Option<ReshardStep> {
@@ -98,6 +98,9 @@ pub fn plan(
         }
         Some(Order::Rebalance(_)) if is_even(shards, weights) => return Ok(None),
         Some(Order::Rebalance(_)) => ("rebalance".to_owned(), weights.spread(shards, &staying)),
+        Some(Order::RebalanceLoad(_)) => {
+            ("rebalance by load".to_owned(), load::spread(shards, weights))
+        }
         Some(Order::MoveSlots(wanted)) => {
             (format!("slots to shard {:#}", wanted.to()), chosen(view, wanted)?)
         }
@@ -151,7 +154,7 @@ fn place(view: &ClusterView, count: u32) -> Result<Vec<PlacedShard>, String> {
         .collect())
 }
 
-fn serves(view: &ClusterView, node: &v1::NodeInfo) -> bool {
+pub(super) fn serves(view: &ClusterView, node: &v1::NodeInfo) -> bool {
     node.duty() == v1::NodeDuty::Serves
         && view.verdict(node.id()) == Verdict::Up
         && view.is_live(node.id())
@@ -220,12 +223,13 @@ pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
         },
     ));
     if view.topology.shards.len() == 1 {
-        steps.push("commands, transactions and scripts with keys on two shards are then refused with CROSSSLOT: see docs/multi-key.md".to_owned());
+        steps.push("atomic writes, transactions and scripts with keys on two shards are then refused with CROSSSLOT: see docs/multi-key.md".to_owned());
     }
     steps
 }
 
-/// The order for an automatic rebalance, if one is due. Repair goes before balance.
+/// The order for an automatic rebalance, if one may begin. Repair goes before balance, and bytes before load, which has
+/// yet to be measured ([`load::is_strained`]).
 pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest> {
     let (topology, settings) = (&view.topology, settings(&view.topology));
     let hour = (unix_ms / HOUR_MS + 24 - settings.rebalance_from_hour) % 24;
@@ -240,8 +244,8 @@ pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest>
     let is_uneven = sizes
         .iter()
         .any(|size| size.abs_diff(mean) > UNEVEN_BYTES.max(mean * UNEVEN_PERCENT / 100));
-    (is_allowed && is_calm && is_uneven).then(|| v1::ReshardRequest {
-        order: Some(Order::Rebalance(true)),
+    (is_allowed && is_calm && sizes.len() > 1).then(|| v1::ReshardRequest {
+        order: Some(if is_uneven { Order::Rebalance(true) } else { Order::RebalanceLoad(true) }),
         bytes_per_second: settings.rebalance_rate,
         nonce: unix_ms,
         ..Default::default()

@@ -1,9 +1,13 @@
 //! Plans, and what the metadata make of them. The mover is the simulation's to test.
 
+use std::time::Duration;
+
 use holdfast_proto::ids::{NodeId, ProxyId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
+use super::drafts::Drafts;
+use super::load;
 use super::plan::{automatic, plan};
 use super::weights::{Weights, first_part};
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
@@ -44,8 +48,9 @@ fn planned(
     first: &[u64],
 ) -> Result<Option<BeginResharding>, String> {
     let mut weights = Weights::default();
-    let first: Vec<_> = first.iter().map(|&bytes| v1::SlotWeight { bytes, keys: 1 }).collect();
-    weights.hear(&Weights::questions(view).unwrap()[0], &first);
+    let first: Vec<_> =
+        first.iter().map(|&bytes| v1::SlotWeight { bytes, keys: 1, busy_us: 0 }).collect();
+    weights.hear(&Weights::questions(view, false).unwrap()[0], &first);
     plan(view, &v1::ReshardRequest { order: Some(order), ..Default::default() }, &weights)
 }
 
@@ -94,13 +99,17 @@ fn what_cannot_work_is_refused() {
 #[test]
 fn a_move_is_small_but_has_a_slot() {
     let transfer = v1::SlotTransfer { first: 10, last: 99, ..Default::default() };
-    let last = |bytes, keys| first_part(&transfer, &[v1::SlotWeight { bytes, keys }; 50]).last;
+    let last =
+        |bytes, keys| first_part(&transfer, &[v1::SlotWeight { bytes, keys, busy_us: 0 }; 50]).last;
     assert_eq!([last(MIB, 1), last(1, 4_000), last(100 * MIB, 1), last(0, 0)], [17, 11, 10, 59]);
 }
 
 #[test]
 fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
-    let is_due = |view: &ClusterView, hour: u64| automatic(view, (24 + hour) * 3_600_000).is_some();
+    let is_due = |view: &ClusterView, hour: u64| {
+        automatic(view, (24 + hour) * 3_600_000)
+            .is_some_and(|due| due.order == Some(Order::Rebalance(true)))
+    };
     let mut view = cluster(2);
     set(&mut view, "rebalance-rate", MIB);
     assert!(!is_due(&view, 0));
@@ -147,4 +156,38 @@ fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
         let shares = topology.spec.as_ref().unwrap().memory_divisor();
         assert_eq!((accepted, topology.shards[1].slots_epoch, shares), expected, "line {line}");
     }
+}
+
+#[test]
+fn a_rebalance_by_load_moves_few_slots_and_only_where_it_helps() {
+    let view = cluster(2);
+    let questions = Weights::questions(&view, true).unwrap();
+    // Of the first slots of each shard.
+    let moved = |one: &[u64], two: &[u64]| {
+        let mut weights = Weights::default();
+        for (question, loads) in [(&questions[0], one), (&questions[8], two)] {
+            let weight = |&busy_us| v1::SlotWeight { busy_us, ..Default::default() };
+            weights.hear(question, &loads.iter().map(weight).collect::<Vec<_>>());
+        }
+        Vec::from_iter(load::spread(&view.topology.shards, &weights).keys().map(|slot| slot.get()))
+    };
+    assert_eq!(moved(&[10_000, 40_000, 30_000, 20_000], &[]), [0, 1]);
+    assert_eq!(moved(&[90_000, 1_000], &[]), [1], "a hot slot is relieved of its neighbours");
+    assert!(moved(&[1_000; 115], &[85_000]).is_empty(), "15 % above the mean");
+    assert!(moved(&[100; 4], &[]).is_empty(), "noise");
+}
+
+#[test]
+fn a_plan_outlives_a_failover_but_no_move_no_node_and_no_hour() {
+    let (view, mut drafts) = (cluster(1), Drafts::default());
+    drafts.keep(Duration::ZERO, &view, planned(&view, Order::AddShards(1), &[]).unwrap().unwrap());
+    let holds = |seconds, change: fn(&mut ClusterView)| {
+        let mut view = view.clone();
+        change(&mut view);
+        drafts.find(Duration::from_secs(seconds), &view, 0).is_ok()
+    };
+    assert!(holds(1, |view| topology_mut(view).shards[0].primary_node = 2));
+    assert!(!holds(1, |view| topology_mut(view).last_move_id += 1));
+    assert!(!holds(1, |view| drop(view.nodes.remove(&NodeId(3)))));
+    assert!(!holds(3601, |_| ()));
 }

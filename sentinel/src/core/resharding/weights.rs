@@ -1,6 +1,7 @@
 //! How much slots hold, and what follows from it: which of them even the shards out, and how many make one move.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::migration::SlotSet;
@@ -22,27 +23,31 @@ const MOVE_BYTES_MAX: u64 = 8 << 20;
 /// Counted for each slot besides its bytes, 64 MiB for all: with little data shards get equal numbers of slots.
 const SLOT_BYTES: u64 = 4096;
 
-/// Bytes in each slot.
-pub struct Weights(Vec<u64>);
+/// Of each slot.
+pub struct Weights(Vec<v1::SlotWeight>);
 
 impl Default for Weights {
     fn default() -> Self {
-        Self(vec![0; SLOT_COUNT.into()])
+        Self(vec![v1::SlotWeight::default(); SLOT_COUNT.into()])
     }
 }
 
 impl Weights {
     /// What the primaries are to be asked: in parts, so that none keeps an executor for long.
-    /// The error is a shard without one.
-    pub fn questions(view: &ClusterView) -> Result<Vec<NodeOrder>, ShardId> {
+    /// The error is a shard without one. `measure`: the load is wanted too.
+    pub fn questions(view: &ClusterView, measure: bool) -> Result<Vec<NodeOrder>, ShardId> {
         let mut questions = Vec::new();
         for shard in &view.topology.shards {
             let primary = view.serving(shard.id()).ok_or_else(|| shard.id())?;
             for range in &shard.slots {
                 for first in (range.first..=range.last).step_by(MOVE_SLOTS_MAX as usize) {
                     let slots = first..=range.last.min(first + MOVE_SLOTS_MAX - 1);
-                    let step =
-                        orders::step(view, shard.id(), slots, Action::Weigh(v1::WeighSlots {}));
+                    let step = orders::step(
+                        view,
+                        shard.id(),
+                        slots,
+                        Action::Weigh(v1::WeighSlots { measure }),
+                    );
                     questions.push(NodeOrder {
                         node: primary.node,
                         shard: shard.id(),
@@ -57,13 +62,27 @@ impl Weights {
     /// Takes the answer to one of them.
     pub fn hear(&mut self, question: &NodeOrder, weights: &[v1::SlotWeight]) {
         let Order::MoveSlots(step) = &question.order else { return };
-        for (bytes, weight) in self.0.iter_mut().skip(step.first as usize).zip(weights) {
-            *bytes = weight.bytes;
+        for (known, weight) in self.0.iter_mut().skip(step.first as usize).zip(weights) {
+            *known = *weight;
         }
     }
 
     pub(super) fn bytes(&self, slot: Slot) -> u64 {
-        self.0[slot.index()]
+        self.0[slot.index()].bytes
+    }
+
+    /// Turns the primaries' counts of time into rates, by what the same primaries said `period` before.
+    pub fn since(mut self, earlier: &Self, period: Duration) -> Self {
+        for (weight, earlier) in self.0.iter_mut().zip(&earlier.0) {
+            let busy_us = weight.busy_us.saturating_sub(earlier.busy_us);
+            weight.busy_us = (busy_us as f64 / period.as_secs_f64()) as u64;
+        }
+        self
+    }
+
+    /// In each second, after [`Weights::since`].
+    pub(super) fn busy_us(&self, slot: Slot) -> u64 {
+        self.0[slot.index()].busy_us
     }
 
     fn weight(&self, slot: Slot) -> i64 {
