@@ -8,12 +8,14 @@
 mod buffers;
 mod kind;
 mod rates;
+mod save_points;
 mod schedule;
 mod value;
 
 pub use buffers::{BufferLimit, BufferLimits};
 pub use kind::{BadValue, Kind};
 pub use rates::UserRates;
+pub use save_points::SavePoints;
 pub use schedule::Schedule;
 pub use value::{ClientMemory, CommandProfile, DebugCommand, EvictPolicy, NewUsersChannels, Value};
 
@@ -207,6 +209,8 @@ settings! {
     notify_keyspace_events: EventClasses = cluster("notify-keyspace-events", Events, "");
     /// The longest argument, bytes.
     proto_max_bulk_len: usize = cluster("proto-max-bulk-len", Memory(MIB, BYTES_MAX), "536870912");
+    /// When the persistence mode `rdb` takes checkpoints.
+    rdb_save_points: SavePoints = operator("rdb-save-points", Kind::SavePoints, "900 1 300 10 60 10000");
     /// Bytes per second at which an automatic rebalance moves slots; 0: there is none.
     rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "0");
     /// The hour (UTC) from which on an automatic rebalance may begin.

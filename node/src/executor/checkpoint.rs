@@ -10,6 +10,7 @@ use holdfast_engine::{CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::LogIndex;
+use holdfast_proto::parameters::SavePoints;
 use holdfast_proto::v1;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -30,8 +31,6 @@ const LOG_DISK_PART: u64 = 16;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// After a checkpoint that ended the process; four times as long after each further one in a row, three times.
 const RETRY_AFTER_DEATH: Duration = Duration::from_secs(60);
-/// Redis's `save 900 1 300 10 60 10000`, which the mode `rdb` follows.
-const SAVE_POINTS: [(u64, u64); 3] = [(900, 1), (300, 10), (60, 10_000)];
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -57,7 +56,7 @@ pub(super) struct CheckpointJob {
     retry_at: Option<Instant>,
     changes: u64,
     log_bytes: u64,
-    save_points: bool,
+    save_points: Option<SavePoints>,
 }
 
 impl CheckpointJob {
@@ -82,12 +81,12 @@ impl CheckpointJob {
             retry_at: pause.map(|pause| clock::instant() + pause),
             changes: 0,
             log_bytes: 0,
-            save_points: false,
+            save_points: None,
         }
     }
 
-    pub(super) fn configure(&mut self, spec: &v1::ClusterSpec) {
-        self.save_points = spec.persistence() == v1::PersistenceMode::Rdb;
+    pub(super) fn configure(&mut self, spec: &v1::ClusterSpec, points: &SavePoints) {
+        self.save_points = (spec.persistence() == v1::PersistenceMode::Rdb).then(|| points.clone());
     }
 
     pub(super) fn want(&mut self, answer: Option<Answer>) {
@@ -158,8 +157,7 @@ impl CheckpointJob {
             return true;
         }
         let since = clock::since(self.last_end).as_secs();
-        self.save_points
-            && SAVE_POINTS.iter().any(|(after, min)| since >= *after && self.changes >= *min)
+        self.save_points.as_ref().is_some_and(|points| points.is_due(since, self.changes))
     }
 }
 

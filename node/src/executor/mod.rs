@@ -507,7 +507,7 @@ impl Executor {
         }
         self.slowlog.configure(&self.settings);
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
-        self.checkpoint.configure(spec);
+        self.checkpoint.configure(spec, &self.settings.rdb_save_points);
         self.configure_memory(spec.memory_divisor());
         self.limits = EncodingLimits::of_settings(&self.settings);
         self.events = self.settings.notify_keyspace_events.effective();

@@ -2,6 +2,7 @@
 
 use super::buffers::BufferLimits;
 use super::rates::UserRates;
+use super::save_points::SavePoints;
 use super::schedule::Schedule;
 use crate::events::EventClasses;
 use crate::networks::Networks;
@@ -36,6 +37,8 @@ pub enum Kind {
     Daily,
     /// Pairs of a user and a rate.
     UserRates,
+    /// Pairs of seconds and writes.
+    SavePoints,
 }
 
 /// Why a value is refused: what Redis says after the dash.
@@ -81,6 +84,7 @@ impl Kind {
                 Networks::parse(value).map(|networks| networks.to_string()).map_err(BadValue)
             }
             Self::UserRates => UserRates::parse(value).map(|rates| rates.to_string()),
+            Self::SavePoints => SavePoints::parse(value).map(|points| points.to_string()),
             Self::Rules => Placement::parse(value).map(|rules| rules.describe()).map_err(BadValue),
             Self::Daily => {
                 Schedule::parse(value).map(|schedule| schedule.to_string()).map_err(BadValue)

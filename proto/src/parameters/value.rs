@@ -71,6 +71,12 @@ impl Value for super::UserRates {
     }
 }
 
+impl Value for super::SavePoints {
+    fn read(text: &str) -> Option<Self> {
+        Self::parse(text).ok()
+    }
+}
+
 impl Value for Networks {
     fn read(text: &str) -> Option<Self> {
         Self::parse(text).ok()
