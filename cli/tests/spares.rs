@@ -59,11 +59,11 @@ impl Drop for Spare {
     }
 }
 
-async fn cluster(folder: &std::path::Path) -> (Cluster, Spare) {
-    let cluster = Cluster::start(folder, &options(1, 3)).await.unwrap();
+async fn cluster(folder: &std::path::Path, copies: usize) -> (Cluster, Spare) {
+    let cluster = Cluster::start(folder, &options(1, copies as u32)).await.unwrap();
     order(&cluster, &["parameters", "set", "replace-copy-after=1", "replace-vote-after=2"]);
     let spare = Spare::start(&cluster);
-    until(&cluster, |topology| topology.nodes.len() == 4).await;
+    until(&cluster, |topology| topology.nodes.len() == copies + 1).await;
     (cluster, spare)
 }
 
@@ -133,8 +133,17 @@ async fn two_copies_bear_a_silent_one(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_spare_takes_over_from_a_machine_that_is_gone() {
+    lose_the_primarys_machine(3).await;
+}
+
+#[tokio::test]
+async fn a_spare_takes_over_from_one_of_two_copies() {
+    lose_the_primarys_machine(2).await;
+}
+
+async fn lose_the_primarys_machine(copies: usize) {
     let folder = tempfile::tempdir().unwrap();
-    let (cluster, _spare) = cluster(folder.path()).await;
+    let (cluster, _spare) = cluster(folder.path(), copies).await;
     let stop = AtomicBool::new(false);
     let lose = async {
         let lost = cluster.primary(1).await.unwrap();
@@ -144,7 +153,7 @@ async fn a_spare_takes_over_from_a_machine_that_is_gone() {
         super::losses::remove(&cluster.folder.join(&name));
         std::fs::remove_file(cluster.folder.join("conf").join(format!("{name}.toml"))).unwrap();
         cluster.signal(&name, Signal::KILL).unwrap();
-        until(&cluster, |topology| is_whole(topology, 3, lost)).await;
+        until(&cluster, |topology| is_whole(topology, copies, lost)).await;
         stop.store(true, Ordering::Relaxed);
         lost
     };
@@ -157,13 +166,13 @@ async fn a_spare_takes_over_from_a_machine_that_is_gone() {
         assert!(begun.elapsed() < LIMIT);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    until(&cluster, |topology| topology.nodes.len() == 3).await;
+    until(&cluster, |topology| topology.nodes.len() == copies).await;
 }
 
 #[tokio::test]
 async fn nodes_are_drained_and_copies_come_and_go() {
     let folder = tempfile::tempdir().unwrap();
-    let (cluster, _spare) = cluster(folder.path()).await;
+    let (cluster, _spare) = cluster(folder.path(), 3).await;
     let stop = AtomicBool::new(false);
     let change = async {
         assert!(refusal(&cluster, &["plan", "set", "--copies", "5"]).contains("need 5 nodes"));
