@@ -168,18 +168,22 @@ async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
     let mut client = client(&cluster, "0").await;
-    call(&mut client, &["RPOPLPUSH", "queue:waiting", "queue:active"]).await;
+    call(&mut client, &["RPUSH", "queue:{a}", "1", "2"]).await;
+    call(&mut client, &["RPOPLPUSH", "queue:{a}", "queue:{b}"]).await;
     let dry_run = async || json(&cluster.folder, &["shard", "add", "--dry-run"]).await;
     let apply =
         |plan: &serde_json::Value| format!("shard apply {}", plan["plan"].as_str().unwrap());
     let plan = dry_run().await;
     assert_eq!(plan["cross_slot"]["commands"][0]["command"], "RPOPLPUSH");
     assert_eq!(plan["cross_slot"]["rules"], "prefix queue:");
-    order(&cluster, "parameters set maxmemory=1gb").await;
+    assert!(run(&cluster.folder, &["colocation", "set", "prefix queue:"]).await.status.success());
     let fresh = dry_run().await;
     assert_refused(&cluster, &apply(&plan), "has expired").await;
     order(&cluster, &apply(&fresh)).await;
     assert_eq!(status(&cluster).await["spec"]["shards"], 2);
+    let commands = ["RPOPLPUSH queue:{a} queue:{b}", "LLEN queue:{b}"].map(str::to_owned);
+    assert_eq!(pipeline(&mut client, &commands).await, ["1", "2"]);
+    assert_refused(&cluster, "colocation set ;", "keys that exist").await;
 
     // Both keys are on the first shard, in the slots 3300 and 7365.
     let load = async {

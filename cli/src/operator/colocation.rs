@@ -2,7 +2,8 @@
 //!
 //! A rule says where proxies look for keys; nothing moves keys. So a rule is only set or taken away
 //! while no key that it concerns exists, which is looked for through the first proxy. Clients of
-//! those keys must be away meanwhile.
+//! those keys must be away meanwhile. With one shard none of that matters: every slot leads to it, and it
+//! stores keys by their names.
 
 use super::parameters::present;
 use crate::client::Connection;
@@ -54,7 +55,8 @@ pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> a
         ColocationCommand::Set { rules } => {
             let new = Placement::parse(rules).map_err(anyhow::Error::msg)?;
             let databases = spec.databases.max(1);
-            for subject in old.differences(&new) {
+            let has_one_shard = cluster.access()?.topology().await?.shards.len() == 1;
+            for subject in old.differences(&new).into_iter().filter(|_| !has_one_shard) {
                 let mut connection = cluster.connect().await?;
                 if let Some(key) = find_key(&mut connection, subject, databases).await? {
                     bail!("the rule concerns keys that exist, such as {key}: nothing is changed");
