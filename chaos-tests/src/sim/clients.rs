@@ -1,6 +1,8 @@
 //! Clients that speak RESP to the proxies, what they asked and were told, and whether that can be
 //! the work of one server that executes every command once.
 
+mod snapshots;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -33,6 +35,8 @@ pub(crate) enum Ask {
     PushBoth([Key; 2], u64),
     Incr(Key),
     Count(Key),
+    /// MGET of counters that may be on one shard or on two.
+    CountBoth([Key; 2]),
     Set(Key, u64),
     /// MSET of keys that may be on one shard or on two.
     SetBoth([Key; 2], u64),
@@ -97,6 +101,7 @@ impl Ask {
             }
             Self::Incr(key) => vec![words(&["INCR", &key.name()])],
             Self::Count(key) | Self::Get(key) => vec![words(&["GET", &key.name()])],
+            Self::CountBoth([one, two]) => vec![words(&["MGET", &one.name(), &two.name()])],
             Self::Set(key, value) => vec![words(&["SET", &key.name(), &value.to_string()])],
             Self::SetBoth([one, two], value) => {
                 let value = value.to_string();
@@ -133,6 +138,7 @@ impl Ask {
             | Self::Range(key)
             | Self::Incr(key)
             | Self::Count(key)
+            | Self::CountBoth([key, _])
             | Self::Set(key, _)
             | Self::SetBoth([key, _], _)
             | Self::Get(key)
@@ -344,6 +350,9 @@ impl Clients {
                 25..=37 => Ask::Range(list),
                 38..=44 => Ask::PushBoth(two_lists(tag, token, self.shards), token),
                 45..=57 => Ask::Incr(Key::Counter(tag)),
+                58..=61 if self.shards.is_none() => {
+                    Ask::CountBoth([tag, token % TAGS].map(Key::Counter))
+                }
                 58..=63 => Ask::Count(Key::Counter(tag)),
                 64..=67 if self.shards.is_none() => {
                     Ask::SetBoth([tag, rng.below(TAGS)].map(Key::Register), token)
@@ -592,7 +601,7 @@ fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
         Ask::Push(..) | Ask::Incr(_) | Ask::Add(..) => {
             matches!(value, Value::Integer(1..))
         }
-        Ask::Range(_) | Ask::Members(_) => matches!(value, Value::Array(_)),
+        Ask::Range(_) | Ask::Members(_) | Ask::CountBoth(_) => matches!(value, Value::Array(_)),
         Ask::Publish(Channel { logged: false, .. }, _) => matches!(value, Value::Integer(0..)),
         Ask::Publish(..) => matches!(value, Value::Array(items)
             if matches!(items[..], [Value::Integer(0)])),
@@ -669,6 +678,9 @@ impl Clients {
             self.check_handed_out(bag, &numbers(&last[&Ask::Members(bag)]), found);
         }
         self.check_both(&lists, found);
+        if !stale_allowed {
+            self.check_snapshots(found);
+        }
     }
 
     /// Judges what subscribers heard; see [`Listeners::verify`].
