@@ -72,6 +72,10 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
             continue;
         }
         let caught_up = view.has_caught_up(shard, replica) || bugs::active(Bug::VoteBeforeCopy);
+        // Its node may never come back: the reserve that is to take its place does not wait for it.
+        if !caught_up && let Some(reserve) = unknown_reserve(shard, membership) {
+            return Some(change(vec![reserve], vec![], vec![]));
+        }
         return caught_up.then(|| {
             // The voter that this learner stands for goes in the same step, so the group never needs more
             // votes than before.
@@ -94,6 +98,12 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     let released = |r: &&v1::ReplicaInfo| !stays(r) && !members().any(|id| *id == r.raft_id);
     let released = shard.replicas.iter().find(released)?.raft_id;
     Some(Step::Release { shard: shard.id(), epoch: shard.epoch, raft_id: RaftId(released) })
+}
+
+/// A reserve that the group does not send its log to yet.
+fn unknown_reserve(shard: &v1::ShardInfo, membership: &v1::Membership) -> Option<u64> {
+    let reserves = shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Reserve);
+    reserves.map(|reserve| reserve.raft_id).find(|id| !membership.learners.contains(id))
 }
 
 /// Those who are left are a majority among themselves.
@@ -138,6 +148,17 @@ mod tests {
             remove: remove.to_vec(),
         };
         Step::Change { shard: ShardId(SHARD), node: NodeId(1), change }
+    }
+
+    #[test]
+    fn a_learner_that_stays_away_does_not_keep_its_reserve_out() {
+        let mut view = replaced();
+        let role = ReplicaRole::Reserve.into();
+        let reserve = v1::ReplicaInfo { raft_id: 15, node: 4, role, ..Default::default() };
+        topology_mut(&mut view).shards[0].replicas.push(reserve);
+        membership(&mut view, &[11, 12, 13], &[14]);
+        let steps = plan(&view);
+        assert!(matches!(&steps[..], [Step::Change { change, .. }] if change.add_learners == [15]));
     }
 
     #[test]
