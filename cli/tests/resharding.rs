@@ -18,7 +18,7 @@ const COUNTERS: usize = 48;
 /// Between two rounds of a client: the machine is for the cluster, too.
 const BREATH: Duration = Duration::from_millis(5);
 
-async fn order(cluster: &Cluster, words: &str) {
+pub(crate) async fn order(cluster: &Cluster, words: &str) {
     let output = run(&cluster.folder, &words.split(' ').collect::<Vec<_>>()).await;
     assert!(output.status.success(), "{words}: {output:?}");
 }
@@ -29,14 +29,14 @@ async fn assert_refused(cluster: &Cluster, words: &str, reason: &str) {
     assert!(!output.status.success() && said.contains(reason), "{words}: {said}");
 }
 
-async fn client(cluster: &Cluster, database: &str) -> Connection {
+pub(crate) async fn client(cluster: &Cluster, database: &str) -> Connection {
     let mut client = cluster.connect().await.unwrap();
     call(&mut client, &["SELECT", database]).await;
     client
 }
 
 /// Sends the commands at once; all that is in their replies.
-async fn pipeline(client: &mut Connection, commands: &[String]) -> Vec<String> {
+pub(crate) async fn pipeline(client: &mut Connection, commands: &[String]) -> Vec<String> {
     commands.iter().for_each(|command| client.push(&command.split(' ').collect::<Vec<_>>()));
     client.flush().await.unwrap();
     let mut replies = Vec::new();
@@ -161,4 +161,40 @@ async fn shards_come_and_go_under_load() {
     assert_eq!(texts(&waiter.reply().await.unwrap()), ["jobs", "first"]);
     // On one shard any keys go together again.
     call(&mut main, &["RENAME", "list", "hash"]).await;
+}
+
+#[tokio::test]
+async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = client(&cluster, "0").await;
+    call(&mut client, &["RPUSH", "queue:{a}", "1", "2"]).await;
+    call(&mut client, &["RPOPLPUSH", "queue:{a}", "queue:{b}"]).await;
+    let dry_run = async || json(&cluster.folder, &["shard", "add", "--dry-run"]).await;
+    let apply =
+        |plan: &serde_json::Value| format!("shard apply {}", plan["plan"].as_str().unwrap());
+    let plan = dry_run().await;
+    assert_eq!(plan["cross_slot"]["commands"][0]["command"], "RPOPLPUSH");
+    assert_eq!(plan["cross_slot"]["rules"], "prefix queue:");
+    assert!(run(&cluster.folder, &["colocation", "set", "prefix queue:"]).await.status.success());
+    let fresh = dry_run().await;
+    assert_refused(&cluster, &apply(&plan), "has expired").await;
+    order(&cluster, &apply(&fresh)).await;
+    assert_eq!(status(&cluster).await["spec"]["shards"], 2);
+    let commands = ["RPOPLPUSH queue:{a} queue:{b}", "LLEN queue:{b}"].map(str::to_owned);
+    assert_eq!(pipeline(&mut client, &commands).await, ["1", "2"]);
+    assert_refused(&cluster, "colocation set ;", "keys that exist").await;
+
+    // Both keys are on the first shard, in the slots 3300 and 7365.
+    let load = async {
+        for key in ["b", "c"].into_iter().cycle() {
+            call(&mut client, &["EVAL_RO", "for i = 1, 100000 do end", "1", key]).await;
+        }
+    };
+    tokio::select! {
+        () = load => {}
+        () = order(&cluster, "rebalance --by-load") => {}
+    }
+    let parted = cluster.connect().await.unwrap().call(&["RENAME", "b", "c"]).await.unwrap();
+    assert!(parted.as_bytes().unwrap().starts_with(b"CROSSSLOT"));
 }

@@ -38,6 +38,8 @@ pub struct Engine {
     read_rng: Rng,
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
+    /// Where commands are evaluated on values of several shards; empty between them.
+    pub(crate) scratch: Option<Box<Self>>,
 }
 
 /// How a read ended.
@@ -108,6 +110,7 @@ impl Engine {
             commands: 0,
             read_rng,
             expiry_cycle: ExpiryCycle::default(),
+            scratch: None,
         }
     }
 

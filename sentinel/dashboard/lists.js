@@ -22,7 +22,7 @@ export function SlowLog({ cluster }) {
         <${Rows} rows=${entries} id=${(entry) => `${entry.time_ms} ${entry.id} ${entry.duration_us}`} empty="No command was slow." columns=${[
           ['Time', (entry) => html`<${Time} ms=${entry.time_ms} />`, 'time'],
           ['Took', (entry) => milliseconds(entry.duration_us / 1000), 'number'],
-          ['Command', (entry) => html`<code>${entry.command.join(' ')}</code>${!whole && entry.arguments > 0 && html` <span class="quiet">and ${entry.arguments} arguments</span>`}`, 'wide'],
+          ['Command', (entry) => html`<code class="command">${entry.command.join(' ')}</code>${!whole && entry.arguments > 0 && html` <span class="quiet">and ${entry.arguments} arguments</span>`}`, 'wide'],
           ['Client', (entry) => entry.client_name || entry.client, 'value'],
         ]} />`}<//>
     <//>`;
@@ -100,8 +100,14 @@ export function Settings({ cluster }) {
     fields: [{ name: 'value', label: 'Value', value, required: false, options: values.length ? values.map((word) => [word, word]) : undefined, help: `Default: ${initial || '(empty)'}` }],
     action: 'Change',
     run: async ({ value }) => {
-      await call('POST', 'parameters', { [name]: value });
-      answer.again();
+      const set = async (query) => {
+        await call('POST', 'parameters' + query, { [name]: value });
+        answer.again();
+      };
+      return set('').catch((error) => {
+        if (error.status !== 428) throw error;
+        return { next: { title: name, text: `Careful: ${error.message}.`, action: 'Force', danger: true, run: () => set('?force=1') } };
+      });
     },
   });
   const search = html`<input type="search" aria-label="Find a setting" placeholder="Find a setting" value=${wanted} onInput=${(event) => setWanted(event.target.value)} />`;

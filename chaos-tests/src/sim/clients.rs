@@ -1,5 +1,6 @@
 //! Clients that speak RESP to the proxies, and what they asked and were told.
 
+mod snapshots;
 mod verdict;
 
 use std::collections::VecDeque;
@@ -33,6 +34,8 @@ pub(crate) enum Ask {
     PushBoth([Key; 2], u64),
     Incr(Key),
     Count(Key),
+    /// MGET of counters that may be on one shard or on two.
+    CountBoth([Key; 2]),
     Set(Key, u64),
     /// MSET of keys that may be on one shard or on two.
     SetBoth([Key; 2], u64),
@@ -104,6 +107,7 @@ impl Ask {
             }
             Self::Incr(key) => vec![words(&["INCR", &key.name()])],
             Self::Count(key) | Self::Get(key) => vec![words(&["GET", &key.name()])],
+            Self::CountBoth([one, two]) => vec![words(&["MGET", &one.name(), &two.name()])],
             Self::Set(key, value) => vec![words(&["SET", &key.name(), &value.to_string()])],
             Self::SetBoth([one, two], value) => {
                 let value = value.to_string();
@@ -140,6 +144,7 @@ impl Ask {
             | Self::Range(key)
             | Self::Incr(key)
             | Self::Count(key)
+            | Self::CountBoth([key, _])
             | Self::Set(key, _)
             | Self::SetBoth([key, _], _)
             | Self::Get(key)
@@ -351,6 +356,9 @@ impl Clients {
                 25..=37 => Ask::Range(list),
                 38..=44 => Ask::PushBoth(two_lists(tag, token, self.shards), token),
                 45..=57 => Ask::Incr(Key::Counter(tag)),
+                58..=61 if self.shards.is_none() => {
+                    Ask::CountBoth([tag, token % TAGS].map(Key::Counter))
+                }
                 58..=63 => Ask::Count(Key::Counter(tag)),
                 64..=67 if self.shards.is_none() => {
                     Ask::SetBoth([tag, rng.below(TAGS)].map(Key::Register), token)
@@ -603,7 +611,7 @@ fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
         Ask::Push(..) | Ask::Incr(_) | Ask::Add(..) => {
             matches!(value, Value::Integer(1..))
         }
-        Ask::Range(_) | Ask::Members(_) => matches!(value, Value::Array(_)),
+        Ask::Range(_) | Ask::Members(_) | Ask::CountBoth(_) => matches!(value, Value::Array(_)),
         Ask::Publish(Channel { logged: false, .. }, _) => matches!(value, Value::Integer(0..)),
         Ask::Publish(..) => matches!(value, Value::Array(items)
             if matches!(items[..], [Value::Integer(0)])),

@@ -46,6 +46,7 @@ impl Engine {
         }
         match op {
             ReadOp::Command => self.read_command(now_ms, db, resp3, &args, out),
+            ReadOp::Snapshot => self.read_for_snapshot(now_ms, db, resp3, body, out),
             ReadOp::WatchVersions => self.watch_versions(now_ms, db, &args, out),
             // Messages are handed out by the node; the engine knows no subscribers.
             ReadOp::Publish | ReadOp::NameSlow => ReadOutcome::NotReadOnly,

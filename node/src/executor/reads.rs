@@ -17,6 +17,7 @@ use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::encode;
+use holdfast_proto::snapshot_read::Question;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -198,7 +199,7 @@ impl Executor {
                 self.serve(parked.worker, &parked.header, &parked.body, now_ms)
             {
                 self.park(condition, parked);
-            } else if parked.header.op == ReadOp::Command {
+            } else if parked.header.op != ReadOp::NameSlow {
                 let request = (parked.worker, parked.header.tag);
                 if self.slowlog.observe(begun, &parked.body, request) > yield_at {
                     self.reads.crowd(parked.worker);
@@ -281,7 +282,7 @@ impl Executor {
         let resp3 = read.flags & flags::RESP3 != 0;
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
-        let begun = self.settings.cluster_slot_stats_enabled.then(|| (clock::instant(), out.len()));
+        let begun = self.slot_usage.is_on().then(|| (clock::instant(), out.len()));
         let outcome = self.engine.read(now_ms, read.db, resp3, read.op, body, out);
         if let (Some((begun, replied)), ReadOutcome::Done) = (begun, outcome) {
             self.slot_usage.command(read.slot, body.len(), || clock::since(begun));
@@ -298,10 +299,17 @@ impl Executor {
             }
             ReadOutcome::Done => {
                 let status = match read.op {
-                    ReadOp::Command | ReadOp::Publish | ReadOp::NameSlow => AnswerStatus::Reply,
+                    ReadOp::Command | ReadOp::Publish | ReadOp::NameSlow | ReadOp::Snapshot => {
+                        AnswerStatus::Reply
+                    }
                     ReadOp::WatchVersions => AnswerStatus::WatchVersions,
                 };
                 finish_answer(out, start, status);
+                if read.op == ReadOp::Snapshot
+                    && let Some(question) = Question::decode(body)
+                {
+                    self.holds.note(clock::instant(), worker, question.control);
+                }
                 if read.flags & flags::TRACK != 0 {
                     self.remember_reader(worker, body);
                 }

@@ -33,6 +33,8 @@ pub(super) fn for_viewers() -> Router<Arc<Desk>> {
         .route("/slowlog", get(slowlog))
         .route("/parameters", get(parameters))
         .route("/backups", get(backups))
+        .route("/jobs", get(super::jobs::list))
+        .route("/jobs/{id}", get(super::jobs::one))
 }
 
 pub(super) fn for_connectors() -> Router<Arc<Desk>> {
@@ -64,8 +66,8 @@ async fn status(State(desk): State<Arc<Desk>>) -> Answer {
 }
 
 async fn whole_status(desk: &Desk) -> Result<(StatusReply, Topology), Problem> {
-    let mut status = desk.sentinels.status().await?;
-    let topology = status.topology.take();
+    let status = desk.sentinels.status().await?;
+    let topology = status.topology.clone();
     let missing = || Problem::unavailable("the sentinel sent no topology");
     Ok((status, topology.ok_or_else(missing)?))
 }

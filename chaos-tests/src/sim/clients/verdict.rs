@@ -50,6 +50,9 @@ impl Clients {
             self.check_handed_out(bag, &numbers(&last[&Ask::Members(bag)]), found);
         }
         self.check_both(&lists, found);
+        if !stale_allowed {
+            self.check_snapshots(found);
+        }
     }
 
     /// Judges what subscribers heard; see [`Listeners::verify`].
@@ -306,7 +309,7 @@ fn check_growth(key: Key, seen: &[Seen<'_>], stale_allowed: bool, found: &mut Vi
     }
 }
 
-fn number(value: &Value) -> Option<u64> {
+pub(super) fn number(value: &Value) -> Option<u64> {
     std::str::from_utf8(value.as_bytes()?).ok()?.parse().ok()
 }
 

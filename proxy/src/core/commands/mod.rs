@@ -5,6 +5,7 @@
 //! The order of the checks is Redis's (`processCommand` in `server.c`): known, arity,
 //! authentication, transaction, then routing.
 
+mod census;
 mod local;
 mod locator;
 mod monitor;
@@ -19,10 +20,12 @@ mod scan;
 mod scatter;
 mod script;
 mod slow;
+mod snapshot_read;
 mod tracking;
 mod transaction;
 mod users;
 
+pub(crate) use census::Census;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
@@ -35,6 +38,7 @@ pub use redirect::Redirected;
 pub(crate) use scatter::Scatters;
 pub(crate) use script::Scripts;
 pub(crate) use slow::SlowRequests;
+pub(crate) use snapshot_read::SnapshotRead;
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};

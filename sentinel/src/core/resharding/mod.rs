@@ -5,11 +5,14 @@
 //! the other (`copy`). `metadata::resharding` records all that is decided.
 
 mod copy;
+pub mod drafts;
+pub mod load;
 mod mover;
 mod orders;
 pub mod plan;
 #[cfg(test)]
 mod tests;
+pub mod totals;
 pub mod weights;
 
 pub use mover::Mover;
