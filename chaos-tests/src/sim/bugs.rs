@@ -8,7 +8,8 @@ use holdfast_consensus::testing::random::{Faults, run as run_replicas};
 use holdfast_proto::bugs::{self, Bug};
 
 use super::oracle::Violation;
-use super::plan::PlanKind;
+use super::plan::{Fault, Plan, PlanKind};
+use super::scenes::Scene;
 use super::search::{caught, run_caught};
 
 /// Seeds tried for each bug at most, of each kind of plan.
@@ -56,11 +57,33 @@ impl Run {
             _ => kinds,
         };
         (0..SEEDS_MAX).flat_map(move |seed| {
-            let cluster = kinds.iter().filter(move |_| !alone);
+            let cluster =
+                kinds.iter().filter(move |kind| !alone && is_promising(bug, &kind.plan(seed)));
             let cluster = cluster.map(move |kind| Self::Cluster(*kind, seed));
             cluster.chain(alone.then_some(Self::Replicas(seed)))
         })
     }
+}
+
+/// Whether a plan has the situation in which a bug shows. To draw a plan costs nothing beside a run.
+fn is_promising(bug: Bug, plan: &Plan) -> bool {
+    let meets = |fault: &Fault| match bug {
+        Bug::VoteNotStored => matches!(fault, Fault::Scene(Scene::SplitElection { .. })),
+        Bug::ReadContextReused => matches!(fault, Fault::Scene(Scene::LateAnswers { .. })),
+        Bug::TickBurst => matches!(fault, Fault::Scene(Scene::LongPause { .. })),
+        Bug::SleeperRetires => matches!(fault, Fault::Scene(Scene::SentinelsSleep { .. })),
+        Bug::ReadWithoutRound => matches!(fault, Fault::Scene(Scene::Minority { .. })),
+        Bug::GapIgnored => matches!(fault, Fault::Scene(Scene::ThereAndBack { .. })),
+        Bug::NoVoteRefusal => matches!(fault, Fault::WrongOrder { .. }),
+        Bug::EmptySentinelVotes => matches!(fault, Fault::SentinelDiskLost { .. }),
+        Bug::RefusedWithoutPlace => matches!(fault, Fault::AllDisksFull { .. }),
+        Bug::MoveNotSynced => !plan.synced && plan.ambush_percent >= Some(10),
+        Bug::TimerThaws | Bug::ActivateBeforeCommit | Bug::LanesLeftBehind => {
+            plan.ambush_percent >= Some(10)
+        }
+        _ => true,
+    };
+    plan.faults.iter().any(|(_, fault)| meets(fault))
 }
 
 /// The run that noticed each bug when the table in docs/simulation.md was made. The quick gate tries it
