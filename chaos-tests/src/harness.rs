@@ -86,8 +86,9 @@ impl Cluster {
                 return Ok(Self { folder, supervisor, file, access, options: options.clone() });
             }
             if Instant::now() > deadline {
-                let _ = supervisor.kill();
-                bail!("the cluster does not serve after 60 s; see {}", folder.display());
+                let logs = ends_of_logs(folder);
+                stop(&mut supervisor);
+                bail!("the cluster does not serve after 60 s:\n{logs}");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -228,11 +229,28 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if let Some(pid) = rustix::process::Pid::from_raw(self.supervisor.id() as i32) {
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        }
-        let _ = self.supervisor.wait();
+        stop(&mut self.supervisor);
     }
+}
+
+fn stop(supervisor: &mut Child) {
+    if let Ok(None) = supervisor.try_wait() {
+        let pid = rustix::process::Pid::from_child(supervisor);
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        let _ = supervisor.wait();
+    }
+}
+
+/// The folder is gone when somebody reads why a test failed.
+fn ends_of_logs(folder: &Path) -> String {
+    let files = std::fs::read_dir(folder.join("logs")).into_iter().flatten().flatten();
+    let ends = files.map(|file| {
+        let text = std::fs::read_to_string(file.path()).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        let end = lines[lines.len().saturating_sub(12)..].join("\n");
+        format!("== {}\n{end}\n", file.file_name().display())
+    });
+    ends.collect()
 }
 
 /// A zombie is not: it has closed its sockets.

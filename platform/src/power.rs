@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ static WRITTEN: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
 
 /// In the folder of a log: the boot id of its last user.
 const LAST_BOOT: &str = "last-boot-id";
-const SYNCED: &str = "synced";
+const SYNCED: &str = ".synced";
 
 pub(crate) fn watch() {
     WATCHED.store(true, Ordering::Relaxed);
@@ -48,12 +48,23 @@ pub fn sync(path: &Path, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()
     if !WATCHED.load(Ordering::Relaxed) {
         return sync();
     }
-    let end = lock(&WRITTEN).get(path).copied();
+    // A former process may have written it. Without a write of this one no room is allocated ahead.
+    let len = fs::metadata(path).map_or(0, |file| file.len());
+    let end = lock(&WRITTEN).get(path).copied().unwrap_or(len);
     sync()?;
-    match end {
-        Some(end) => fs::write(path.with_extension(SYNCED), end.to_string()),
-        None => Ok(()),
-    }
+    note_synced(path, end)
+}
+
+fn note_of(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(SYNCED);
+    name.into()
+}
+
+/// Notes are appended, since the process may be killed in the middle of one, and two threads may sync at once.
+fn note_synced(path: &Path, end: u64) -> io::Result<()> {
+    let mut notes = OpenOptions::new().create(true).append(true).open(note_of(path))?;
+    notes.write_all(&end.to_le_bytes())
 }
 
 /// Before the log in `dir` is opened: after a power cut, what was not synced is gone.
@@ -76,8 +87,8 @@ pub fn lose_unsynced(dir: &Path) -> io::Result<()> {
 }
 
 fn cut_back(path: &Path) -> io::Result<()> {
-    let synced = fs::read_to_string(path.with_extension(SYNCED)).ok();
-    let synced = synced.and_then(|end| end.parse().ok()).unwrap_or(0);
+    let notes = fs::read(note_of(path)).unwrap_or_default();
+    let synced = notes.as_chunks().0.iter().map(|end| u64::from_le_bytes(*end)).max().unwrap_or(0);
     let file = OpenOptions::new().write(true).open(path)?;
     let len = file.metadata()?.len();
     tracing::warn!(path = %path.display(), len, synced, "the power was cut");
@@ -89,4 +100,21 @@ fn cut_back(path: &Path) -> io::Result<()> {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sync_that_ends_late_takes_nothing_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let [log, rewrite] = ["1.raftlog", "1.rewrite"].map(|name| dir.path().join(name));
+        fs::write(&log, [7; 100]).unwrap();
+        for (path, end) in [(&log, 60), (&log, 40), (&rewrite, 80)] {
+            note_synced(path, end).unwrap();
+        }
+        cut_back(&log).unwrap();
+        assert_eq!(fs::read(&log).unwrap().len(), 60);
+    }
 }

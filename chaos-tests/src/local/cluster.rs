@@ -462,7 +462,14 @@ impl Target for LocalCluster {
     }
 
     fn restart_replica(&self, shard: u32, node: &str) -> anyhow::Result<()> {
-        let node = self.node_id(node)?;
+        let named = self.node_id(node)?;
+        // The one that is named may be a spare.
+        let shards = self.status()?.topology.unwrap_or_default().shards;
+        let replicas =
+            shards.iter().filter(|info| info.id == shard).flat_map(|info| &info.replicas);
+        let voters = replicas.filter(|replica| replica.role() == v1::ReplicaRole::Voter);
+        let node =
+            voters.map(|replica| replica.node).min_by_key(|node| *node != named).unwrap_or(named);
         self.ask(move |access| Box::pin(async move { access.restart_replica(shard, node).await }))
     }
 
