@@ -385,3 +385,15 @@ fn a_log_cut_at_any_byte_holds_one_of_its_states() {
     }
     assert_eq!(found, [states.len() - 1; 3]);
 }
+
+/// The power may go between the making of a file and the sync of its header.
+#[test]
+fn a_newest_file_without_a_header_is_begun_anew_and_read_again() {
+    for torn in [&[][..], &[0; 4096], &[0xa5; 4096]] {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path()).write(&[start(ShardId(1), 1)], true).unwrap();
+        std::fs::write(dir.path().join("0000000000000002.raftlog"), torn).unwrap();
+        open(dir.path()).write(&[start(ShardId(2), 2)], true).unwrap();
+        assert_eq!(open(dir.path()).shards(), [ShardId(1), ShardId(2)]);
+    }
+}

@@ -33,6 +33,7 @@ use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -164,7 +165,8 @@ impl Node {
         let cluster = control.block_on(joining.join(identity, start.number, source))?;
         let consensus = Mailbox::new();
         let mode = wait_for_mode(&control, &cluster)?;
-        let (log, stored) = open_log(&data, mode, &consensus, &room)?;
+        let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
+        let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
         let shared = Arc::new(NodeShared {
             cluster_id: config.cluster_id.0,
             secret,
@@ -572,10 +574,11 @@ fn open_log(
     mode: v1::PersistenceMode,
     consensus: &Mailbox<ToConsensus>,
     room: &Room,
+    has_other_copies: bool,
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
     let policy = sync_policy(mode);
     let folder = data.raft_dir();
-    let mut store = RaftEngineStore::open(&folder, &RaftEngineOptions::for_disk(room))
+    let mut store = open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
@@ -591,6 +594,35 @@ fn open_log(
     let config = LogWriterConfig::new(policy);
     let log = LogWriter::start(Box::new(store), Some(side), config, on_persisted);
     Ok((log.context("start the log writer")?, stored))
+}
+
+/// Whether each shard has a voter on another node.
+fn has_other_copies(topology: &v1::Topology, node: NodeId) -> bool {
+    let is_other = |r: &v1::ReplicaInfo| r.node() != node && r.role() == v1::ReplicaRole::Voter;
+    topology.shards.iter().all(|shard| shard.replicas.iter().any(is_other))
+}
+
+/// A damaged log is given up, so that its replicas are replaced. About an only copy an operator decides.
+fn open_store(
+    folder: &Path,
+    room: &Room,
+    has_other_copies: bool,
+) -> Result<RaftEngineStore, LogError> {
+    let open = || {
+        let mut store = RaftEngineStore::open(folder, &RaftEngineOptions::for_disk(room))?;
+        stored_replicas(&mut store).map(|_| store)
+    };
+    match open() {
+        Err(error @ LogError::Corrupt(_))
+            if has_other_copies && SideRecord::condemn_all(folder)? =>
+        {
+            let aside = folder.with_extension("damaged");
+            tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
+            RaftEngineStore::give_up(folder, &aside)?;
+            open()
+        }
+        opened => opened,
+    }
 }
 
 /// The replicas that a log store has something of.

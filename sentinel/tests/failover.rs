@@ -380,7 +380,7 @@ async fn a_replica_restarts_by_order_and_an_amnesiac_one_is_replaced_where_it_is
     let opened = std::fs::read_to_string(&cluster.node(other).log).unwrap();
     assert_eq!(opened.matches("replica opened").count(), 2, "{opened}");
 
-    // Its log goes while the process is down; the side record still says what it had acknowledged.
+    // Its log is damaged while the process is down, and not at its end.
     let (_, primary) = cluster.primary(1).await;
     let victim = 1 + primary % 3;
     let raft_id = |s: &v1::StatusReply| {
@@ -391,17 +391,15 @@ async fn a_replica_restarts_by_order_and_an_amnesiac_one_is_replaced_where_it_is
     let old = raft_id(&status).unwrap().0;
     cluster.node(victim).kill();
     let log = cluster.data_dir(victim).join("raft");
-    for file in std::fs::read_dir(&log).unwrap() {
-        let path = file.unwrap().path();
-        if path.extension().is_some_and(|e| e == "raftlog" || e == "rewrite") {
-            std::fs::remove_file(path).unwrap();
-        }
-    }
+    let [first, second] = [1, 2].map(|number| log.join(format!("{number:016}.raftlog")));
+    std::fs::rename(&first, second).unwrap();
+    std::fs::write(first, [0xa5; 4096]).unwrap();
     cluster.node(victim).start();
     let replaced = |s: &v1::StatusReply| {
         raft_id(s).is_some_and(|(id, role)| id != old && role == v1::ReplicaRole::Voter)
     };
     let took = cluster.until("the amnesiac replica is replaced", 30, replaced).await;
+    assert!(log.with_extension("damaged").exists());
     eprintln!("an amnesiac replica was replaced after {took:?}");
     cluster.all_served().await;
     let events = cluster.client.events(0, 0).await.unwrap().events;

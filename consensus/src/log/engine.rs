@@ -164,6 +164,15 @@ impl RaftEngineStore {
         Ok(Self { dir, engine, groups, end, file_bytes: options.file_bytes })
     }
 
+    /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
+    pub fn give_up(dir: &Path, aside: &Path) -> std::io::Result<()> {
+        std::fs::create_dir_all(aside)?;
+        for path in log_files(dir)? {
+            std::fs::rename(&path, aside.join(path.file_name().unwrap_or_default()))?;
+        }
+        File::open(dir)?.sync_all()
+    }
+
     fn add(&self, batch: &mut LogBatch, write: &LogWrite) -> Result<(), LogError> {
         let mut groups = lock(&self.groups);
         let group = groups
@@ -465,21 +474,28 @@ fn lock(groups: &Groups) -> MutexGuard<'_, BTreeMap<ShardId, Group>> {
 /// Where the header of a log file says how its records are aligned: after a magic text and a
 /// version. Always 0 here (log files are not used again).
 const ALIGNMENT: std::ops::Range<usize> = 61..69;
+/// What stands before it. A newest file whose header a loss of power has torn is begun anew, in version 1, which
+/// states no alignment.
+const VERSION_2: [u8; 8] = 2u64.to_be_bytes();
 
 /// raft-engine believes the alignment a file states, and panics on one that cannot be.
 fn check_alignments(dir: &Path) -> Result<(), LogError> {
-    for file in std::fs::read_dir(dir)? {
-        let path = file?.path();
-        if !path.extension().is_some_and(|end| end == APPENDED || end == "rewrite") {
-            continue;
-        }
+    for path in log_files(dir)? {
         let mut header = Vec::with_capacity(ALIGNMENT.end);
         File::open(&path)?.take(ALIGNMENT.end as u64).read_to_end(&mut header)?;
-        if header.get(ALIGNMENT).is_some_and(|bytes| bytes.iter().any(|&byte| byte != 0)) {
+        let Some((front, alignment)) = header.split_at_checked(ALIGNMENT.start) else { continue };
+        if front.ends_with(&VERSION_2) && alignment.iter().any(|&byte| byte != 0) {
             return Err(LogError::Corrupt(format!("the header of {}", path.display())));
         }
     }
     Ok(())
+}
+
+fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let files = std::fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
+    let mut paths = files.collect::<Result<Vec<_>, _>>()?;
+    paths.retain(|path| path.extension().is_some_and(|end| end == APPENDED || end == "rewrite"));
+    Ok(paths)
 }
 
 fn engine_error(error: raft_engine::Error) -> LogError {

@@ -91,6 +91,12 @@ impl SideRecord {
         log: &mut dyn LogStore,
     ) -> Result<Self, LogError> {
         fs::create_dir_all(dir)?;
+        let mut side = Self::read(dir)?;
+        side.begin(boot_id, policy, log)?;
+        Ok(side)
+    }
+
+    fn read(dir: &Path) -> Result<Self, LogError> {
         let path = dir.join(FILE);
         let (record, missing) = match fs::read(&path) {
             Ok(bytes) => {
@@ -101,9 +107,7 @@ impl SideRecord {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Record::default(), true),
             Err(error) => return Err(error.into()),
         };
-        let mut side = Self { path: Some(path), record, missing };
-        side.begin(boot_id, policy, log)?;
-        Ok(side)
+        Ok(Self { path: Some(path), record, missing })
     }
 
     /// A process runs from now on; [`SideRecord::open`] says so by itself. Simulated machines keep their
@@ -209,6 +213,16 @@ impl SideRecord {
             None => return Ok(()),
         }
         self.save()
+    }
+
+    /// The same for all replicas of a folder whose log cannot be read. False: there is no record to say who they were.
+    pub fn condemn_all(dir: &Path) -> Result<bool, LogError> {
+        let mut side = Self::read(dir)?;
+        side.record.groups.values_mut().for_each(|group| group.lost = true);
+        if !side.missing {
+            side.save()?;
+        }
+        Ok(!side.missing)
     }
 
     /// Forgets a group: its replica was removed for good.
