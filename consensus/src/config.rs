@@ -32,10 +32,13 @@ pub struct ReplicaConfig {
     /// Ticks without a leader after which a voter campaigns: drawn from [n, 2n); default 20
     /// (1 to 2 s). Only the backstop: sentinels start failovers much earlier.
     pub election_ticks: usize,
-    /// A confirmed ReadIndex round allows local reads for this long after it was sent; default
+    /// A confirmed ReadIndex round allows local reads for at most this long after it was sent; default
     /// 250 ms. Longer: fewer reads wait after a lost heartbeat, but a failover after silence has to
     /// wait it out.
     pub lease: Duration,
+    /// Where rounds are quick a leader asks for less, down to this: when its process ends, only what it has asked for
+    /// is waited out. Default: `lease`.
+    pub lease_min: Duration,
     /// How often a leader starts a ReadIndex round to renew its lease; default 100 ms.
     pub lease_renewal: Duration,
     /// Added by voters to the lease before they grant votes: covers clocks that run at different
@@ -88,6 +91,7 @@ impl ReplicaConfig {
             heartbeat_ticks: 4,
             election_ticks: 20,
             lease: Duration::from_millis(250),
+            lease_min: Duration::from_millis(250),
             lease_renewal: Duration::from_millis(100),
             drift_margin: Duration::from_millis(25),
             max_size_per_msg: 1 << 20,
@@ -108,6 +112,11 @@ impl ReplicaConfig {
     /// How long a voter refuses votes after it heard a leader, or started.
     pub fn vote_refusal(&self) -> Duration {
         self.lease + self.drift_margin
+    }
+
+    /// How long a voter refuses votes after a round that asked for a lease of this length.
+    pub(crate) fn promise(&self, asked: Duration) -> Duration {
+        asked + self.drift_margin.mul_f64(asked.div_duration_f64(self.lease))
     }
 
     pub(crate) fn raft_config(&self, applied: u64) -> raft::Config {

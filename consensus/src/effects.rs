@@ -87,7 +87,6 @@ impl Replica {
                 state.index,
                 Term(self.raw.raft.term),
                 self.cfg.raft_id,
-                self.cfg.lease,
                 &mut self.out.reads,
             );
         }

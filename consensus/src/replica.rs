@@ -24,7 +24,7 @@ use crate::config::ReplicaConfig;
 use crate::convert::{membership_to_wire, message_from_wire};
 use crate::effects::InFlight;
 use crate::error::{CampaignError, OpenError, ProposeError, StepError};
-use crate::lease::Rounds;
+use crate::lease::{self, Rounds};
 use crate::log::LogReader;
 use crate::output::{Outputs, Role, RoleChange};
 use crate::replay::Replay;
@@ -54,8 +54,11 @@ pub struct Replica {
     /// The end of the log, and for how many ticks it has been there.
     pub(crate) quiet: (u64, u32),
     pub(crate) lease_wanted: bool,
-    /// When the current leader was last heard, or the start; `None` in the first run of a replica.
+    /// When the current leader was last heard, or the start; `None` in the first run of a replica, and when that
+    /// leader is said to be gone.
     heard_leader: Option<Duration>,
+    /// Until then a leader may hold a lease that this replica confirmed.
+    promised_until: Duration,
     pub(crate) seen: RoleChange,
     /// The leader of `seen.term`, once known. Two different ones would be a broken election.
     leader_of_term: RaftId,
@@ -167,6 +170,7 @@ impl Replica {
             quiet: (0, 0),
             lease_wanted: true,
             heard_leader: Some(cfg.start),
+            promised_until: cfg.start + cfg.vote_refusal(),
             seen: RoleChange { term: hard_state.term, ..Default::default() },
             leader_of_term: RaftId(0),
             election_timeout: 0,
@@ -204,7 +208,7 @@ impl Replica {
             let first = replica.cfg.founding_voters.iter().min();
             replica.founding_campaign = (first == Some(&replica.cfg.raft_id)).then_some(0);
             // It never ran before, so it confirmed no lease.
-            replica.heard_leader = None;
+            (replica.heard_leader, replica.promised_until) = (None, Duration::ZERO);
             replica.write_initial(checkpoint, hard_state);
         }
         replica.recover(replica.cfg.start, replica.cfg.recovery);
@@ -273,10 +277,6 @@ impl Replica {
             self.raw.raft.abort_leader_transfer();
             self.transfer = None;
         }
-        let due = self.lease_wanted && now >= self.rounds.last_sent() + self.cfg.lease_renewal;
-        if self.transfer.is_none() && due {
-            self.start_round(now);
-        }
         self.retry_snapshots(now);
         self.leave_joint();
         let bytes: usize = self.in_flight.iter().map(InFlight::bytes).sum();
@@ -330,7 +330,10 @@ impl Replica {
                     return Ok(());
                 }
             }
-            MessageType::MsgHeartbeat => self.check_not_amnesiac(&message)?,
+            MessageType::MsgHeartbeat => {
+                self.check_not_amnesiac(&message)?;
+                self.promise(now, &message);
+            }
             // As if it were lost: the leader sends it again.
             MessageType::MsgAppend if !message.entries.is_empty() && self.is_written_slowly() => {
                 return Err(StepError::Invalid("too much waits for the disk"));
@@ -384,6 +387,15 @@ impl Replica {
         }
     }
 
+    /// The answer to a heartbeat with a context confirms a lease.
+    fn promise(&mut self, now: Duration, heartbeat: &Message) {
+        if !heartbeat.context.is_empty() && heartbeat.term >= self.raw.raft.term {
+            let asked = lease::asked(&heartbeat.context).unwrap_or(self.cfg.lease);
+            self.promised_until =
+                self.promised_until.max(now + self.cfg.promise(asked.min(self.cfg.lease)));
+        }
+    }
+
     /// Raft would abort the process when a leader commits beyond our log. It can only happen if we
     /// lost entries that we had acknowledged.
     fn check_not_amnesiac(&mut self, heartbeat: &Message) -> Result<(), StepError> {
@@ -413,7 +425,9 @@ impl Replica {
 
     /// How much longer votes are refused.
     fn vote_refused_for(&self, now: Duration) -> Option<Duration> {
-        let until = self.heard_leader? + self.cfg.vote_refusal();
+        let loyal_until =
+            self.heard_leader.map_or(Duration::ZERO, |at| at + self.cfg.vote_refusal());
+        let until = loyal_until.max(self.promised_until);
         (now < until && !bugs::active(Bug::NoVoteRefusal)).then(|| until - now)
     }
 
@@ -568,21 +582,29 @@ impl Replica {
     /// Gathers what is to be done, at the end of `out`. Call after any of the above; cheap when
     /// there is nothing.
     pub fn ready(&mut self, now: Duration, out: &mut Outputs) {
-        if self.rounds.has_waiting() && !self.stopped {
+        let renews = self.lease_renewal_at().is_some_and(|at| now >= at);
+        if (renews || self.rounds.has_waiting()) && !self.stopped {
             self.start_round(now);
         }
         self.after_step();
         self.pump();
+        self.rounds.measure(now);
         for write in &mut self.in_flight {
             write.issued(now);
         }
         self.out.move_to(out);
     }
 
+    /// When [`Replica::ready`] is due for the sake of the lease.
+    pub fn lease_renewal_at(&self) -> Option<Duration> {
+        let keeps = self.lease_wanted && self.serving && self.transfer.is_none() && !self.stopped;
+        (keeps && self.raw.raft.commit_to_current_term()).then(|| self.rounds.renewal_at(&self.cfg))
+    }
+
     /// Raft drops a round silently before the leader has committed in its term: then reads wait.
     fn start_round(&mut self, now: Duration) {
         if self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term() {
-            let ctx = self.rounds.start(now, self.seen.term, self.cfg.raft_id);
+            let ctx = self.rounds.start(now, self.seen.term, &self.cfg);
             self.raw.read_index(ctx);
         }
     }
@@ -751,6 +773,11 @@ fn check_config(cfg: &ReplicaConfig) -> Result<(), OpenError> {
     }
     if cfg.tick.is_zero() || cfg.heartbeat_ticks == 0 {
         return Err(OpenError::Config("tick and heartbeat must not be zero"));
+    }
+    if cfg.lease_renewal.is_zero() || cfg.lease_min > cfg.lease {
+        return Err(OpenError::Config(
+            "a lease needs a period, and its shortest must not exceed its longest",
+        ));
     }
     if cfg.election_ticks <= 2 * cfg.heartbeat_ticks {
         return Err(OpenError::Config("the election timeout must be over two heartbeats"));

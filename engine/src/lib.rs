@@ -54,7 +54,7 @@ pub use evict::{EvictionConfig, Victim};
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use keyspace::DueFields;
 pub use level::LEVEL;
-pub use lookahead::{Coming, Lookahead};
+pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use script::{BusyScript, Kill, Lender, Lent, Trial, may_run_script, reads_by_script};

@@ -8,6 +8,7 @@
 
 use crate::engine::Engine;
 use crate::hash;
+use holdfast_proto::command::{self, Group, flag};
 use holdfast_proto::frame::{RECORD_HEADER_LEN, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -17,6 +18,9 @@ use holdfast_proto::slot::Slot;
 const DISTANCE: usize = 8;
 /// Steps are this many records apart.
 const STRIDE: usize = DISTANCE / 4;
+
+/// Of a cheap command, and of the value that it is about.
+const CHEAP_BYTES_MAX: usize = 4096;
 
 /// A command that is to be executed soon.
 #[derive(Clone, Copy, Debug)]
@@ -96,8 +100,15 @@ impl<'a, I: Iterator<Item = Option<Coming<'a>>>> Lookahead<I> {
 }
 
 /// The records of an entry; `None` for those that are no command of a client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Records<'a>(&'a [u8]);
+
+impl<'a> Records<'a> {
+    /// `records`: all of an entry, behind its header.
+    pub fn new(records: &'a [u8]) -> Self {
+        Self(records)
+    }
+}
 
 impl<'a> Iterator for Records<'a> {
     type Item = Option<Coming<'a>>;
@@ -112,12 +123,41 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// The key of most commands, without a look at the rest.
+impl Engine {
+    /// Whether a command surely takes microseconds: it is short, `fast`, and about one key with a small value.
+    pub fn is_cheap(&self, coming: Coming<'_>) -> bool {
+        let Coming { db, request, .. } = coming;
+        let Some((name, key)) = name_and_key(request).filter(|_| request.len() <= CHEAP_BYTES_MAX)
+        else {
+            return false;
+        };
+        let is_fast = command::lookup(name).is_some_and(|spec| {
+            // These serve whoever waits for the key, and however many.
+            let wakes = spec.is_write()
+                && matches!(spec.group, Group::List | Group::SortedSet | Group::Stream);
+            (spec.flags.has(flag::FAST) || spec.name == "set")
+                && (spec.first_key, spec.last_key) == (1, 1)
+                && !wakes
+        });
+        let entry = || {
+            self.space.dbs.get(usize::from(db))?.slot(Slot::of_key(key).index())?.entries.get(key)
+        };
+        is_fast
+            && entry().is_none_or(|entry| entry.own_memory() + entry.accounted() <= CHEAP_BYTES_MAX)
+    }
+}
+
 fn second_argument(request: &[u8]) -> Option<&[u8]> {
+    name_and_key(request).map(|(_, key)| key)
+}
+
+/// Of most commands, without a look at the rest.
+#[inline]
+fn name_and_key(request: &[u8]) -> Option<(&[u8], &[u8])> {
     // `*3 $3 SET $16 key…`: past the number of arguments, then past the first one.
     let start = 1 + request.iter().position(|&byte| byte == b'\n')?;
-    let (_, rest) = bulk(&request[start..])?;
-    bulk(rest).map(|(key, _)| key)
+    let (name, rest) = bulk(&request[start..])?;
+    bulk(rest).map(|(key, _)| (name, key))
 }
 
 /// A bulk string at the front, and what follows it.

@@ -12,6 +12,7 @@ use crate::pull;
 use crate::records::InternalRecord;
 use crate::shared::NodeShared;
 use crate::topology_cache;
+use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_engine::EncodingLimits;
 use holdfast_platform::{clock, random};
@@ -212,7 +213,7 @@ impl Host {
     fn run_replica(&mut self, opened: Opened) -> anyhow::Result<()> {
         let Opened { handle, executor, parts } = opened;
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
-        let thread = start_executor(&self.node, shard, executor)?;
+        let thread = start_executor(&self.node, shard, executor, Arc::clone(&handle.turns))?;
         self.executors.insert(shard, thread);
         if parts.replica.status().held {
             tracing::warn!(%shard, %raft_id, "replica opened, and held: this machine lost power");
@@ -335,12 +336,14 @@ fn start_executor(
     node: &NodeShared,
     shard: ShardId,
     executor: Executor,
+    turns: Arc<Turns<ToExecutor>>,
 ) -> anyhow::Result<JoinHandle<()>> {
     let thread =
         std::thread::Builder::new().name(format!("exec-{shard}")).stack_size(EXECUTOR_STACK_BYTES);
     let stop = node.stop.clone();
     let guarded = move || {
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| executor.run()));
+        let result =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| executor.run(&turns)));
         if result.is_err() {
             // Half a command may be applied: nothing may be served from this state.
             stop.fatal(format!("the executor of {shard} panicked"));

@@ -308,7 +308,8 @@ impl<'a> Reader<'a> {
                     frames: frames.clone(),
                     items: std::mem::take(&mut stage.reads),
                 };
-                stage.handle.executor.send(ToExecutor::Reads(batch));
+                stage.handle.executor.send_quietly(ToExecutor::Reads(batch));
+                stage.handle.turns.help();
             }
         }
         self.refusals.flush();

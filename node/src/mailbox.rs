@@ -62,26 +62,11 @@ impl<T> Mailbox<T> {
         self.wake(state);
     }
 
-    /// Takes what waits, in order, into `out`, which must be empty; sleeps until `deadline` if
-    /// nothing does (for ever without one).
-    pub(crate) fn receive(&self, deadline: Option<Instant>, out: &mut Vec<T>) {
-        debug_assert!(out.is_empty(), "the last batch was not handled");
-        std::mem::swap(&mut self.await_items(deadline).items, out);
-    }
-
     /// Sleeps until something waits or the receiver is called, and no longer than until `deadline`.
     pub(crate) fn wait(&self, deadline: Instant) {
-        drop(self.await_items(Some(deadline)));
-    }
-
-    fn await_items(&self, deadline: Option<Instant>) -> MutexGuard<'_, State<T>> {
         let mut state = self.lock();
         while state.items.is_empty() && !state.called {
             state.asleep = true;
-            let Some(deadline) = deadline else {
-                state = self.0.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
-                continue;
-            };
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -90,13 +75,22 @@ impl<T> Mailbox<T> {
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         (state.asleep, state.called) = (false, false);
-        state
     }
 
     /// Takes what waits, in order, into `out`, which must be empty, without sleeping.
     pub(crate) fn take(&self, out: &mut Vec<T>) {
+        self.take_if(out, |_| true);
+    }
+
+    /// The same if all that waits is `wanted`; says whether it was.
+    pub(crate) fn take_if(&self, out: &mut Vec<T>, wanted: impl FnOnce(&[T]) -> bool) -> bool {
         debug_assert!(out.is_empty(), "the last batch was not handled");
-        std::mem::swap(&mut self.lock().items, out);
+        let items = &mut self.lock().items;
+        let wanted = wanted(items);
+        if wanted {
+            std::mem::swap(items, out);
+        }
+        wanted
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -134,7 +128,7 @@ mod tests {
         mailbox.send_quietly(2);
         mailbox.send_all(&mut vec![3, 4]);
         let mut got = Vec::new();
-        mailbox.receive(None, &mut got);
+        mailbox.take(&mut got);
         assert_eq!(got, [1, 2, 3, 4]);
     }
 
@@ -142,15 +136,14 @@ mod tests {
     fn an_empty_mailbox_waits_no_longer_than_the_deadline() {
         let mailbox = Mailbox::<u8>::new();
         let mut got = Vec::new();
-        mailbox.receive(Some(Instant::now() + Duration::from_millis(5)), &mut got);
+        mailbox.wait(Instant::now() + Duration::from_millis(5));
+        mailbox.take(&mut got);
         assert!(got.is_empty());
     }
 
     #[test]
     fn a_receiver_that_is_called_looks_up() {
         let mailbox = Mailbox::<u8>::new();
-        mailbox.call();
-        mailbox.receive(None, &mut Vec::new());
         let far = Instant::now() + Duration::from_secs(60);
         mailbox.call();
         mailbox.wait(far);
@@ -166,7 +159,8 @@ mod tests {
             sender.send(7);
         });
         let mut got = Vec::new();
-        mailbox.receive(None, &mut got);
+        mailbox.wait(Instant::now() + Duration::from_secs(3600));
+        mailbox.take(&mut got);
         assert_eq!(got, [7]);
         thread.join().unwrap();
     }

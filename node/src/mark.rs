@@ -356,7 +356,7 @@ thread_local! {
 }
 
 /// A panic of this thread is from now on blamed on what the mark says.
-pub(crate) fn blame_panics_on(mark: &Mark) {
+pub(crate) fn blame_panics_on(mark: Option<&Mark>) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let former = std::panic::take_hook();
@@ -372,7 +372,7 @@ pub(crate) fn blame_panics_on(mark: &Mark) {
             former(info);
         }));
     });
-    OWN.with(|own| *own.borrow_mut() = Some(mark.clone()));
+    OWN.with(|own| *own.borrow_mut() = mark.cloned());
 }
 
 #[cfg(test)]

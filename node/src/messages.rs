@@ -6,6 +6,7 @@ use crate::mailbox::Mailbox;
 use crate::mark::Place;
 use crate::records::{InternalRecord, WriteChunk};
 use crate::shard_shared::ShardShared;
+use crate::turns::Turns;
 use bytes::Bytes;
 use holdfast_consensus::{Committed, Replica};
 use holdfast_proto::frame::ReadHeader;
@@ -89,6 +90,8 @@ pub(crate) type OrderAsker = oneshot::Sender<Option<v1::OrderReply>>;
 pub(crate) struct ShardHandle {
     pub(crate) shared: Arc<ShardShared>,
     pub(crate) executor: Mailbox<ToExecutor>,
+    /// The executor's: who has sent it something quietly helps.
+    pub(crate) turns: Arc<Turns<ToExecutor>>,
 }
 
 /// What the executor is told.

@@ -14,6 +14,7 @@ use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, Restored};
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
+use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::newest_data;
 use holdfast_consensus::log::side_record::Decision;
@@ -28,10 +29,13 @@ use holdfast_proto::v1;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The log behind a checkpoint takes no more than this part of the disk.
 const LOG_TAIL_DISK_PART: u64 = 32;
+
+/// What is left of it is most of a failover when a process ends. Reads that find it lapsed wait for a round trip.
+const LEASE_MIN: Duration = Duration::from_millis(32);
 
 /// Where replicas are found and left; calls block.
 pub(crate) trait ReplicaDisk: Send + Sync {
@@ -216,7 +220,9 @@ pub(crate) fn open(
     let shared = Arc::new(ShardShared::new(shard, raft_id, found.last_entry_ms));
     shared.checkpoint_recorded.store(found.applied.0, Ordering::Relaxed);
     shared.engine.get_or_init(|| engine_config);
-    let handle = ShardHandle { shared: Arc::clone(&shared), executor: Mailbox::new() };
+    let inbox = Mailbox::new();
+    let turns = Arc::new(Turns::new(inbox.clone()));
+    let handle = ShardHandle { shared: Arc::clone(&shared), executor: inbox, turns };
     let executor = Executor::new(executor::Start {
         node: Arc::clone(node),
         shared,
@@ -331,7 +337,9 @@ fn replica_config(what: &Opening, seed: u64) -> ReplicaConfig {
     let config = ReplicaConfig::new(what.shard(), raft_id, clock::monotonic(), seed);
     let recovery = recovery_of(info, raft_id).unwrap_or_default();
     let refounded_at = LogIndex(replica.origin.map_or(0, |origin| origin.last_index));
-    ReplicaConfig { founding_voters, recovery, refounded_at, tick: TICK, ..config }
+    let config =
+        ReplicaConfig { tick: TICK, lease_min: LEASE_MIN, lease_renewal: TICK / 2, ..config };
+    ReplicaConfig { founding_voters, recovery, refounded_at, ..config }
 }
 
 /// Cluster time of the newest entry in a log; 0: not known.

@@ -8,7 +8,7 @@ use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering, fence,
+    AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
 };
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -38,8 +38,8 @@ pub(crate) struct ShardShared {
     standstill: Mutex<Option<Standstill>>,
     /// By the executor.
     pub(crate) mark: OnceLock<Mark>,
-    /// How the kernel calls its thread.
-    pub(crate) thread: OnceLock<String>,
+    /// How the kernel calls the thread that it runs on now.
+    pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
     cluster_time_ms: AtomicU64,
@@ -143,7 +143,7 @@ impl ShardShared {
             reached: AtomicU64::new(UNKNOWN),
             standstill: Mutex::default(),
             mark: OnceLock::new(),
-            thread: OnceLock::new(),
+            thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
             cluster_time_ms: AtomicU64::new(0),
             clock_ahead_ms: AtomicI64::new(0),

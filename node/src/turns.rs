@@ -8,16 +8,29 @@
 use crate::mailbox::Mailbox;
 use holdfast_platform::clock;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Turns in a row on a thread that has other things to do.
 const HELP_TURNS_MAX: usize = 3;
+
+/// The same deadline comes out so differently when it is worked out from two clocks.
+const JITTER: Duration = Duration::from_micros(50);
 
 pub(crate) trait Turn: Send {
     type Input: Send;
 
     /// Handles what came, leaving `inputs` empty, and does what is due. True: that was the last turn.
     fn turn(&mut self, inputs: &mut Vec<Self::Input>) -> bool;
+
+    /// Whether a thread that has other things to do may take the turn for these.
+    fn is_cheap(&self, _inputs: &[Self::Input]) -> bool {
+        true
+    }
+
+    /// The turn of such a thread.
+    fn cheap_turn(&mut self, inputs: &mut Vec<Self::Input>) -> bool {
+        self.turn(inputs)
+    }
 
     /// When the next turn is due if nothing comes.
     fn deadline(&self) -> Instant;
@@ -62,19 +75,22 @@ impl<I: Send> Turns<I> {
         }
     }
 
-    /// Has what was sent quietly handled, on this thread if nobody else is at it. What a turn does must not
-    /// call this.
+    /// Has what was sent quietly handled, on this thread if nobody else is at it. A turn may help another
+    /// loop, but not its own.
     pub(crate) fn help(&self) {
         for _ in 0..HELP_TURNS_MAX {
             // Whoever has the seat looks again after having left it. (A turn that panicked leaves it for ever: the
             // loop's own thread ends the process then.)
             let Ok(mut seat) = self.seat.try_lock() else { return };
             let Some(taken) = &mut *seat else { return };
-            if taken.turn(&self.inbox) {
+            if !self.inbox.take_if(&mut taken.inputs, |inputs| taken.worker.is_cheap(inputs)) {
+                break;
+            }
+            if !taken.inputs.is_empty() && taken.worker.cheap_turn(&mut taken.inputs) {
                 *seat = None;
                 break;
             }
-            let sooner = taken.worker.deadline() < taken.thread_sleeps_until;
+            let sooner = taken.worker.deadline() + JITTER < taken.thread_sleeps_until;
             drop(seat);
             if sooner {
                 break;
@@ -105,7 +121,6 @@ mod tests {
     use std::sync::Arc;
     use std::sync::mpsc::{Receiver, Sender, channel};
     use std::thread::{self, ThreadId};
-    use std::time::Duration;
 
     /// Tells what it was told, and on which thread.
     struct Teller {
@@ -118,6 +133,8 @@ mod tests {
     const HURRY: u32 = 1;
     /// Something due.
     const DUE: u32 = 2;
+    /// Not for helpers.
+    const DEAR: u32 = 3;
 
     impl Turn for Teller {
         type Input = u32;
@@ -135,6 +152,10 @@ mod tests {
                 self.told.send((input, me)).unwrap();
                 input == STOP
             })
+        }
+
+        fn is_cheap(&self, inputs: &[u32]) -> bool {
+            !inputs.contains(&DEAR)
         }
 
         fn deadline(&self) -> Instant {
@@ -175,6 +196,12 @@ mod tests {
             (DUE, own),
             "it was told that its deadline is another one"
         );
+        while !inbox.is_awaited() {
+            thread::yield_now();
+        }
+        inbox.send_quietly(DEAR);
+        turns.help();
+        assert_eq!(heard.recv().unwrap(), (DEAR, own));
         inbox.send_quietly(STOP);
         turns.help();
         thread.join().unwrap();

@@ -20,11 +20,14 @@ const SCRIPT: Duration = Duration::from_secs(20);
 
 /// What each executor was doing when it was last seen to begin with something else, and its processor time then.
 #[derive(Debug, Default)]
-struct Watchdog(BTreeMap<ShardId, (u64, Duration)>);
+struct Watchdog(BTreeMap<ShardId, (Doing, Duration)>);
+
+/// A thread, and what the mark says.
+type Doing = (u32, u64);
 
 impl Watchdog {
     /// Whether an executor has been at the same thing for longer than allowed. `doing` changes with each.
-    fn is_lost(&mut self, shard: ShardId, doing: u64, used: Duration, allowed: Duration) -> bool {
+    fn is_lost(&mut self, shard: ShardId, doing: Doing, used: Duration, allowed: Duration) -> bool {
         let since = self.0.entry(shard).or_insert((doing, used));
         if since.0 != doing {
             *since = (doing, used);
@@ -48,9 +51,8 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
         ticks.tick().await;
         for handle in node.shards.all() {
             let shared = &handle.shared;
-            let (Some(mark), Some(thread)) = (shared.mark.get(), shared.thread.get()) else {
-                continue;
-            };
+            let Some(mark) = shared.mark.get() else { continue };
+            let thread = shared.thread.load(Ordering::Relaxed);
             let Some(used) = processor_time(thread) else { continue };
             // What was applied before, and perhaps answered, comes to an end again.
             let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
@@ -58,7 +60,7 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
                 watchdog.0.remove(&shared.shard);
                 continue;
             }
-            if watchdog.is_lost(shared.shard, mark.doing(), used, allowed(shared)) {
+            if watchdog.is_lost(shared.shard, (thread, mark.doing()), used, allowed(shared)) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 mark.blame();
                 let me = rustix::process::getpid();
@@ -70,14 +72,17 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
     }
 }
 
-/// The name under which the kernel tells of the calling thread; `None`: this system does not.
-pub(crate) fn this_thread() -> Option<String> {
-    let thread = std::fs::read_link("/proc/thread-self").ok()?;
-    Some(format!("/proc/{}/schedstat", thread.to_str()?))
+/// The number under which the kernel tells of the calling thread; 0: this system does not.
+pub(crate) fn this_thread() -> u32 {
+    fn ask() -> Option<u32> {
+        std::fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
+    }
+    thread_local!(static NUMBER: u32 = ask().unwrap_or(0));
+    NUMBER.with(|number| *number)
 }
 
-fn processor_time(thread: &str) -> Option<Duration> {
-    let text = std::fs::read_to_string(thread).ok()?;
+fn processor_time(thread: u32) -> Option<Duration> {
+    let text = std::fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?;
     text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
 }
 
@@ -90,7 +95,7 @@ mod tests {
         let mut watchdog = Watchdog::default();
         let mut look = |shard, doing, used_s, allowed_s| {
             let second = Duration::from_secs(1);
-            watchdog.is_lost(ShardId(shard), doing, used_s * second, allowed_s * second)
+            watchdog.is_lost(ShardId(shard), (1, doing), used_s * second, allowed_s * second)
         };
         assert!(!look(1, 7, 100, 4), "it was not seen to begin");
         assert!(!look(2, 7, 9, 4));
@@ -103,10 +108,10 @@ mod tests {
 
     #[test]
     fn the_kernel_tells_how_long_a_thread_has_worked() {
-        let Some(thread) = this_thread() else { return };
-        let before = processor_time(&thread).expect("the file is there");
+        let thread = this_thread();
+        let before = processor_time(thread).expect("the file is there");
         let mut number = 1u64;
-        while processor_time(&thread).expect("still") < before + Duration::from_millis(5) {
+        while processor_time(thread).expect("still") < before + Duration::from_millis(5) {
             number = std::hint::black_box(number.wrapping_mul(3));
         }
     }

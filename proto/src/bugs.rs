@@ -70,6 +70,8 @@ pub enum Bug {
     RefusedWithoutPlace = 29,
     /// The sentinels do not replace a replica that has lost its data.
     AmnesiaIgnored = 30,
+    /// A voter that is told that its leader is gone does not wait for the end of the lease.
+    PromiseNotKept = 31,
     /// A new copy is to vote before it has caught up.
     VoteBeforeCopy = 40,
     /// Nodes are replaced however many are away.
@@ -94,11 +96,13 @@ pub enum Bug {
     MoveNotSynced = 68,
     /// A client's next request does not wait for those that were under way when their slot moved.
     OrderLostInMove = 69,
+    /// A read over several shards is answered although its keys changed between the rounds.
+    SnapshotNotValidated = 70,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 44] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -129,6 +133,7 @@ impl Bug {
         Self::EmptySentinelVotes,
         Self::RefusedWithoutPlace,
         Self::AmnesiaIgnored,
+        Self::PromiseNotKept,
         Self::VoteBeforeCopy,
         Self::NoMassGuard,
         Self::LanesLeftBehind,
@@ -141,6 +146,7 @@ impl Bug {
         Self::MoveNotInCheckpoint,
         Self::MoveNotSynced,
         Self::OrderLostInMove,
+        Self::SnapshotNotValidated,
     ];
 }
 

@@ -73,14 +73,19 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
         Bug::TickBurst => matches!(fault, Fault::Scene(Scene::LongPause { .. })),
         Bug::SleeperRetires => matches!(fault, Fault::Scene(Scene::SentinelsSleep { .. })),
         Bug::ReadWithoutRound => matches!(fault, Fault::Scene(Scene::Minority { .. })),
-        Bug::GapIgnored => matches!(fault, Fault::Scene(Scene::ThereAndBack { .. })),
-        Bug::NoVoteRefusal => matches!(fault, Fault::WrongOrder { .. }),
+        Bug::UnknownCalledFailed => matches!(fault, Fault::Scene(Scene::DeafProxy { .. })),
+        Bug::NoVoteRefusal | Bug::PromiseNotKept => {
+            matches!(fault, Fault::Scene(Scene::FalseDeath { .. }))
+        }
+        Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
+        Bug::LanesLeftBehind => plan.only_moves_slots(),
+        Bug::GapIgnored | Bug::OrderLostInMove | Bug::SnapshotNotValidated => {
+            plan.think.as_millis() < 25
+        }
         Bug::EmptySentinelVotes => matches!(fault, Fault::SentinelDiskLost { .. }),
         Bug::RefusedWithoutPlace => matches!(fault, Fault::AllDisksFull { .. }),
         Bug::MoveNotSynced => !plan.synced && plan.ambush_percent >= Some(10),
-        Bug::TimerThaws | Bug::ActivateBeforeCommit | Bug::LanesLeftBehind => {
-            plan.ambush_percent >= Some(10)
-        }
+        Bug::TimerThaws => plan.ambush_percent >= Some(10),
         _ => true,
     };
     plan.faults.iter().any(|(_, fault)| meets(fault))
@@ -99,7 +104,7 @@ const fn known(bug: Bug) -> Run {
         | Bug::ExpiryByLocalClock => Cluster(Plain, 0),
         Bug::LeaseNotChecked => Cluster(Plain, 6),
         Bug::UnknownCalledFailed => Cluster(Plain, 34),
-        Bug::NoVoteRefusal => Cluster(Plain, 43),
+        Bug::NoVoteRefusal | Bug::PromiseNotKept => Cluster(Plain, 43),
         Bug::PromiseBeforePersisted
         | Bug::LanesNotInCheckpoint
         | Bug::DuplicateExecutes
@@ -112,7 +117,7 @@ const fn known(bug: Bug) -> Run {
         Bug::SnapshotBeforeDisk => Cluster(Rush, 3),
         Bug::ReadContextReused => Cluster(Staged, 24),
         Bug::VoteNotStored => Cluster(Staged, 40),
-        Bug::GapIgnored => Cluster(Staged, 163),
+        Bug::GapIgnored | Bug::SnapshotNotValidated => Cluster(Reshard, 3),
         Bug::NewSeqOnResend => Cluster(Rush, 1),
         Bug::ReadWithoutRound => Cluster(Rush, 149),
         Bug::RepairedOnce => Cluster(Rush, 0),

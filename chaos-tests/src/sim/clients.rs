@@ -212,6 +212,8 @@ pub(crate) struct Clients {
     pub(crate) listeners: Listeners,
     /// Clients from this number on only listen.
     first_listener: usize,
+    /// And from this one to those they only read.
+    first_reader: usize,
     /// Some of the others publish.
     publishing: bool,
     /// So many of the next requests are deadly.
@@ -250,6 +252,7 @@ impl Clients {
             scan: Vec::new(),
             listeners: Listeners::default(),
             first_listener: plan.clients,
+            first_reader: plan.clients - plan.readers,
             publishing: plan.listeners > 0,
             deadly: 0,
             shards: plan.ambush_percent.is_none().then_some(plan.shards),
@@ -324,6 +327,14 @@ impl Clients {
 
     fn draw(&mut self, client: usize) -> Vec<Ask> {
         let rng = &mut self.clients[client].rng;
+        if client >= self.first_reader {
+            return vec![Ask::Count(Key::Counter(rng.below(TAGS)))];
+        }
+        if self.shards.is_none() && rng.chance(2 * STREAM_PERCENT) {
+            // Its slot may move between the write and one of the reads.
+            let counter = Key::Counter(rng.below(TAGS));
+            return [vec![Ask::Incr(counter)], vec![Ask::Count(counter); STREAM_LEN_MIN]].concat();
+        }
         if rng.chance(STREAM_PERCENT) {
             return self.draw_stream(client);
         }
@@ -571,7 +582,11 @@ impl World {
             }
             if matches!(known.outcome, Outcome::Refused | Outcome::Unknown) {
                 let ask = known.ask.clone();
-                self.note(|| format!("client {client}: {ask:?} failed: {value:?}"));
+                let text = || format!("client {client}: {ask:?} failed: {value:?}");
+                self.note(text);
+                if self.plan.only_moves_slots() {
+                    self.oracle.report("no client notices a move", text());
+                }
             }
         }
         let listens = client >= self.clients.first_listener;

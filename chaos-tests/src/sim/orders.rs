@@ -320,7 +320,11 @@ impl World {
             let Some(process) = &self.machines[at].process else { continue };
             let Some(status) = process.status(ShardId(shard)) else { continue };
             let v1::ReplicaStatus { term, leader_raft_id, .. } = status;
-            let forget = Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id });
+            let forget = Order::ForgetLeader(v1::ForgetLeader {
+                term,
+                leader_raft_id,
+                gone: self.plan.seed.is_multiple_of(2),
+            });
             let campaign = Order::Campaign(v1::Campaign { term });
             let orders = [Some(forget), Some(campaign).filter(|_| at == node)];
             for order in orders.into_iter().flatten() {

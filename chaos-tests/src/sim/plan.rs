@@ -371,6 +371,8 @@ pub struct Plan {
     pub workers: usize,
     pub sentinels: usize,
     pub clients: usize,
+    /// So many of them only read, and so go on where writers wait.
+    pub readers: usize,
     /// Clients that subscribe and only listen.
     pub listeners: usize,
     /// Nothing fails, everything is only slow: no shard may change its primary.
@@ -423,6 +425,7 @@ impl Plan {
             workers: 1 + rng.below(3) as usize,
             sentinels: if rng.chance(80) { 3 } else { 0 },
             clients: 2 + rng.below(4) as usize,
+            readers: 0,
             listeners: 0,
             starved: false,
             archived: false,
@@ -476,6 +479,7 @@ impl Plan {
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5ce9e);
         (plan.nodes, plan.replicas, plan.shards, plan.clients) = (3, 3, 1, 6);
         plan.proxies = 1 + usize::from(rng.chance(60));
+        plan.readers = (seed % 3) as usize;
         plan.clocks = Clocks::WithinMargin;
         plan.think = ms(3 + rng.below(20));
         if rng.chance(30) {

@@ -44,6 +44,12 @@ impl Plan {
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
+
+    /// Nothing fails.
+    pub(crate) fn only_moves_slots(&self) -> bool {
+        let is_order = |(_, fault): &(_, Fault)| matches!(fault, Fault::Reshard { .. });
+        self.ambush_percent == Some(0) && self.loss == 0 && self.faults.iter().all(is_order)
+    }
 }
 
 fn slot_of_tag(tag: u64) -> u32 {
@@ -128,12 +134,12 @@ impl World {
         let proxy = Proc::Proxy(self.rng.below(self.plan.proxies as u64) as usize);
         let loses_replica =
             self.plan.faults.iter().any(|(_, f)| f.costs_a_replica(self.plan.synced));
-        match self.rng.below(9) {
+        match self.rng.below(if self.plan.synced { 9 } else { 13 }) {
             0 => self.soon(delay, Fault::Pause { proc, length }),
             1 => self.soon(delay, Fault::Isolate { proc, cut: Cut::Full, length }),
             2 => self.soon(delay, Fault::Isolate { proc, cut: Cut::Outbound, length }),
             3 => self.soon(delay, Fault::Isolate { proc: proxy, cut: Cut::Inbound, length }),
-            4 if !loses_replica => {
+            4 | 9.. if !loses_replica => {
                 self.soon(delay, Fault::PowerLossEverywhere { down: length / 4 })
             }
             // The proxy goes on with an outdated map.
@@ -147,6 +153,26 @@ impl World {
                 self.soon(delay + ms(100), Fault::Kill { proc: Proc::Node(node), down: length });
             }
             _ => self.soon(delay, Fault::Kill { proc, down: length }),
+        }
+    }
+
+    /// A sentinel is about to decide: until the target has heard of that, it has no key of those slots.
+    pub(crate) fn check_undecided_move(&mut self, sentinel: usize) {
+        let topology = self.sentinels[sentinel].topology();
+        let open = topology.slot_move.filter(|open| open.phase() == v1::MovePhase::Copying);
+        let Some(part) = open.and_then(|open| open.transfer) else { return };
+        let Some(target) = topology.shards.iter().find(|shard| shard.id == part.to) else { return };
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let has_keys =
+            processes.filter_map(|process| process.engine(target.id())).any(|(engine, _)| {
+                engine.slots_epoch() == target.slots_epoch
+                    && engine
+                        .slot_sizes(0)
+                        .any(|(slot, _)| (part.first..=part.last).contains(&(slot as u32)))
+            });
+        if has_keys {
+            self.oracle
+                .report("only a commit moves keys", format!("the target has keys of {part:?}"));
         }
     }
 

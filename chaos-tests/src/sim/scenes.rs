@@ -39,6 +39,10 @@ pub enum Scene {
     DiesRecording { shard: u32, leader: bool, after: Duration, down: Duration },
     /// A follower does not run for so long that it misses many ticks.
     LongPause { shard: u32, length: Duration },
+    /// A proxy's requests arrive, and for longer than it waits no answer does.
+    DeafProxy { shard: u32, proxy: usize, length: Duration },
+    /// The followers are told that their leader is gone, which is only cut off from them.
+    FalseDeath { shard: u32, after: Duration, length: Duration },
     /// No sentinel runs for longer than a proxy may be silent.
     SentinelsSleep { shard: u32, length: Duration },
 }
@@ -75,7 +79,7 @@ enum Trigger {
 
 impl Scene {
     /// Kinds that [`Scene::draw`] knows.
-    pub(crate) const KINDS: u64 = 11;
+    pub(crate) const KINDS: u64 = 13;
     /// The kind that takes longer than others.
     pub(crate) const LONG: u64 = 10;
 
@@ -108,6 +112,8 @@ impl Scene {
                 Self::DiesRecording { shard, leader: rng.chance(50), after, down }
             }
             9 => Self::LongPause { shard, length: span(900, 3_000) },
+            11 => Self::DeafProxy { shard, length: span(4_100, 4_800), proxy: proxies - 1 },
+            12 => Self::FalseDeath { shard, after: span(0, 60), length: span(100, 600) },
             _ => Self::SentinelsSleep { shard, length: span(5_500, 7_000) },
         }
     }
@@ -124,6 +130,8 @@ impl Scene {
             Self::ThereAndBack { .. } => "scene: there and back",
             Self::DiesRecording { .. } => "scene: dies recording",
             Self::LongPause { .. } => "scene: long pause",
+            Self::DeafProxy { .. } => "scene: deaf proxy",
+            Self::FalseDeath { .. } => "scene: false death",
             Self::SentinelsSleep { .. } => "scene: sentinels sleep",
         }
     }
@@ -150,6 +158,8 @@ impl World {
         | Scene::ThereAndBack { shard, .. }
         | Scene::DiesRecording { shard, .. }
         | Scene::LongPause { shard, .. }
+        | Scene::DeafProxy { shard, .. }
+        | Scene::FalseDeath { shard, .. }
         | Scene::SentinelsSleep { shard, .. }) = *scene;
         let Some(leader) = self.leader_of(shard) else { return false };
         let mut followers: Vec<usize> = (0..self.machines.len())
@@ -221,6 +231,17 @@ impl World {
                 self.soon(then + after, Fault::Kill { proc: Proc::Node(node), down });
             }
             Scene::LongPause { length, .. } => self.soon(now, Fault::Pause { proc: f, length }),
+            Scene::DeafProxy { proxy, length, .. } => {
+                self.soon(
+                    now,
+                    Fault::Isolate { proc: Proc::Proxy(proxy), cut: Cut::Inbound, length },
+                );
+            }
+            Scene::FalseDeath { after, length, .. } => {
+                self.soon(now, pair(l, f, length));
+                self.soon(now, pair(l, g, length));
+                self.soon(after, Fault::WrongOrder { shard, node: one });
+            }
             Scene::SentinelsSleep { length, .. } => {
                 for proc in (0..self.sentinels.len()).map(Proc::Sentinel) {
                     self.soon(now, Fault::Pause { proc, length });

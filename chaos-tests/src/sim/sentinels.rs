@@ -57,6 +57,8 @@ pub(crate) struct Sentinel {
     disk: Disk,
     /// Its disk was lost, and it does not vote again yet.
     pub(crate) wounded: bool,
+    /// Under which it made the promises that were on that disk.
+    lost_id: Option<RaftId>,
 }
 
 struct Disk {
@@ -120,6 +122,7 @@ impl Sentinel {
             clock,
             disk: Disk::empty(Place::NEW),
             wounded: false,
+            lost_id: None,
         }
     }
 
@@ -140,6 +143,7 @@ impl Sentinel {
 
     /// All that was on its disk is gone.
     pub(crate) fn lose_disk(&mut self) {
+        self.lost_id = Some(self.disk.place.raft_id);
         self.disk = Disk::empty(Place::NEW);
         self.wounded = true;
     }
@@ -406,6 +410,7 @@ impl World {
                 match &command {
                     Command::RetireProxy(retired) => self.check_retirement(at, retired.proxy),
                     Command::TakePlace(taken) => self.check_take_place(taken),
+                    Command::Reshard(_) => self.check_undecided_move(at),
                     _ => {}
                 }
                 self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
@@ -553,6 +558,12 @@ impl World {
                 }
                 Next::Become(place) => sentinel.disk.place = place,
                 Next::Enter(own) => {
+                    if sentinel.lost_id == Some(own) {
+                        self.oracle.report(
+                            "who forgot gets a new id",
+                            format!("sentinel {} is {own} again", at + 1),
+                        );
+                    }
                     let group = sentinel.open_group(sentinels, now, own, seed);
                     self.note(|| format!("sentinel {} is member {own}", at + 1));
                     self.with_sentinel(at, |p, _| p.part = Part::Member(Box::new(group)));

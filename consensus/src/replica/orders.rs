@@ -35,6 +35,17 @@ impl Replica {
         Ok(())
     }
 
+    /// The process of this leader is said to have ended: of the refusal of votes only that is left which its lease
+    /// needs. If it lives after all, that costs an election at most.
+    pub fn leader_is_gone(&mut self, term: Term, leader: RaftId) {
+        if (self.raw.raft.term, self.raw.raft.leader_id) == (term.0, leader.0) {
+            self.heard_leader = None;
+            if bugs::active(Bug::PromiseNotKept) {
+                self.promised_until = Duration::ZERO;
+            }
+        }
+    }
+
     /// Starts an election with pre-vote. Voters that still remember a leader ignore it: see
     /// [`Replica::forget_leader`].
     pub fn campaign(&mut self, now: Duration) -> Result<(), CampaignError> {

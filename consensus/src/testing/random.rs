@@ -70,7 +70,10 @@ fn failover(cluster: &mut Cluster, target: RaftId) {
     let status = cluster.status(target);
     let (term, leader) = (Term(status.term), RaftId(status.leader_raft_id));
     for id in active(cluster) {
-        let _ = cluster.with(id, |r, now| r.forget_leader(now, term, leader));
+        let _ = cluster.with(id, |r, now| {
+            r.leader_is_gone(term, leader);
+            r.forget_leader(now, term, leader)
+        });
     }
     let _ = cluster.with(target, |r, now| r.campaign(now));
 }

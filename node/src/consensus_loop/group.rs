@@ -4,6 +4,7 @@ mod orders;
 
 use super::Shell;
 use super::impasse::{Heard, Impasse, WayOut};
+use super::pacing::Pacing;
 use super::proposal::Pending;
 use super::room::Disks;
 use super::shard_clock::ShardClock;
@@ -79,6 +80,7 @@ pub(crate) struct Group {
     pub(crate) replica: Replica,
     pub(super) handle: ShardHandle,
     pending: Pending,
+    pacing: Pacing,
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
     in_flight: VecDeque<(LogIndex, Bytes)>,
@@ -143,6 +145,7 @@ impl Group {
             replica: parts.replica,
             handle: parts.handle,
             pending: Pending::default(),
+            pacing: Pacing::default(),
             in_flight: VecDeque::new(),
             stuck: None,
             term: Term(0),
@@ -242,6 +245,7 @@ impl Group {
         let (term, from) = (Term(message.term), RaftId(message.from));
         let heard = (message.reached > 0).then(|| Heard::of(&message));
         self.disks.hear(&message);
+        self.pacing.hear(&message);
         match self.replica.step(now, message) {
             Ok(()) if self.leads => {
                 if let Some(heard) = heard {
@@ -262,6 +266,7 @@ impl Group {
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
         if self.leads {
+            self.pacing.follow(self.handle.shared.raft_id, &self.replica.membership());
             self.look_at_followers(now, shell);
             self.look_at_disks(now, shell);
             self.look_at_reads();
@@ -427,6 +432,7 @@ impl Group {
         self.propose(now, shell);
         loop {
             self.replica.ready(now, out);
+            self.pacing.pace(now, &mut out.messages);
             if out.is_empty() {
                 break;
             }
@@ -498,7 +504,11 @@ impl Group {
 
     /// When this group wants another turn, if nothing else happens.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
-        self.gather_until.filter(|_| self.serves && !self.pending.is_empty())
+        let gathered = self.gather_until.filter(|_| self.serves && !self.pending.is_empty());
+        [gathered, self.pacing.wake_at(), self.replica.lease_renewal_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn gathers(&mut self, now: Duration) -> bool {
@@ -622,7 +632,7 @@ impl Group {
     /// For what it was given quietly.
     fn wake_executor(&mut self) {
         if std::mem::take(&mut self.unapplied).0 > 0 {
-            self.handle.executor.call();
+            self.handle.turns.help();
         }
     }
 
@@ -691,6 +701,7 @@ impl Group {
         self.serves = false;
         self.handle.shared.undecided.store(0, Ordering::Relaxed);
         self.followers.clear();
+        self.pacing = Pacing::default();
         self.handle.shared.publish_followers(Vec::new());
         self.handle.shared.publish_serving(false);
         self.handle.shared.set_out_of_room(false);

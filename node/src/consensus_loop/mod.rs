@@ -8,6 +8,7 @@
 
 mod group;
 mod impasse;
+mod pacing;
 mod proposal;
 mod room;
 mod shard_clock;

@@ -89,16 +89,24 @@ impl Executor {
         self.shared.grow_to.store(grow_to, Ordering::Relaxed);
     }
 
-    /// Gives up keys if there is too much data. At most one proposal is under way.
-    pub(super) fn keep_within_memory(&mut self) {
+    /// Says what may be proposed from now on; returns the bytes that eviction has to free.
+    pub(super) fn note_memory(&self) -> usize {
         let used = self.engine.memory_used();
         self.limit_growth(used);
         let excess = self.memory.max.map_or(0, |max| used.saturating_sub(max));
-        if excess == 0 || !self.primary {
-            return self.shared.set_out_of_memory(false);
+        let is_over = excess > 0 && self.primary;
+        if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {
+            return excess;
         }
-        if self.memory.eviction.policy == EvictPolicy::NoEviction {
-            return self.shared.set_out_of_memory(true);
+        self.shared.set_out_of_memory(is_over);
+        0
+    }
+
+    /// Gives up keys if there is too much data. At most one proposal is under way.
+    pub(super) fn keep_within_memory(&mut self) {
+        let excess = self.note_memory();
+        if excess == 0 {
+            return;
         }
         let paused = self.node.links.subscribers.is_paused();
         if paused || !self.shared.is_serving() || !may_propose(self.memory.proposed) {

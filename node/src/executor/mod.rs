@@ -2,7 +2,8 @@
 //!
 //! It applies committed batches in order, answers the proxies, serves reads, and while this replica
 //! is the primary proposes what time demands (expiry, ends of waits). Everything it is told comes
-//! through one mailbox; answers leave once per turn.
+//! through one mailbox; answers leave once per turn. A few cheap commands are executed by the thread that
+//! brings them ([`running`]).
 
 mod aside;
 mod audit;
@@ -14,6 +15,7 @@ mod memory;
 mod moves;
 mod publish;
 mod reads;
+mod running;
 mod slot_usage;
 mod slowlog;
 mod tracking;
@@ -22,11 +24,10 @@ mod trials;
 use crate::core::hosting;
 use crate::links::Replies;
 use crate::mailbox::Mailbox;
-use crate::mark::{Mark, Place, blame_panics_on};
+use crate::mark::{Mark, Place};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
-use crate::watchdog;
 use aside::{Aside, Kept, Treatment};
 use audit::Audits;
 use checkpoint::CheckpointJob;
@@ -154,22 +155,6 @@ impl Executor {
         executor.reconfigure_engine();
         executor.publish();
         executor
-    }
-
-    /// Runs until told to stop.
-    pub(crate) fn run(mut self) {
-        blame_panics_on(&self.mark);
-        if let Some(thread) = watchdog::this_thread() {
-            self.shared.thread.get_or_init(|| thread);
-        }
-        let mut inputs = Vec::new();
-        let mut next_duty = clock::instant() + DUTY_PERIOD;
-        while !self.stopped {
-            let deadline = self.deadline(next_duty);
-            self.inbox.receive(Some(deadline), &mut inputs);
-            self.turn(&mut inputs, &mut next_duty);
-        }
-        self.checkpoint.abort(&mut self.engine);
     }
 
     /// Handles what came, then does what time demands.

@@ -100,7 +100,10 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         } else {
             // It refuses while a lease may hold, or while it hears that leader itself.
             let (term, leader_raft_id) = (status.term, status.leader_raft_id);
-            order(NodeId(left.node), Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id }))
+            order(
+                NodeId(left.node),
+                Order::ForgetLeader(v1::ForgetLeader { term, leader_raft_id, gone: false }),
+            )
         };
         return Some(Missing { patience, step });
     }
@@ -195,7 +198,8 @@ mod tests {
         let (mut alone, mut view) = (Alone::default(), two_copies());
         down(&mut view, 1);
         next(&mut alone, 1000, &mut view);
-        let forget = Order::ForgetLeader(v1::ForgetLeader { term: 5, leader_raft_id: 11 });
+        let forget =
+            Order::ForgetLeader(v1::ForgetLeader { term: 5, leader_raft_id: 11, gone: false });
         let forget =
             Step::Order(NodeOrder { node: NodeId(2), shard: ShardId(SHARD), order: forget });
         assert_eq!(next(&mut alone, 1300, &mut view), [forget]);

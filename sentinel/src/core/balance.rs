@@ -16,6 +16,8 @@ use super::view::ClusterView;
 const MOVE_INTERVAL: Duration = Duration::from_secs(5);
 /// All nodes must have been up for this long before anything is moved for the sake of balance.
 const QUIET_BEFORE: Duration = Duration::from_secs(10);
+/// Nor for this long after an operator has moved a primary.
+const OPERATOR_PAUSE: Duration = Duration::from_secs(600);
 /// A replica is caught up when at most this many entries are missing (as TiKV's transfer check).
 const LAG_ENTRIES_MAX: u64 = 128;
 /// A primary whose fsync takes longer hands over (DESIGN: elections, "no storms").
@@ -86,9 +88,15 @@ pub enum NoTransfer {
 pub struct Balancer {
     last_move: Option<Duration>,
     quiet_since: Option<Duration>,
+    paused_until: Duration,
 }
 
 impl Balancer {
+    /// An operator moves a primary.
+    pub fn yield_to_operator(&mut self, now: Duration) {
+        self.paused_until = now + OPERATOR_PAUSE;
+    }
+
     /// The next transfer, if one is due. `busy`: a failover is under way.
     pub fn next(&mut self, now: Duration, view: &ClusterView, busy: bool) -> Option<Transfer> {
         let watched = view.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
@@ -100,7 +108,9 @@ impl Balancer {
             return None;
         }
         let rested = self.last_move.is_none_or(|at| now >= at + MOVE_INTERVAL);
-        let settled = self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE);
+        let settled = self
+            .quiet_since
+            .is_some_and(|since| now >= self.paused_until.max(since + QUIET_BEFORE));
         let waited_for = |t: &Transfer| matches!(t.reason, Reason::Maintenance | Reason::Leaving);
         let next = away_from_trouble(view)
             .find(|transfer| rested || waited_for(transfer))
@@ -287,6 +297,15 @@ mod tests {
         assert_eq!((first.shard.0, first.from_node.0, first.to_node.0), (1, 1, 2));
         assert_eq!(balancer.next(ms(14_999), &view, false), None);
         assert!(balancer.next(ms(15_000), &view, false).is_some());
+    }
+
+    #[test]
+    fn what_an_operator_did_is_not_undone_at_once() {
+        let (view, mut balancer) = (unbalanced(), Balancer::default());
+        balancer.next(ms(0), &view, false);
+        balancer.yield_to_operator(ms(10_000));
+        assert_eq!(balancer.next(ms(609_000), &view, false), None);
+        assert!(balancer.next(ms(610_000), &view, false).is_some());
     }
 
     #[test]

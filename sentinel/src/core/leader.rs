@@ -31,6 +31,7 @@ use super::metadata::state::failover_text;
 use super::observer::{Effect, NodeOrder, ObserverConfig};
 use super::placement::{Site, place};
 use super::policy::{self, Policy};
+use super::quorum::Verdict;
 use super::recovery::{self, Recoveries};
 use super::repair::{self, Step};
 use super::resharding::Mover;
@@ -175,7 +176,7 @@ impl Leader {
             self.policy.step(now.monotonic, view, input, &mut effects);
         }
         for effect in effects {
-            self.carry_out(now, effect, out);
+            self.carry_out(now, view, effect, out);
         }
         for hand_over in self.hand_overs.values_mut() {
             hand_over.repeat(now.monotonic, out);
@@ -245,7 +246,13 @@ impl Leader {
         Some(policy::Input::Election { shard, input })
     }
 
-    fn carry_out(&mut self, now: Now, effect: policy::Effect, out: &mut Vec<Effect>) {
+    fn carry_out(
+        &mut self,
+        now: Now,
+        view: &ClusterView,
+        effect: policy::Effect,
+        out: &mut Vec<Effect>,
+    ) {
         let command = match effect {
             policy::Effect::Started { shard, cause: Cause::Founding { preferred }, .. } => {
                 return tracing::info!(%shard, %preferred, "a new shard gets its first primary");
@@ -258,6 +265,7 @@ impl Leader {
                 let order = Order::ForgetLeader(v1::ForgetLeader {
                     term,
                     leader_raft_id: leader_raft_id.0,
+                    gone: is_gone(view, shard, leader_raft_id),
                 });
                 return out.push(Effect::Order(NodeOrder { node, shard, order }));
             }
@@ -547,7 +555,10 @@ impl Leader {
             balance::planned(view, shard, to_node).map_err(|error| error.to_string())
         };
         match planned {
-            Ok(transfer) => self.begin_hand_over(now, transfer, Some(ticket), out),
+            Ok(transfer) => {
+                self.balancer.yield_to_operator(now);
+                self.begin_hand_over(now, transfer, Some(ticket), out);
+            }
             Err(reason) => out.push(Effect::HandedOver { ticket, result: Err(reason) }),
         }
     }
@@ -632,6 +643,14 @@ impl HandOver {
         }
         out.extend(self.ticket.map(|ticket| Effect::HandedOver { ticket, result }));
     }
+}
+
+/// Whether a quorum has seen the process of a replica end.
+fn is_gone(view: &ClusterView, shard: ShardId, raft_id: RaftId) -> bool {
+    let mut replicas = view.shard(shard).into_iter().flat_map(|shard| &shard.replicas);
+    replicas.any(|r| {
+        r.raft_id() == raft_id && view.verdict(r.node()) == Verdict::ObjectivelyDown { hard: true }
+    })
 }
 
 /// `ago`: since the old primary was last alive.

@@ -31,6 +31,9 @@ impl Group {
         let result = match order {
             Order::ForgetLeader(order) => {
                 let leader = RaftId(order.leader_raft_id);
+                if order.gone {
+                    self.replica.leader_is_gone(Term(order.term), leader);
+                }
                 let done = self.replica.forget_leader(now, Term(order.term), leader);
                 done.map_err(|error| match error {
                     ForgetError::Veto { retry_after } => (error.to_string(), retry_after),

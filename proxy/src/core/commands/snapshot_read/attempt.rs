@@ -5,6 +5,7 @@ use crate::core::commands::scatter::{Spread, merge_sum, merge_values};
 use crate::core::commands::{Locator, Resolved};
 use crate::core::respond;
 use bytes::{Bytes, BytesMut};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
@@ -125,6 +126,7 @@ impl Attempt {
         let (version, content) = answer.split_at(Version::LEN.min(answer.len()));
         let fetched = || self.parts.iter().map(|part| part.content.len()).sum::<usize>();
         match self.step {
+            Step::Validate if bugs::active(Bug::SnapshotNotValidated) => None,
             Step::Validate => (self.parts[part].version != version).then_some(Next::Conflict),
             _ if content.starts_with(b"-") => reply(content),
             Step::Fetch if fetched() + content.len() > VALUES_BYTES_MAX => {

@@ -1,0 +1,140 @@
+//! An executor in a process: on its own thread, and for a few cheap commands on the thread that brings them.
+//!
+//! To wake a thread takes ten times as long as a `GET`, and a lone client waits for it. What may take long stays with
+//! the executor's thread, so that it delays no heartbeat and no other shard.
+
+use super::aside::Treatment;
+use super::{DUTY_PERIOD, Executor};
+use crate::mark::blame_panics_on;
+use crate::messages::ToExecutor;
+use crate::turns::{Turn, Turns};
+use crate::watchdog;
+use holdfast_consensus::{Committed, EntryKind};
+use holdfast_engine::{Coming, Records};
+use holdfast_platform::clock;
+use holdfast_proto::frame::{BATCH_HEADER_LEN, ReadOp};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// With more commands than this the waking is shared by enough of them, and another core may do the work.
+const CHEAP_COMMANDS_MAX: usize = 32;
+
+struct Running {
+    executor: Executor,
+    next_duty: Instant,
+    deadline: Instant,
+}
+
+impl Executor {
+    /// Runs until told to stop.
+    pub(crate) fn run(self, turns: &Turns<ToExecutor>) {
+        blame_panics_on(Some(&self.mark));
+        self.shared.thread.store(watchdog::this_thread(), Ordering::Relaxed);
+        let next_duty = clock::instant() + DUTY_PERIOD;
+        turns.run(Running { deadline: self.deadline(next_duty), executor: self, next_duty });
+    }
+
+    /// A command sets nothing else in motion.
+    fn is_undisturbed(&self) -> bool {
+        let is_watched = self.watched.keys || self.watched.calls || !self.events.is_empty();
+        let is_busy = self.checkpoint.is_running() || self.holds.is_active() || self.kept.is_some();
+        self.primary
+            && !is_watched
+            && !is_busy
+            && self.trials.is_empty()
+            && self.reads.parked() == 0
+    }
+
+    /// How many commands these are, if each is cheap and they are few.
+    fn count_cheap<'a>(
+        &self,
+        mut commands: impl Iterator<Item = Option<Coming<'a>>> + Clone,
+    ) -> Option<usize> {
+        let count = commands.clone().take(CHEAP_COMMANDS_MAX + 1).count();
+        let is_cheap = |command: Option<Coming<'_>>| {
+            command.is_some_and(|command| self.engine.is_cheap(command))
+        };
+        (count <= CHEAP_COMMANDS_MAX && commands.all(is_cheap)).then_some(count)
+    }
+
+    fn count_cheap_records(&self, entry: &Committed) -> Option<usize> {
+        let is_plain = entry.kind == EntryKind::Normal
+            && matches!(self.aside.treatment(entry.index), Treatment::Plain);
+        self.count_cheap(Records::new(entry.data.get(BATCH_HEADER_LEN..).filter(|_| is_plain)?))
+    }
+
+    fn count_cheap_commands(&self, input: &ToExecutor) -> Option<usize> {
+        match input {
+            ToExecutor::Committed(entries) if entries.len() <= CHEAP_COMMANDS_MAX => {
+                entries.iter().map(|entry| self.count_cheap_records(entry)).sum()
+            }
+            ToExecutor::Reads(batch) => self.count_cheap(batch.items.iter().map(|item| {
+                let (read, request) =
+                    (item.header, &batch.frames[item.body.start as usize..item.body.end as usize]);
+                (read.op == ReadOp::Command).then_some(Coming {
+                    db: read.db,
+                    slot: read.slot,
+                    request,
+                })
+            })),
+            _ => None,
+        }
+    }
+
+    fn execute_cheap(&mut self, inputs: &mut Vec<ToExecutor>) {
+        self.mark.turn();
+        self.replies.refresh(&self.node.links);
+        inputs.drain(..).for_each(|input| self.handle(input));
+        self.replies.flush();
+    }
+}
+
+impl Turn for Running {
+    type Input = ToExecutor;
+
+    fn turn(&mut self, inputs: &mut Vec<ToExecutor>) -> bool {
+        let executor = &mut self.executor;
+        if !executor.stopped {
+            executor.turn(inputs, &mut self.next_duty);
+            self.deadline = executor.deadline(self.next_duty);
+        }
+        if executor.stopped {
+            executor.checkpoint.abort(&mut executor.engine);
+        }
+        executor.stopped
+    }
+
+    fn is_cheap(&self, inputs: &[ToExecutor]) -> bool {
+        let executor = &self.executor;
+        let count = || {
+            inputs.iter().map(|input| executor.count_cheap_commands(input)).sum::<Option<usize>>()
+        };
+        !executor.stopped
+            && executor.is_undisturbed()
+            && count().is_some_and(|count| count <= CHEAP_COMMANDS_MAX)
+    }
+
+    /// A command that meets a bug here is found out as on the executor's thread.
+    fn cheap_turn(&mut self, inputs: &mut Vec<ToExecutor>) -> bool {
+        let executor = &mut self.executor;
+        let own_thread = executor.shared.thread.swap(watchdog::this_thread(), Ordering::Relaxed);
+        blame_panics_on(Some(&executor.mark));
+        if catch_unwind(AssertUnwindSafe(|| executor.execute_cheap(inputs))).is_err() {
+            executor.stopped = true;
+            executor.node.stop.fatal(format!("the executor of {} panicked", executor.shared.shard));
+        }
+        blame_panics_on(None);
+        executor.shared.thread.store(own_thread, Ordering::Relaxed);
+        let now = clock::instant();
+        self.next_duty = self.next_duty.min(now + DUTY_PERIOD);
+        let is_done =
+            !executor.stopped && executor.note_memory() == 0 && !executor.reads.wait_for_room();
+        self.deadline = self.deadline.min(if is_done { self.next_duty } else { now });
+        false
+    }
+
+    fn deadline(&self) -> Instant {
+        self.deadline
+    }
+}
