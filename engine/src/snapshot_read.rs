@@ -25,7 +25,7 @@ impl Engine {
             encode::error(out, MALFORMED);
             return ReadOutcome::Done;
         };
-        if question.control.step == Step::Evaluate {
+        if question.trailer.step == Step::Evaluate {
             return self.evaluate(&question, resp3, out);
         }
         let clock = Clock { now_ms, applied_ms: self.time_ms, apply: false, script: false };
@@ -43,7 +43,7 @@ impl Engine {
         }
         let start = out.len();
         version.encode(out);
-        match question.control.step {
+        match question.trailer.step {
             Step::Execute => {
                 let outcome = self.read(now_ms, db, resp3, ReadOp::Command, question.command, out);
                 if outcome != ReadOutcome::Done {

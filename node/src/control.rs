@@ -40,7 +40,7 @@ pub(crate) fn callers_of(method: &str) -> &'static [Role] {
     }
 }
 
-pub(crate) struct Control {
+pub(crate) struct Handlers {
     pub(crate) node: Arc<NodeShared>,
     pub(crate) data: Arc<DataDir>,
     pub(crate) events: UnboundedSender<HostEvent>,
@@ -48,7 +48,7 @@ pub(crate) struct Control {
     pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 
-impl Control {
+impl Handlers {
     #[allow(clippy::result_large_err)] // Tonic's error type.
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
         if same_secret(secret, &self.node.secret) {
@@ -60,7 +60,7 @@ impl Control {
 }
 
 #[tonic::async_trait]
-impl NodeControl for Control {
+impl NodeControl for Handlers {
     async fn order(
         &self,
         request: Request<v1::OrderRequest>,
@@ -179,7 +179,7 @@ impl NodeControl for Control {
 }
 
 #[tonic::async_trait]
-impl CheckpointSource for Control {
+impl CheckpointSource for Handlers {
     type PullStream = ReceiverStream<Result<v1::PullChunk, Status>>;
 
     /// Streams the newest checkpoint at or after the index asked for.
@@ -212,12 +212,12 @@ impl CheckpointSource for Control {
 /// Both services on one port: tonic's router would bring a web framework along.
 #[derive(Clone)]
 pub(crate) struct Services {
-    control: NodeControlServer<Control>,
-    source: CheckpointSourceServer<Control>,
+    control: NodeControlServer<Handlers>,
+    source: CheckpointSourceServer<Handlers>,
 }
 
 impl Services {
-    pub(crate) fn new(control: Control) -> Self {
+    pub(crate) fn new(control: Handlers) -> Self {
         let control = Arc::new(control);
         Self {
             control: NodeControlServer::from_arc(Arc::clone(&control)),

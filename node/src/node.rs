@@ -4,7 +4,7 @@ use crate::backups::Backups;
 use crate::cluster_clock::ClusterClock;
 use crate::config::{Config, sync_policy};
 use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
-use crate::control::{Control, Services, callers_of};
+use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
 use crate::host::Host;
 use crate::identity::{DataDir, Identity};
@@ -443,7 +443,7 @@ impl Starter {
             settings: ClusterSettings::default(),
         };
         let host = self.control.spawn(host.run(host_events));
-        let control = Control {
+        let control = Handlers {
             node: Arc::clone(&self.shared),
             data: Arc::clone(&self.data),
             events,
@@ -470,7 +470,7 @@ impl Starter {
     }
 
     /// Starts everything that listens.
-    fn serve(&mut self, control: Control) -> anyhow::Result<()> {
+    fn serve(&mut self, control: Handlers) -> anyhow::Result<()> {
         let node = Arc::clone(&self.shared);
         let listener = self.bound.link.try_clone()?;
         self.local_runtime("link-net", move || async move {

@@ -33,7 +33,7 @@ pub enum Step {
 
 /// What follows the command in the body of a [`ReadOp::Snapshot`](crate::frame::ReadOp::Snapshot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Control {
+pub struct Trailer {
     /// Tells the reads of one worker apart.
     pub reader: u32,
     /// The primary is asked to apply nothing until the reader validates, for so long at most.
@@ -41,7 +41,7 @@ pub struct Control {
     pub step: Step,
 }
 
-impl Control {
+impl Trailer {
     /// Appends it. The step comes last, so that the body does not end like a stamp.
     pub fn encode(self, out: &mut impl BufMut) {
         out.put_u32_le(self.reader);
@@ -55,7 +55,7 @@ pub struct Question<'a> {
     pub command: &'a [u8],
     /// Its elements after the name.
     pub arguments: SmallVec<[&'a [u8]; 8]>,
-    pub control: Control,
+    pub trailer: Trailer,
     /// For [`Step::Evaluate`]: all that was fetched.
     pub values: &'a [u8],
 }
@@ -68,8 +68,8 @@ impl<'a> Question<'a> {
         let (&[reader @ .., hold_ms, step], values) = rest.split_first_chunk::<6>()?;
         let steps = [Step::Execute, Step::Fetch, Step::Validate, Step::Evaluate];
         let step = steps.into_iter().find(|known| *known as u8 == step)?;
-        let control = Control { reader: u32::from_le_bytes(reader), hold_ms, step };
-        Some(Self { command, arguments: words.get(1..)?.into(), control, values })
+        let trailer = Trailer { reader: u32::from_le_bytes(reader), hold_ms, step };
+        Some(Self { command, arguments: words.get(1..)?.into(), trailer, values })
     }
 }
 

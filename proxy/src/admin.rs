@@ -210,7 +210,7 @@ mod tests {
         let (worker, mut inbox) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Some(message) = inbox.recv().await {
-                if let ToWorker::Peer { request, reply } = message {
+                if let ToWorker::Ask { request, reply } = message {
                     let _ = reply.send(request);
                 }
             }

@@ -48,7 +48,7 @@ impl Workers {
         let mut answers = Vec::new();
         for worker in self.0.iter() {
             let (reply, answer) = oneshot::channel();
-            if worker.send(ToWorker::Peer { request: request.clone(), reply }).is_ok()
+            if worker.send(ToWorker::Ask { request: request.clone(), reply }).is_ok()
                 && let Ok(answer) = answer.await
             {
                 answers.push(answer);
@@ -115,7 +115,7 @@ pub(crate) async fn register(
 }
 
 /// What the control loop works with.
-pub(crate) struct Control {
+pub(crate) struct ControlLoop {
     pub(crate) sentinels: SentinelClient,
     pub(crate) workers: Workers,
     pub(crate) registration: Registration,
@@ -131,7 +131,7 @@ pub(crate) struct Control {
     pub(crate) inbox: mpsc::UnboundedReceiver<FromWorker>,
 }
 
-impl Control {
+impl ControlLoop {
     /// Runs for as long as the process lives.
     pub(crate) async fn run(mut self) {
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);

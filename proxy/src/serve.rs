@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::config::Config;
-use crate::control::{self, Control, Workers};
+use crate::control::{self, ControlLoop, Workers};
 use crate::core::registration::Registration;
 use crate::core::{CoreConfig, SharedLimits};
 use crate::siblings::Proof;
@@ -145,7 +145,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     if let (Some(files), Some(tls)) = (files, tls) {
         tokio::spawn(tls.follow(files, hangup));
     }
-    let control = Control {
+    let control = ControlLoop {
         topology,
         sentinels,
         workers: workers.clone(),
@@ -254,8 +254,8 @@ fn start_workers(
     let limits = SharedLimits::default();
     let mut threads = Vec::new();
     for (index, (&id, inbox)) in ids.iter().zip(inboxes).enumerate() {
-        let mut peers = senders.clone();
-        peers.remove(index);
+        let mut other_workers = senders.clone();
+        other_workers.remove(index);
         let start = WorkerStart {
             index,
             core: CoreConfig { worker_index: index as u32, seed: id, ..core.clone() },
@@ -267,7 +267,7 @@ fn start_workers(
             mtls: mtls.clone(),
             proxy_protocol: listeners.proxy_protocol,
             drain,
-            peers,
+            other_workers,
             board: board.clone(),
             limits: limits.clone(),
             inbox,

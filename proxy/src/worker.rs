@@ -38,7 +38,7 @@ pub(crate) enum ToWorker {
     NewSession(WorkerId),
     Stats(oneshot::Sender<Stats>),
     /// A command of another worker's client that concerns the clients of all.
-    Peer {
+    Ask {
         request: Bytes,
         reply: oneshot::Sender<Bytes>,
     },
@@ -102,7 +102,7 @@ pub(crate) struct WorkerStart {
     pub(crate) proxy_protocol: bool,
     pub(crate) drain: Duration,
     /// The other workers.
-    pub(crate) peers: Vec<mpsc::UnboundedSender<ToWorker>>,
+    pub(crate) other_workers: Vec<mpsc::UnboundedSender<ToWorker>>,
     /// What every worker counted lately, by index.
     pub(crate) board: StatsBoard,
     pub(crate) limits: SharedLimits,
@@ -125,7 +125,7 @@ pub(crate) struct Shell {
     link_wakers: RefCell<Vec<Option<Waker>>>,
     /// Links whose connection is to be dropped.
     pub(crate) link_closes: RefCell<Vec<bool>>,
-    peers: Vec<mpsc::UnboundedSender<ToWorker>>,
+    other_workers: Vec<mpsc::UnboundedSender<ToWorker>>,
     board: StatsBoard,
     tick: Notify,
     dirty_clients: RefCell<Vec<ClientIndex>>,
@@ -165,7 +165,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         client_wakers: RefCell::default(),
         link_wakers: RefCell::default(),
         link_closes: RefCell::default(),
-        peers: start.peers,
+        other_workers: start.other_workers,
         board: start.board,
         tick: Notify::new(),
         dirty_clients: RefCell::default(),
@@ -216,8 +216,8 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
             ToWorker::Stats(reply) => {
                 let _ = reply.send(shell.core.borrow_mut().stats().clone());
             }
-            ToWorker::Peer { request, reply } => {
-                let answer = shell.core.borrow_mut().answer_peer(&request, clock::now());
+            ToWorker::Ask { request, reply } => {
+                let answer = shell.core.borrow_mut().answer_worker(&request, clock::now());
                 let _ = reply.send(answer);
                 shell.settle(None);
             }
@@ -269,7 +269,7 @@ async fn exchange_stats(shell: Rc<Shell>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         shell.core.borrow_mut().set_usage(Usage::now());
-        if shell.peers.is_empty() {
+        if shell.other_workers.is_empty() {
             continue;
         }
         let own = shell.core.borrow_mut().stats().clone();
@@ -286,18 +286,18 @@ async fn exchange_stats(shell: Rc<Shell>) {
                 }
             }
         }
-        shell.core.borrow_mut().set_peer_stats(others);
+        shell.core.borrow_mut().set_others_stats(others);
     }
 }
 
 /// Passes a command on to the other workers of all proxies and brings back their answers.
-async fn ask_peers(shell: Rc<Shell>, ask: usize, request: Bytes) {
-    let mut answers = Vec::with_capacity(shell.peers.len());
-    let mut waiting = Vec::with_capacity(shell.peers.len());
-    for peer in &shell.peers {
+async fn ask_workers(shell: Rc<Shell>, ask: usize, request: Bytes) {
+    let mut answers = Vec::with_capacity(shell.other_workers.len());
+    let mut waiting = Vec::with_capacity(shell.other_workers.len());
+    for other in &shell.other_workers {
         let (reply, answer) = oneshot::channel();
         // A worker that has been drained has no clients.
-        let _ = peer.send(ToWorker::Peer { request: request.clone(), reply });
+        let _ = other.send(ToWorker::Ask { request: request.clone(), reply });
         waiting.push(answer);
     }
     let (reply, others) = oneshot::channel();
@@ -308,7 +308,7 @@ async fn ask_peers(shell: Rc<Shell>, ask: usize, request: Bytes) {
         }
     }
     answers.extend(others.await.unwrap_or_default());
-    shell.core.borrow_mut().peers_answered(ask, &answers, clock::now());
+    shell.core.borrow_mut().workers_answered(ask, &answers, clock::now());
     shell.settle(None);
 }
 
@@ -357,22 +357,22 @@ impl Shell {
                 drop(closes);
                 self.wake_link(link);
             }
-            Action::AskPeers { ask, request } => {
-                tokio::task::spawn_local(ask_peers(self.clone(), ask, request));
+            Action::AskWorkers { ask, request } => {
+                tokio::task::spawn_local(ask_workers(self.clone(), ask, request));
             }
             Action::Monitoring { on } => {
-                for peer in &self.peers {
-                    let _ = peer.send(ToWorker::Monitoring { worker: self.index, on });
+                for other in &self.other_workers {
+                    let _ = other.send(ToWorker::Monitoring { worker: self.index, on });
                 }
             }
             Action::Monitored { line } => {
-                for peer in &self.peers {
-                    let _ = peer.send(ToWorker::Monitored(line.clone()));
+                for other in &self.other_workers {
+                    let _ = other.send(ToWorker::Monitored(line.clone()));
                 }
             }
             Action::Redirect(message) => {
-                for peer in &self.peers {
-                    let _ = peer.send(ToWorker::Redirected(message.clone()));
+                for other in &self.other_workers {
+                    let _ = other.send(ToWorker::Redirected(message.clone()));
                 }
             }
             Action::Propose { ask, change } => {

@@ -1,6 +1,6 @@
 //! `holdfast compare`: which keys another server has and this cluster has not, or otherwise.
 
-use super::control::Control;
+use super::caller::Caller;
 use super::expiry::{self, LATER_MS};
 use super::marks::is_own;
 use super::primaries;
@@ -41,8 +41,8 @@ pub(crate) struct CompareArgs {
 }
 
 struct Comparison {
-    there: Control,
-    here: Control,
+    there: Caller,
+    here: Caller,
     full: bool,
 }
 
@@ -52,8 +52,8 @@ pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Re
     let (mut keys, mut differences) = (0, Vec::new());
     for source in primaries::discover(&args.uri, args.source_cacert.as_deref()).await? {
         let mut comparison = Comparison {
-            there: Control::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone()))),
-            here: Control::new(Arc::clone(&target)),
+            there: Caller::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone()))),
+            here: Caller::new(Arc::clone(&target)),
             full: args.full,
         };
         for there in [true, false] {
@@ -106,7 +106,7 @@ fn report(keys: u64, differences: &[Difference], cluster: &ClusterArgs) {
 }
 
 impl Comparison {
-    fn side(&mut self, there: bool) -> &mut Control {
+    fn side(&mut self, there: bool) -> &mut Caller {
         if there { &mut self.there } else { &mut self.here }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Not exact: keys are copied one by one, and some changes (flushes, SWAPDB, XACK) have no event.
 
-use super::control::Control;
+use super::caller::Caller;
 use super::events::Events;
 use super::live::SAVE_EVERY;
 use super::marks::is_own;
@@ -26,8 +26,8 @@ const COPY_EVERY: Duration = Duration::from_millis(50);
 pub(super) struct Copier {
     pub(super) source: Source,
     pub(super) state: State,
-    there: Control,
-    here: Control,
+    there: Caller,
+    here: Caller,
     /// `None`: some may have been missed.
     events: Option<Events>,
     saved: Instant,
@@ -37,12 +37,12 @@ impl Copier {
     pub(super) fn new(source: Source, target: Arc<Target>, mut state: State) -> Self {
         state.history.clear();
         INEXACT.clone_into(&mut state.note);
-        let there = Control::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone())));
+        let there = Caller::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone())));
         Self {
             source,
             state,
             there,
-            here: Control::new(target),
+            here: Caller::new(target),
             events: None,
             saved: Instant::now(),
         }

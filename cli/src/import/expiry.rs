@@ -1,6 +1,6 @@
 //! Keys and fields of hashes expire much later while an import runs, and get their moments back at its end.
 
-use super::control::Control;
+use super::caller::Caller;
 use super::scan::{Scan, for_each};
 use super::scratch::Scratch;
 use super::stream::Command;
@@ -59,12 +59,12 @@ fn option(command: &Command, mut at: usize) -> Option<(usize, u64)> {
 }
 
 /// Gives back all moments, if `fields` those of fields too. Clients may write meanwhile.
-pub(super) async fn settle(control: &mut Control, fields: bool) -> anyhow::Result<()> {
-    let mut scan = Scan::begin(control, "*").await?;
-    while let Some((database, keys)) = scan.next(control).await? {
+pub(super) async fn settle(caller: &mut Caller, fields: bool) -> anyhow::Result<()> {
+    let mut scan = Scan::begin(caller, "*").await?;
+    while let Some((database, keys)) = scan.next(caller).await? {
         let mut changes = Vec::new();
         for (key, at) in
-            keys.iter().zip(control.call_all(database, &for_each(&keys, &["PEXPIRETIME"])).await?)
+            keys.iter().zip(caller.call_all(database, &for_each(&keys, &["PEXPIRETIME"])).await?)
         {
             if at.as_integer().is_some_and(|at| at >= LATER_MS as i64) {
                 changes.push(eval(SETTLE_KEY, key, &[]));
@@ -72,12 +72,12 @@ pub(super) async fn settle(control: &mut Control, fields: bool) -> anyhow::Resul
         }
         if fields {
             for (key, names) in
-                keys.iter().zip(control.call_all(database, &for_each(&keys, &["HKEYS"])).await?)
+                keys.iter().zip(caller.call_all(database, &for_each(&keys, &["HKEYS"])).await?)
             {
                 changes.extend(settle_fields(key, &names));
             }
         }
-        control.execute_all(database, &changes).await?;
+        caller.execute_all(database, &changes).await?;
     }
     Ok(())
 }

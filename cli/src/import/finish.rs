@@ -1,7 +1,7 @@
 //! The end of a live import: the source's writes are paused, what is missing comes over, both sides' keys are
 //! counted, and keys get back the moments at which they expire.
 
-use super::control::Control;
+use super::caller::Caller;
 use super::copier::INEXACT;
 use super::follow::Follower;
 use super::marks::{OWN, StreamId};
@@ -21,12 +21,12 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 /// True if everything is here. Otherwise the source and the import go on, and the first state's note says why.
 pub(super) async fn cut_over(
-    control: &mut Control,
+    caller: &mut Caller,
     followers: &mut [Follower],
     args: &ImportArgs,
 ) -> anyhow::Result<bool> {
     let mut paused = Vec::new();
-    let verdict = attempt(control, followers, args, &mut paused).await;
+    let verdict = attempt(caller, followers, args, &mut paused).await;
     let state = followers[0].state();
     if let Ok(Verdict::Complete(note)) = verdict {
         (state.phase, state.note) = (Phase::Finishing, note);
@@ -39,8 +39,8 @@ pub(super) async fn cut_over(
     if let Verdict::GoOn(reason) = verdict? {
         state.note = format!("not finished: {reason}");
     }
-    state.write(control).await?;
-    state::forget_finish(control).await?;
+    state.write(caller).await?;
+    state::forget_finish(caller).await?;
     Ok(false)
 }
 
@@ -51,7 +51,7 @@ enum Verdict {
 }
 
 async fn attempt(
-    control: &mut Control,
+    caller: &mut Caller,
     followers: &mut [Follower],
     args: &ImportArgs,
     paused: &mut Vec<Connection>,
@@ -75,7 +75,7 @@ async fn attempt(
     let total = |figure| {
         infos.iter().flat_map(|info| info.keyspace(figure)).map(|(_, count)| count).sum::<u64>()
     };
-    let (there, here) = (total("keys"), count(control, followers.len()).await?);
+    let (there, here) = (total("keys"), count(caller, followers.len()).await?);
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
     if there != here && !args.scan && !args.options.skip_unsupported {
@@ -130,14 +130,14 @@ async fn catch_up(follower: &mut Follower, info: &Info, begun: Instant) -> anyho
 }
 
 /// The cluster's keys without those of the import.
-async fn count(control: &mut Control, streams: usize) -> anyhow::Result<u64> {
+async fn count(caller: &mut Caller, streams: usize) -> anyhow::Result<u64> {
     let questions: Vec<_> =
         (0..streams).map(|number| StreamId(number).with_keys("EXISTS")).collect();
     // Each stream has a state.
     let (mut all, mut own) = (0, streams as u64);
-    for (database, keys) in control.keyspace().await? {
+    for (database, keys) in caller.keyspace().await? {
         all += keys;
-        for answer in control.call_all(database, &questions).await? {
+        for answer in caller.call_all(database, &questions).await? {
             own += answer.as_integer().context("EXISTS")? as u64;
         }
     }
@@ -145,11 +145,11 @@ async fn count(control: &mut Control, streams: usize) -> anyhow::Result<u64> {
 }
 
 /// What is left when everything is here. Clients may write already, so this may be repeated, but nothing before it.
-pub(super) async fn complete(control: &mut Control, state: &mut State) -> anyhow::Result<()> {
-    state.write(control).await?;
-    expiry::settle(control, state.field_expiry).await.context("give keys back when they expire")?;
+pub(super) async fn complete(caller: &mut Caller, state: &mut State) -> anyhow::Result<()> {
+    state.write(caller).await?;
+    expiry::settle(caller, state.field_expiry).await.context("give keys back when they expire")?;
     // All but the first state, which `import finish` reads.
-    scan::delete(control, &format!("{OWN}:*"), |_, _| true).await?;
+    scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
     state.phase = Phase::Finished;
-    state.write(control).await
+    state.write(caller).await
 }

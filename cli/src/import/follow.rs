@@ -1,6 +1,6 @@
 //! A live import as a whole: a follower for each primary of the source, from the start to the cut-over.
 
-use super::control::Control;
+use super::caller::Caller;
 use super::copier::{Copier, INEXACT};
 use super::live::{Live, Plan};
 use super::marks::StreamId;
@@ -48,16 +48,16 @@ impl Follower {
 
 pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let target = Arc::new(Target::of(cluster).await?);
-    let mut control = Control::new(Arc::clone(&target));
-    let mut states = State::read_all(&mut control).await?;
+    let mut caller = Caller::new(Arc::clone(&target));
+    let mut states = State::read_all(&mut caller).await?;
     if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
-        return finish::complete(&mut control, state).await;
+        return finish::complete(&mut caller, state).await;
     }
     let sources = primaries::discover(uri, args.source_cacert.as_deref()).await?;
     for (at, source) in sources.iter().enumerate() {
         check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
     }
-    let states = take_over(&mut control, states, &sources).await?;
+    let states = take_over(&mut caller, states, &sources).await?;
     let spec = present_spec(cluster).await?;
     let rules = spec.settings.get(SETTING).map_or("", String::as_str);
     // Holds only what is still to be done, which would come again from the source.
@@ -81,30 +81,30 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         let live = Live::begin(plan, state, bars.add(ProgressBar::new_spinner())).await?;
         followers.push(Follower::Replica(Box::new(live)));
     }
-    conduct(&mut control, followers, args).await
+    conduct(&mut caller, followers, args).await
 }
 
 async fn conduct(
-    control: &mut Control,
+    caller: &mut Caller,
     mut followers: Vec<Follower>,
     args: &ImportArgs,
 ) -> anyhow::Result<()> {
     let followed = async {
         loop {
             try_join_all(followers.iter_mut().map(Follower::follow)).await?;
-            if finish::cut_over(control, &mut followers, args).await? {
+            if finish::cut_over(caller, &mut followers, args).await? {
                 return anyhow::Ok(());
             }
         }
     };
     let Err(error) = followed.await else {
-        return finish::complete(control, followers[0].state()).await;
+        return finish::complete(caller, followers[0].state()).await;
     };
     // What was done halfway cannot be gone on with.
     for follower in &mut followers {
         let state = follower.state();
         (state.phase, state.note) = (Phase::Broken, format!("{error:#}"));
-        state.write(control).await?;
+        state.write(caller).await?;
     }
     Err(error)
 }
@@ -141,22 +141,22 @@ fn slots(source: &Source) -> String {
 
 /// The states to go on from, as this process's own.
 async fn take_over(
-    control: &mut Control,
+    caller: &mut Caller,
     mut states: Vec<State>,
     sources: &[Source],
 ) -> anyhow::Result<Vec<State>> {
     match states.iter().map(|state| state.heard_ms).max() {
         None => ensure!(
-            control.keyspace().await?.is_empty(),
+            caller.keyspace().await?.is_empty(),
             "the cluster has keys already; it must be empty"
         ),
         Some(heard_ms)
-            if control.time_ms().await?.saturating_sub(heard_ms) < FENCE.as_millis() as u64 =>
+            if caller.time_ms().await?.saturating_sub(heard_ms) < FENCE.as_millis() as u64 =>
         {
             // Another process does it, or did it until a moment ago, and requests of its are still held.
-            let asked_ms = control.time_ms().await?;
+            let asked_ms = caller.time_ms().await?;
             tokio::time::sleep(FENCE).await;
-            states = State::read_all(control).await?;
+            states = State::read_all(caller).await?;
             let is_silent =
                 !states.is_empty() && states.iter().all(|state| state.heard_ms <= asked_ms);
             ensure!(is_silent, "another process does this import already");
@@ -164,7 +164,7 @@ async fn take_over(
         Some(_) => {}
     }
     // Whoever asked an earlier process for it does not expect a pause of the source now.
-    state::forget_finish(control).await?;
+    state::forget_finish(caller).await?;
     states.resize_with(sources.len(), State::default);
     let owner = hex::encode(holdfast_platform::random::bytes::<8>());
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
@@ -173,8 +173,8 @@ async fn take_over(
         }
         (state.stream, state.source, state.slots) =
             (StreamId(number), source.name(), slots(source));
-        (state.owner, state.heard_ms) = (owner.clone(), control.time_ms().await?);
-        state.write(control).await?;
+        (state.owner, state.heard_ms) = (owner.clone(), caller.time_ms().await?);
+        state.write(caller).await?;
     }
     Ok(states)
 }

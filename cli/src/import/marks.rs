@@ -1,6 +1,6 @@
 //! The keys in which the cluster keeps how far each slot has come in the source's stream.
 
-use super::control::Control;
+use super::caller::Caller;
 use anyhow::Context;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::collections::HashMap;
@@ -69,11 +69,11 @@ fn slots() -> impl Iterator<Item = Slot> {
 }
 
 /// All marks that the cluster has.
-pub(super) async fn read(control: &mut Control, stream: StreamId) -> anyhow::Result<Marks> {
+pub(super) async fn read(caller: &mut Caller, stream: StreamId) -> anyhow::Result<Marks> {
     let words = stream.with_keys("MGET");
     let mut marks = Marks::new();
-    for (database, _) in control.keyspace().await? {
-        let offsets = control.call(database, &words).await?;
+    for (database, _) in caller.keyspace().await? {
+        let offsets = caller.call(database, &words).await?;
         for (slot, offset) in slots().zip(offsets.as_array().context("MGET")?) {
             if let Some(offset) = offset.as_bytes() {
                 marks.insert((slot, database), std::str::from_utf8(offset)?.parse()?);

@@ -1,18 +1,18 @@
 //! `holdfast import`: data of Redis and Valkey, from files or from a running server.
 
+mod caller;
 mod compare;
-mod control;
 mod copier;
 mod events;
 mod expiry;
 mod file;
 mod finish;
 mod follow;
-mod lanes;
 mod live;
 mod marks;
 mod metrics;
 mod primaries;
+mod queues;
 mod route;
 mod scan;
 mod scratch;
@@ -29,7 +29,7 @@ use crate::load::Target;
 use crate::operator::present_spec;
 use crate::output::say;
 use anyhow::{Context, bail, ensure};
-use control::Control;
+use caller::Caller;
 use file::Options;
 use indicatif::{HumanBytes, HumanCount};
 use state::{Phase, State};
@@ -132,15 +132,15 @@ async fn load_files(
     Ok(())
 }
 
-async fn state_of(cluster: &ClusterArgs) -> anyhow::Result<(Control, State)> {
-    let mut control = Control::new(Arc::new(Target::of(cluster).await?));
-    let state = whole_state(&mut control).await?;
-    Ok((control, state))
+async fn state_of(cluster: &ClusterArgs) -> anyhow::Result<(Caller, State)> {
+    let mut caller = Caller::new(Arc::new(Target::of(cluster).await?));
+    let state = whole_state(&mut caller).await?;
+    Ok((caller, state))
 }
 
 /// The states of all streams as one: as far as the slowest.
-async fn whole_state(control: &mut Control) -> anyhow::Result<State> {
-    let whole = State::read_all(control).await?.into_iter().reduce(|mut whole, state| {
+async fn whole_state(caller: &mut Caller) -> anyhow::Result<State> {
+    let whole = State::read_all(caller).await?.into_iter().reduce(|mut whole, state| {
         if whole.phase == Phase::Following {
             whole.phase = state.phase;
         }
@@ -158,9 +158,9 @@ async fn whole_state(control: &mut Control) -> anyhow::Result<State> {
 }
 
 async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (mut control, state) = state_of(cluster).await?;
+    let (mut caller, state) = state_of(cluster).await?;
     let State { source, phase, behind_bytes, behind_ms, note, .. } = &state;
-    let silent_ms = control.time_ms().await?.saturating_sub(state.heard_ms);
+    let silent_ms = caller.time_ms().await?.saturating_sub(state.heard_ms);
     let running = silent_ms < SILENCE_MAX_MS;
     if cluster.json {
         let value = serde_json::json!({
@@ -189,9 +189,9 @@ async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
 }
 
 async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (mut control, state) = state_of(cluster).await?;
+    let (mut caller, state) = state_of(cluster).await?;
     match state.phase {
-        Phase::Following => state::want_finish(&mut control).await?,
+        Phase::Following => state::want_finish(&mut caller).await?,
         Phase::Finishing | Phase::Finished => {}
         Phase::Filling => bail!("the snapshot is still being loaded"),
         Phase::Broken => bail!("the import is broken: {}", state.note),
@@ -199,9 +199,9 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let mut told = false;
     let state = loop {
         // In this order: the reason is written before the wish is taken back.
-        let is_wanted = state::is_to_finish(&mut control).await?;
-        let state = whole_state(&mut control).await?;
-        let silent_ms = control.time_ms().await?.saturating_sub(state.heard_ms);
+        let is_wanted = state::is_to_finish(&mut caller).await?;
+        let state = whole_state(&mut caller).await?;
+        let silent_ms = caller.time_ms().await?.saturating_sub(state.heard_ms);
         if state.phase == Phase::Finishing && !told && !cluster.json {
             say!("{}\nlet the clients use this cluster now", state.note);
             told = true;
@@ -210,7 +210,7 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
             Phase::Finished => break state,
             Phase::Broken => bail!("the import is broken: {}", state.note),
             Phase::Following if silent_ms > GONE_AFTER_MS => {
-                state::forget_finish(&mut control).await?;
+                state::forget_finish(&mut caller).await?;
                 bail!("nobody does the import: run the same `holdfast import` again")
             }
             Phase::Following if !is_wanted => {
@@ -219,7 +219,7 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
             _ => tokio::time::sleep(LOOK_EVERY).await,
         }
     };
-    control.call(0, &["DEL", marks::OWN]).await?;
+    caller.call(0, &["DEL", marks::OWN]).await?;
     if cluster.json {
         say!("{}", serde_json::json!({ "finished": true, "note": state.note }));
     } else {

@@ -1,6 +1,6 @@
 //! All keys of a server, a batch at a time.
 
-use super::control::Control;
+use super::caller::Caller;
 use anyhow::bail;
 
 const COUNT: &str = "1000";
@@ -13,20 +13,20 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) async fn begin(control: &mut Control, pattern: &str) -> anyhow::Result<Self> {
+    pub(super) async fn begin(caller: &mut Caller, pattern: &str) -> anyhow::Result<Self> {
         let databases =
-            control.keyspace().await?.into_iter().map(|(database, _)| database).collect();
+            caller.keyspace().await?.into_iter().map(|(database, _)| database).collect();
         Ok(Self { databases, pattern: pattern.to_owned(), cursor: "0".to_owned() })
     }
 
     /// Some keys, perhaps none, of one database; `None` at the end.
     pub(super) async fn next(
         &mut self,
-        control: &mut Control,
+        caller: &mut Caller,
     ) -> anyhow::Result<Option<(u32, Vec<Vec<u8>>)>> {
         let Some(&database) = self.databases.last() else { return Ok(None) };
         let words = ["SCAN", &self.cursor, "MATCH", &self.pattern, "COUNT", COUNT];
-        let reply = control.call(database, &words).await?;
+        let reply = caller.call(database, &words).await?;
         let Some([cursor, keys]) = reply.as_array() else { bail!("SCAN: {reply:?}") };
         self.cursor = String::from_utf8_lossy(cursor.as_bytes().unwrap_or(b"0")).into_owned();
         if self.cursor == "0" {
@@ -39,14 +39,14 @@ impl Scan {
 
 /// Deletes those keys like `pattern` that `goes` names by database and name.
 pub(super) async fn delete(
-    control: &mut Control,
+    caller: &mut Caller,
     pattern: &str,
     goes: impl Fn(u32, &[u8]) -> bool,
 ) -> anyhow::Result<()> {
-    let mut scan = Scan::begin(control, pattern).await?;
-    while let Some((database, mut keys)) = scan.next(control).await? {
+    let mut scan = Scan::begin(caller, pattern).await?;
+    while let Some((database, mut keys)) = scan.next(caller).await? {
         keys.retain(|key| goes(database, key));
-        control.execute_all(database, &for_each(&keys, &["DEL"])).await?;
+        caller.execute_all(database, &for_each(&keys, &["DEL"])).await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Transactions on their way to the cluster: each is executed once, whatever breaks.
 
-use super::lanes::{Part, Transaction};
 use super::marks::StreamId;
+use super::queues::{Part, Transaction};
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, anyhow};

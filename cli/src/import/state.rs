@@ -1,8 +1,8 @@
 //! What an import keeps in the cluster that it fills: whose it is, how far it is, and what others want of it.
 
-use super::control::Control;
-use super::lanes::Place;
+use super::caller::Caller;
 use super::marks::{OWN, StreamId};
+use super::queues::Place;
 use super::source::Known;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
@@ -69,16 +69,16 @@ impl State {
     }
 
     /// Of all streams; none if there is no import.
-    pub(super) async fn read_all(control: &mut Control) -> anyhow::Result<Vec<Self>> {
+    pub(super) async fn read_all(caller: &mut Caller) -> anyhow::Result<Vec<Self>> {
         let mut states = Vec::new();
-        while let Some(state) = Self::read(control, StreamId(states.len())).await? {
+        while let Some(state) = Self::read(caller, StreamId(states.len())).await? {
             states.push(state);
         }
         Ok(states)
     }
 
-    async fn read(control: &mut Control, stream: StreamId) -> anyhow::Result<Option<Self>> {
-        let reply = control.call(0, &["HGETALL", &stream.state()]).await?;
+    async fn read(caller: &mut Caller, stream: StreamId) -> anyhow::Result<Option<Self>> {
+        let reply = caller.call(0, &["HGETALL", &stream.state()]).await?;
         let fields = reply.as_array().unwrap_or_default();
         let text = |at: usize| String::from_utf8_lossy(fields[at].as_bytes().unwrap_or_default());
         let fields: BTreeMap<String, String> = (0..fields.len() / 2)
@@ -127,37 +127,37 @@ impl State {
     }
 
     /// Writes it with a sign of life, unless another process has taken the import over.
-    pub(super) async fn renew(&mut self, control: &mut Control) -> anyhow::Result<()> {
-        let owner = control.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
+    pub(super) async fn renew(&mut self, caller: &mut Caller) -> anyhow::Result<()> {
+        let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
         ensure!(
             owner.as_bytes() == Some(self.owner.as_bytes()),
             "another process has taken the import over, or a client has flushed the cluster"
         );
-        self.heard_ms = control.time_ms().await?;
-        self.write(control).await
+        self.heard_ms = caller.time_ms().await?;
+        self.write(caller).await
     }
 
-    pub(super) async fn write(&self, control: &mut Control) -> anyhow::Result<()> {
+    pub(super) async fn write(&self, caller: &mut Caller) -> anyhow::Result<()> {
         let mut words = vec!["HSET".to_owned(), self.stream.state()];
         for (name, value) in self.fields() {
             words.extend([name.to_owned(), value]);
         }
-        control.call(0, &words).await.map(drop)
+        caller.call(0, &words).await.map(drop)
     }
 }
 
 /// Whether somebody wants the import to end (`holdfast import finish`).
-pub(super) async fn is_to_finish(control: &mut Control) -> anyhow::Result<bool> {
-    let reply = control.call(0, &["HGET", OWN, "finish"]).await?;
+pub(super) async fn is_to_finish(caller: &mut Caller) -> anyhow::Result<bool> {
+    let reply = caller.call(0, &["HGET", OWN, "finish"]).await?;
     Ok(reply.as_bytes().is_some())
 }
 
-pub(super) async fn want_finish(control: &mut Control) -> anyhow::Result<()> {
-    control.call(0, &["HSET", OWN, "finish", "1"]).await.map(drop)
+pub(super) async fn want_finish(caller: &mut Caller) -> anyhow::Result<()> {
+    caller.call(0, &["HSET", OWN, "finish", "1"]).await.map(drop)
 }
 
-pub(super) async fn forget_finish(control: &mut Control) -> anyhow::Result<()> {
-    control.call(0, &["HDEL", OWN, "finish"]).await.map(drop)
+pub(super) async fn forget_finish(caller: &mut Caller) -> anyhow::Result<()> {
+    caller.call(0, &["HDEL", OWN, "finish"]).await.map(drop)
 }
 
 #[cfg(test)]

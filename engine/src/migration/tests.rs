@@ -7,7 +7,7 @@ use holdfast_proto::ids::WorkerId;
 use holdfast_proto::migration::{SlotSet, stamp};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
-use holdfast_proto::snapshot_read::{Control, Step};
+use holdfast_proto::snapshot_read::{Step, Trailer};
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use prost::Message;
@@ -287,7 +287,7 @@ fn a_copy_ends_under_writes_that_outrun_it() {
 fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     let version = |shard: &mut Shard| {
         let (mut body, mut out) = (b"*2\r\n$4\r\nMGET\r\n$3\r\n{m}\r\n".to_vec(), Vec::new());
-        Control { reader: 0, hold_ms: 0, step: Step::Validate }.encode(&mut body);
+        Trailer { reader: 0, hold_ms: 0, step: Step::Validate }.encode(&mut body);
         shard.engine.read(shard.time_ms, 0, false, ReadOp::Snapshot, &body, &mut out);
         out
     };

@@ -9,7 +9,7 @@ use crate::messages::ToExecutor;
 use holdfast_consensus::Committed;
 use holdfast_platform::clock;
 use holdfast_proto::ids::WorkerId;
-use holdfast_proto::snapshot_read::{Control, Step};
+use holdfast_proto::snapshot_read::{Step, Trailer};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -23,14 +23,14 @@ pub(super) struct Holds {
 
 impl Holds {
     /// A step of a read was answered.
-    pub(super) fn note(&mut self, now: Instant, worker: WorkerId, control: Control) {
-        if control.step == Step::Validate {
-            self.ends.remove(&(worker, control.reader));
-        } else if control.hold_ms > 0 {
+    pub(super) fn note(&mut self, now: Instant, worker: WorkerId, trailer: Trailer) {
+        if trailer.step == Step::Validate {
+            self.ends.remove(&(worker, trailer.reader));
+        } else if trailer.hold_ms > 0 {
             // Readers that overlap do not add up their times: writes would starve.
             let since = self.deferred.as_ref().map_or(now, |(since, _)| *since);
-            let end = since + Duration::from_millis(control.hold_ms.into());
-            self.ends.insert((worker, control.reader), end);
+            let end = since + Duration::from_millis(trailer.hold_ms.into());
+            self.ends.insert((worker, trailer.reader), end);
         }
     }
 
@@ -91,12 +91,12 @@ mod tests {
     fn an_entry_waits_no_longer_than_one_hold_however_many_follow() {
         let (mut holds, start) = (Holds::default(), clock::instant());
         let at = |ms| start + Duration::from_millis(ms);
-        let control = |reader, step| Control { reader, hold_ms: 10, step };
-        holds.note(at(0), WorkerId(1), control(1, Step::Fetch));
+        let trailer = |reader, step| Trailer { reader, hold_ms: 10, step };
+        holds.note(at(0), WorkerId(1), trailer(1, Step::Fetch));
         holds.defer(at(2), Vec::new());
-        holds.note(at(9), WorkerId(1), control(2, Step::Fetch));
+        holds.note(at(9), WorkerId(1), trailer(2, Step::Fetch));
         assert_eq!(holds.deadline(), Some(at(12)));
-        holds.note(at(9), WorkerId(1), control(2, Step::Validate));
+        holds.note(at(9), WorkerId(1), trailer(2, Step::Validate));
         assert_eq!([9, 10].map(|ms| holds.is_over(at(ms))), [false, true]);
     }
 }

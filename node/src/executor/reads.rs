@@ -308,7 +308,7 @@ impl Executor {
                 if read.op == ReadOp::Snapshot
                     && let Some(question) = Question::decode(body)
                 {
-                    self.holds.note(clock::instant(), worker, question.control);
+                    self.holds.note(clock::instant(), worker, question.trailer);
                 }
                 if read.flags & flags::TRACK != 0 {
                     self.remember_reader(worker, body);

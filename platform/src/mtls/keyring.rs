@@ -1,7 +1,7 @@
 //! The credentials in use, their renewal, and the connections that rest on them.
 
 use super::credentials::{Credentials, Pem, role_of};
-use super::session::{Session, lock};
+use super::state::{TlsState, lock};
 use super::{Mode, MtlsConfig, Role, Stream};
 use anyhow::Context as _;
 use std::fmt::Display;
@@ -24,7 +24,7 @@ pub(super) struct Keyring {
 struct State {
     pem: Pem,
     credentials: Arc<Credentials>,
-    sessions: Vec<Weak<Session>>,
+    connections: Vec<Weak<TlsState>>,
     complained: Option<Instant>,
 }
 
@@ -34,7 +34,7 @@ impl Keyring {
         let credentials = Credentials::new(&pem, role);
         let credentials = credentials.with_context(|| config.cert_file.display().to_string())?;
         let credentials = Arc::new(credentials);
-        let state = State { pem, credentials, sessions: Vec::new(), complained: None };
+        let state = State { pem, credentials, connections: Vec::new(), complained: None };
         Ok(Self { config, role, state: Mutex::new(state) })
     }
 
@@ -77,11 +77,11 @@ impl Keyring {
         let mut state = lock(&self.state);
         state.pem = pem;
         let former = std::mem::replace(&mut state.credentials, Arc::clone(&credentials));
-        let sessions = state.sessions.clone();
+        let connections = state.connections.clone();
         drop(state);
         if credentials.retires_any_of(&former) {
-            let open = sessions.iter().filter_map(Weak::upgrade);
-            open.filter(|session| !credentials.trusts(session.chain())).for_each(|s| s.revoke());
+            let open = connections.iter().filter_map(Weak::upgrade);
+            open.filter(|tls| !credentials.trusts(tls.chain())).for_each(|s| s.revoke());
         }
         tracing::info!(file = %self.config.cert_file.display(), "internal certificates reloaded");
         Ok(())
@@ -94,16 +94,16 @@ impl Keyring {
         connection: rustls::Connection,
         used: &Credentials,
     ) -> io::Result<Stream> {
-        let session = Arc::new(Session::new(connection));
-        let role = session.chain().first().context("no certificate").and_then(role_of);
+        let tls = Arc::new(TlsState::new(connection));
+        let role = tls.chain().first().context("no certificate").and_then(role_of);
         let role = role.map_err(io::Error::other)?;
         let mut state = lock(&self.state);
         if state.credentials.retires_any_of(used) {
             return Err(io::Error::other("an authority was retired during the handshake"));
         }
-        state.sessions.retain(|session| session.strong_count() > 0);
-        state.sessions.push(Arc::downgrade(&session));
-        Ok(Stream::secure(tcp, session, role))
+        state.connections.retain(|tls| tls.strong_count() > 0);
+        state.connections.push(Arc::downgrade(&tls));
+        Ok(Stream::secure(tcp, tls, role))
     }
 
     /// Logs a refusal, and gives it back.

@@ -8,7 +8,7 @@ mod config;
 mod credentials;
 pub mod grpc;
 mod keyring;
-mod session;
+mod state;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -81,8 +81,8 @@ impl Mtls {
         let connector = TlsConnector::from(Arc::clone(&credentials.client));
         match timeout(HANDSHAKE_MAX, connector.connect(role.server_name(), tcp)).await? {
             Ok(tls) => {
-                let (tcp, session) = tls.into_inner();
-                keyring.enrol(tcp, session.into(), &credentials)
+                let (tcp, state) = tls.into_inner();
+                keyring.enrol(tcp, state.into(), &credentials)
             }
             Err(error) if is_about_certificates(&error) => Err(keyring.complain(addr, error)),
             Err(_) if !self.is_required() => Ok(dial(addr, dial_max).await?.into()),
@@ -114,8 +114,8 @@ impl Mtls {
         let acceptor = TlsAcceptor::from(Arc::clone(&credentials.server));
         match timeout(HANDSHAKE_MAX, acceptor.accept(tcp)).await? {
             Ok(tls) => {
-                let (tcp, session) = tls.into_inner();
-                keyring.enrol(tcp, session.into(), &credentials)
+                let (tcp, state) = tls.into_inner();
+                keyring.enrol(tcp, state.into(), &credentials)
             }
             Err(error) if is_about_certificates(&error) => Err(keyring.complain(addr, error)),
             Err(error) => Err(error),

@@ -4,7 +4,7 @@
 //! call. Here TLS takes as many system calls as plain TCP for up to [`CHUNK_BYTES`], and none of them under the
 //! lock that reader and writer share.
 
-use super::session::{CHUNK_BYTES, Session, lock};
+use super::state::{CHUNK_BYTES, TlsState, lock};
 use super::{Caller, Role};
 use bytes::{Buf as _, BytesMut};
 use std::io::{self, ErrorKind};
@@ -25,7 +25,7 @@ pub struct Stream {
 /// The receiving half of a [`Stream`].
 pub struct ReadHalf {
     tcp: OwnedReadHalf,
-    session: Option<Arc<Session>>,
+    tls: Option<Arc<TlsState>>,
     /// Received, and not decrypted yet.
     records: BytesMut,
 }
@@ -33,7 +33,7 @@ pub struct ReadHalf {
 /// The sending half of a [`Stream`]. Threads may take turns at it.
 pub struct WriteHalf {
     tcp: OwnedWriteHalf,
-    session: Option<Arc<Session>>,
+    tls: Option<Arc<TlsState>>,
     unsent: Mutex<Unsent>,
 }
 
@@ -50,14 +50,14 @@ impl Stream {
         Self::new(tcp, None, caller)
     }
 
-    pub(super) fn secure(tcp: TcpStream, session: Arc<Session>, peer: Role) -> Self {
-        Self::new(tcp, Some(session), Caller::Certified(peer))
+    pub(super) fn secure(tcp: TcpStream, tls: Arc<TlsState>, peer: Role) -> Self {
+        Self::new(tcp, Some(tls), Caller::Certified(peer))
     }
 
-    fn new(tcp: TcpStream, session: Option<Arc<Session>>, caller: Caller) -> Self {
+    fn new(tcp: TcpStream, tls: Option<Arc<TlsState>>, caller: Caller) -> Self {
         let (read, write) = tcp.into_split();
-        let read = ReadHalf { tcp: read, session: session.clone(), records: BytesMut::new() };
-        Self { read, write: WriteHalf { tcp: write, session, unsent: Mutex::default() }, caller }
+        let read = ReadHalf { tcp: read, tls: tls.clone(), records: BytesMut::new() };
+        Self { read, write: WriteHalf { tcp: write, tls, unsent: Mutex::default() }, caller }
     }
 
     /// Who is at the other end.
@@ -100,11 +100,11 @@ impl WriteHalf {
     /// The others must be the beginning of the next write, as with `SSL_write`: some may be encrypted already.
     /// In return nothing that was reported is left to flush.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(session) = &self.session else { return self.tcp.try_write(bytes) };
+        let Some(tls) = &self.tls else { return self.tcp.try_write(bytes) };
         let mut unsent = lock(&self.unsent);
         debug_assert!(unsent.plain_len <= bytes.len(), "what has not left is offered again");
         if unsent.plain_len == 0 {
-            unsent.plain_len = session.encrypt(bytes, &mut unsent.records)?;
+            unsent.plain_len = tls.encrypt(bytes, &mut unsent.records)?;
         }
         self.try_flush(&mut unsent.records)?;
         Ok(std::mem::take(&mut unsent.plain_len))
@@ -136,7 +136,7 @@ impl WriteHalf {
     }
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.session.is_some() {
+        while self.tls.is_some() {
             match self.try_flush(&mut lock(&self.unsent).records) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 done => return Poll::Ready(done),
@@ -153,9 +153,9 @@ impl AsyncRead for ReadHalf {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { tcp, session, records } = self.get_mut();
-        let Some(session) = session else { return Pin::new(tcp).poll_read(cx, out) };
-        while session.decrypt(records, out)?.is_pending() {
+        let Self { tcp, tls, records } = self.get_mut();
+        let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, out) };
+        while tls.decrypt(records, out)?.is_pending() {
             records.reserve(CHUNK_BYTES);
             // No `close_notify` is expected: every protocol above knows where its messages end.
             if ready!(pin!(tcp.read_buf(records)).poll(cx))? == 0 {
@@ -183,11 +183,11 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let write = &mut self.write;
-        let Some(session) = &write.session else {
+        let Some(tls) = &write.tls else {
             return Pin::new(&mut write.tcp).poll_write(cx, bytes);
         };
         ready!(write.poll_flush(cx))?;
-        Poll::Ready(session.encrypt(bytes, &mut lock(&write.unsent).records))
+        Poll::Ready(tls.encrypt(bytes, &mut lock(&write.unsent).records))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -35,8 +35,8 @@ use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
-    Census, LatencyMonitor, Locator, Monitors, PeerAsk, Proposal, PubSub, RefusalLog, Scatters,
-    Scripts, Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users,
+    Census, LatencyMonitor, Locator, Monitors, Proposal, PubSub, RefusalLog, Scatters, Scripts,
+    Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users, WorkersAsk,
 };
 use holdfast_platform::usage::Usage;
 use holdfast_proto::frame::push::Topic;
@@ -114,9 +114,9 @@ pub enum Action {
     OpenLink { link: LinkIndex },
     /// Drop the connection of a link; connect again if it has an address.
     CloseLink { link: LinkIndex },
-    /// Have the other workers of the process carry out a command ([`WorkerCore::answer_peer`]) and
-    /// bring back their answers ([`WorkerCore::peers_answered`]).
-    AskPeers { ask: usize, request: bytes::Bytes },
+    /// Have the other workers of the process carry out a command ([`WorkerCore::answer_worker`]) and
+    /// bring back their answers ([`WorkerCore::workers_answered`]).
+    AskWorkers { ask: usize, request: bytes::Bytes },
     /// Clients of this worker began or ceased to watch commands: the other workers are to know.
     Monitoring { on: bool },
     /// A line for the watching clients of other workers.
@@ -168,14 +168,14 @@ pub struct WorkerCore {
     passwords_generated: u64,
     latency_monitor: LatencyMonitor,
     slow: SlowRequests,
-    peer_asks: Slab<PeerAsk>,
+    workers_asks: Slab<WorkersAsk>,
     proposals: Slab<Proposal>,
     sleepers: Sleepers,
     random: u64,
 
     stats: Stats,
     /// Of the other workers, as of a moment ago.
-    peer_stats: Stats,
+    others_stats: Stats,
     /// Of the process, as the shell measured it last.
     usage: Usage,
     /// When the clients were looked through last.
@@ -224,12 +224,12 @@ impl WorkerCore {
             passwords_generated: 0,
             latency_monitor: LatencyMonitor::default(),
             slow: SlowRequests::default(),
-            peer_asks: Slab::new(),
+            workers_asks: Slab::new(),
             proposals: Slab::new(),
             sleepers: Sleepers::default(),
             random: config.seed | 1,
             stats: Stats::default(),
-            peer_stats: Stats::default(),
+            others_stats: Stats::default(),
             usage: Usage::default(),
             idle_check_us: 0,
             commands_at_check: 0,

@@ -1,7 +1,7 @@
 //! Units that must not run beside others: those over several slots or databases, and those over everything.
 
 use super::{Live, place};
-use crate::import::lanes::Place;
+use crate::import::queues::Place;
 use crate::import::route::Step;
 use crate::import::scratch::{self, Scratch};
 use crate::import::stream::{Command, Unit};
@@ -13,7 +13,7 @@ use holdfast_proto::resp::reply::{Value, decode};
 use std::collections::BTreeSet;
 
 impl Live {
-    /// To be called when the lanes are empty.
+    /// To be called when the queues are empty.
     pub(super) async fn execute_alone(&mut self, unit: Unit) -> anyhow::Result<()> {
         // If this is cut off, it is the first thing to be done again.
         self.save().await?;
@@ -28,7 +28,7 @@ impl Live {
             if count > 1 {
                 // A flush takes marks and journal of the parts before it: whoever finds this half done needs a snapshot.
                 self.state.history.clear();
-                self.state.write(&mut self.control).await?;
+                self.state.write(&mut self.caller).await?;
             }
             // Marks must tell the parts apart. Each command has more than a byte, so this lies within the unit.
             let part_end = Place { offset: end.offset - (count - at) as u64, ..end };
@@ -47,7 +47,7 @@ impl Live {
         commands: Vec<(u32, Command)>,
     ) -> anyhow::Result<()> {
         if commands.is_empty() {
-            self.lanes.add(end, Vec::new());
+            self.queues.add(end, Vec::new());
             return Ok(());
         }
         let name = format!("{}.0", end.offset);
@@ -63,7 +63,7 @@ impl Live {
             (self.plan.placement.slot_of(database as u16, &command[1]), database, command)
         };
         let parts = effects.into_iter().map(slot).collect();
-        self.lanes.add(end, parts);
+        self.queues.add(end, parts);
         self.drain().await
     }
 
@@ -92,7 +92,7 @@ impl Live {
         let mut before = Vec::with_capacity(keys.len());
         for (database, key) in &keys {
             let words: [[&[u8]; 2]; 2] = [[b"DUMP", key], [b"PEXPIRETIME", key]];
-            let answers = self.control.call_all(*database, &words).await?;
+            let answers = self.caller.call_all(*database, &words).await?;
             before.push(match answers.as_slice() {
                 [Value::Bulk(payload), expires] => {
                     Some((payload.clone(), expires.as_integer().unwrap_or(-1)))
@@ -110,8 +110,7 @@ impl Live {
         if !self.resumed {
             return Ok(None);
         }
-        let Value::Bulk(text) =
-            self.control.call(0, &["GET", &self.state.stream.journal()]).await?
+        let Value::Bulk(text) = self.caller.call(0, &["GET", &self.state.stream.journal()]).await?
         else {
             return Ok(None);
         };
@@ -151,7 +150,7 @@ impl Live {
         }
         let journal = self.state.stream.journal();
         let words: [&[u8]; 3] = [b"SET", journal.as_bytes(), &text];
-        self.control.call(0, &words).await.map(drop)
+        self.caller.call(0, &words).await.map(drop)
     }
 
     /// A command without keys. All of them may be executed twice.
@@ -176,11 +175,11 @@ impl Live {
             }
             // Perhaps it is gone already.
             b"DELETE" => {
-                self.control.call_all(database, &[command]).await?;
+                self.caller.call_all(database, &[command]).await?;
                 return Ok(());
             }
             _ => {}
         }
-        self.control.call(database, &command).await.map(drop)
+        self.caller.call(database, &command).await.map(drop)
     }
 }

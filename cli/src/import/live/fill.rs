@@ -1,10 +1,10 @@
 //! A snapshot in place of everything that came from its server before.
 
 use super::{Live, SAVE_EVERY};
-use crate::import::control::Control;
+use crate::import::caller::Caller;
 use crate::import::expiry::LATER_MS;
-use crate::import::lanes::{Lanes, Place};
 use crate::import::marks::is_own;
+use crate::import::queues::{Place, Queues};
 use crate::import::state::Phase;
 use crate::import::stream::StreamReader;
 use crate::import::{file, scan};
@@ -16,26 +16,26 @@ impl Live {
     pub(super) async fn fill(&mut self, snapshot: &Path, place: Place) -> anyhow::Result<()> {
         self.bar.suspend(|| eprintln!("holdfast: loading the snapshot of {}", self.state.source));
         (self.state.phase, self.state.place) = (Phase::Filling, place);
-        self.state.write(&mut self.control).await?;
+        self.state.write(&mut self.caller).await?;
         let files = [snapshot.to_owned()];
         let (options, target) = (self.plan.options.clone(), Arc::clone(&self.plan.target));
         let found = self.showing_life(file::check(&files, &options)).await?;
         self.flush(None).await?;
         self.showing_life(file::load(&files, &target, LATER_MS)).await?;
         self.stream = StreamReader::new(place.offset, place.database);
-        self.lanes = Lanes::new(place);
+        self.queues = Queues::new(place);
         (self.resumed, self.level) = (false, Instant::now());
         (self.state.phase, self.state.note) = (Phase::Following, found.describe());
-        self.state.write(&mut self.control).await
+        self.state.write(&mut self.caller).await
     }
 
     /// Removes this stream's keys, marks included, from one database or from all.
     pub(super) async fn flush(&mut self, only: Option<u32>) -> anyhow::Result<()> {
         if self.plan.source.slots.is_empty() {
             let command = if only.is_some() { "FLUSHDB" } else { "FLUSHALL" };
-            self.control.call(only.unwrap_or(0), &[command]).await?;
+            self.caller.call(only.unwrap_or(0), &[command]).await?;
             // It may have taken the state too.
-            return self.state.write(&mut self.control).await;
+            return self.state.write(&mut self.caller).await;
         }
         let (source, stream) = (self.plan.source.clone(), self.state.stream);
         let (mark, journal) = (format!("{}:{{", stream.state()), stream.journal());
@@ -46,8 +46,8 @@ impl Live {
             };
             is_of_stream && only.is_none_or(|only| only == database)
         };
-        let mut control = Control::new(Arc::clone(&self.plan.target));
-        self.showing_life(scan::delete(&mut control, "*", goes)).await
+        let mut caller = Caller::new(Arc::clone(&self.plan.target));
+        self.showing_life(scan::delete(&mut caller, "*", goes)).await
     }
 
     /// Does long work without seeming dead to another process that would take over.
@@ -59,7 +59,7 @@ impl Live {
         loop {
             match tokio::time::timeout(SAVE_EVERY, &mut work).await {
                 Ok(done) => return done,
-                Err(_) => self.state.renew(&mut self.control).await?,
+                Err(_) => self.state.renew(&mut self.caller).await?,
             }
         }
     }

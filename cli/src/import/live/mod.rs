@@ -1,17 +1,17 @@
 //! Follows a running server as its replica until somebody says that it is enough.
 //!
 //! The source's stream goes through four hands: [`super::source`] receives it, [`StreamReader`] cuts it into units,
-//! [`Lanes`] orders them by slot, and [`Sender`]s have them executed, each once. What must not run beside others
-//! (commands over several slots, or over everything) waits until the lanes are empty.
+//! [`Queues`] orders them by slot, and [`Sender`]s have them executed, each once. What must not run beside others
+//! (commands over several slots, or over everything) waits until the queues are empty.
 
 mod alone;
 mod fill;
 
-use super::control::Control;
+use super::caller::Caller;
 use super::file::Options;
-use super::lanes::{Lanes, Place};
 use super::marks;
 use super::primaries::{SLOTS_MOVE, Source};
+use super::queues::{Place, Queues};
 use super::route::{self, Refused, Step, route};
 use super::sender::Sender;
 use super::source::{Link, News, Shared};
@@ -34,7 +34,7 @@ use tokio::task::{JoinHandle, JoinSet};
 const SENDERS: usize = 4;
 /// Transactions that one of them sends before it reads the answers.
 const GROUP: usize = 64;
-/// Commands kept in memory for the lanes; the rest stays in the spool.
+/// Commands kept in memory for the queues; the rest stays in the spool.
 const AHEAD_BYTES: usize = 64 * 1024 * 1024;
 /// How often the cluster is told how far the import is.
 pub(super) const SAVE_EVERY: Duration = Duration::from_millis(500);
@@ -53,19 +53,19 @@ pub(super) struct Plan {
 /// The import of one primary's stream.
 pub(super) struct Live {
     pub(super) plan: Plan,
-    pub(super) control: Control,
+    pub(super) caller: Caller,
     pub(super) state: State,
     shared: Arc<Shared>,
     news: mpsc::Receiver<News>,
     link: JoinHandle<()>,
     stream: StreamReader,
     epoch: u64,
-    lanes: Lanes,
+    queues: Queues,
     idle: Vec<Sender>,
     busy: JoinSet<anyhow::Result<(Sender, Vec<Slot>)>>,
     /// It was begun by an earlier process: the journal may have the first unit.
     resumed: bool,
-    /// Waits until the lanes are empty.
+    /// Waits until the queues are empty.
     alone: Option<Unit>,
     saved: Instant,
     /// When nothing was missing last.
@@ -76,7 +76,7 @@ pub(super) struct Live {
 impl Live {
     /// Goes on from `state`.
     pub(super) async fn begin(plan: Plan, state: State, bar: ProgressBar) -> anyhow::Result<Self> {
-        let mut control = Control::new(Arc::clone(&plan.target));
+        let mut caller = Caller::new(Arc::clone(&plan.target));
         std::fs::create_dir_all(&plan.folder).with_context(|| plan.folder.display().to_string())?;
         let mut spool =
             Spool::create(&plan.folder.join("spool")).context("keep what the source sends")?;
@@ -85,7 +85,7 @@ impl Live {
         let known = state.known();
         let resumed = known.is_some();
         let executed = if resumed {
-            marks::read(&mut control, state.stream).await?
+            marks::read(&mut caller, state.stream).await?
         } else {
             marks::Marks::new()
         };
@@ -103,13 +103,13 @@ impl Live {
             .map(|number| Sender::new(Arc::clone(&plan.target), number, state.stream))
             .collect();
         Ok(Self {
-            control,
+            caller,
             shared,
             news,
             link: tokio::spawn(link.run()),
             stream: StreamReader::new(state.place.offset, state.place.database),
             epoch,
-            lanes: Lanes::resumed(state.place, executed),
+            queues: Queues::resumed(state.place, executed),
             idle,
             busy: JoinSet::new(),
             resumed,
@@ -129,7 +129,7 @@ impl Live {
             if self.saved.elapsed() >= SAVE_EVERY {
                 self.save().await?;
                 if self.state.phase == Phase::Following
-                    && state::is_to_finish(&mut self.control).await?
+                    && state::is_to_finish(&mut self.caller).await?
                 {
                     return Ok(());
                 }
@@ -139,24 +139,24 @@ impl Live {
 
     /// Whether everything up to this place of the source's stream is done.
     pub(super) fn has_reached(&self, history: &str, offset: u64) -> bool {
-        self.state.history == history && self.lanes.place().offset >= offset
+        self.state.history == history && self.queues.place().offset >= offset
     }
 
-    /// Feeds the lanes, and waits for whatever comes first.
+    /// Feeds the queues, and waits for whatever comes first.
     pub(super) async fn step(&mut self) -> anyhow::Result<()> {
-        let before = self.lanes.place();
+        let before = self.queues.place();
         self.feed()?;
         self.dispatch();
-        if self.lanes.place() != before {
+        if self.queues.place() != before {
             // By units without commands: the caller may wait for just these.
             return Ok(());
         }
-        if self.lanes.is_idle()
+        if self.queues.is_idle()
             && let Some(unit) = self.alone.take()
         {
             return self.execute_alone(unit).await;
         }
-        let can_feed = self.alone.is_none() && self.lanes.bytes() < AHEAD_BYTES;
+        let can_feed = self.alone.is_none() && self.queues.bytes() < AHEAD_BYTES;
         let shared = Arc::clone(&self.shared);
         tokio::select! {
             Some(done) = self.busy.join_next() => self.take_done(done?)?,
@@ -168,7 +168,7 @@ impl Live {
     }
 
     fn feed(&mut self) -> anyhow::Result<()> {
-        while self.alone.is_none() && self.lanes.bytes() < AHEAD_BYTES {
+        while self.alone.is_none() && self.queues.bytes() < AHEAD_BYTES {
             match self.stream.next_unit().map_err(anyhow::Error::msg)? {
                 Some(unit) => self.take_unit(unit)?,
                 None => {
@@ -199,7 +199,7 @@ impl Live {
                 }
             }
         }
-        self.lanes.add(place(&unit), parts);
+        self.queues.add(place(&unit), parts);
         Ok(())
     }
 
@@ -225,7 +225,7 @@ impl Live {
     fn dispatch(&mut self) {
         while let Some(sender) = self.idle.pop() {
             let group: Vec<_> =
-                std::iter::from_fn(|| self.lanes.next_transaction()).take(GROUP).collect();
+                std::iter::from_fn(|| self.queues.next_transaction()).take(GROUP).collect();
             if group.is_empty() {
                 return self.idle.push(sender);
             }
@@ -236,7 +236,7 @@ impl Live {
     fn take_done(&mut self, done: anyhow::Result<(Sender, Vec<Slot>)>) -> anyhow::Result<()> {
         let (sender, slots) = done?;
         self.idle.push(sender);
-        slots.into_iter().for_each(|slot| self.lanes.done(slot));
+        slots.into_iter().for_each(|slot| self.queues.done(slot));
         Ok(())
     }
 
@@ -279,7 +279,7 @@ impl Live {
     /// Tells the cluster and the source how far everything is done.
     pub(super) async fn save(&mut self) -> anyhow::Result<()> {
         self.saved = Instant::now();
-        self.state.place = self.lanes.place();
+        self.state.place = self.queues.place();
         self.shared.done.store(self.state.place.offset, Ordering::Relaxed);
         let received = self.shared.received.load(Ordering::Relaxed);
         self.state.behind_bytes = received.saturating_sub(self.state.place.offset);
@@ -297,7 +297,7 @@ impl Live {
             self.state.source
         ));
         self.bar.tick();
-        self.state.renew(&mut self.control).await
+        self.state.renew(&mut self.caller).await
     }
 }
 

@@ -10,7 +10,7 @@ mod local;
 mod locator;
 mod monitor;
 mod moves;
-mod peers;
+mod other_workers;
 mod profile;
 mod proposals;
 mod pubsub;
@@ -29,7 +29,7 @@ pub(crate) use census::Census;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
-pub(crate) use peers::PeerAsk;
+pub(crate) use other_workers::WorkersAsk;
 pub(crate) use profile::refused;
 pub use proposals::{Change, ChangeError};
 pub(crate) use proposals::{ChangePlace, Proposal};
@@ -281,9 +281,9 @@ impl WorkerCore {
             return self.clients.mark(index);
         }
         if (self.config.worker_count > 1 || self.topology.proxies.len() > 1)
-            && let Some(how) = peers::merge_of(request)
+            && let Some(how) = other_workers::merge_of(request)
         {
-            self.ask_peers(index, request, run, how);
+            self.ask_workers(index, request, run, how);
             return self.clients.mark(index);
         }
         let before = self.subscription_changes();

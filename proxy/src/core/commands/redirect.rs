@@ -4,7 +4,7 @@
 //! process reach each other through channels that lose nothing. Clients of other proxies are out of
 //! reach: an invalidation that was lost between proxies would leave a client with an old copy.
 
-use super::peers::{Merge, PeerAsk};
+use super::other_workers::{Merge, WorkersAsk};
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
 use crate::core::{Action, CLIENT_COUNT_BITS, CLIENT_COUNT_MASK, Now, WorkerCore};
@@ -56,8 +56,8 @@ impl WorkerCore {
         client.stall = Stall::Reply(reply);
         let (generation, resp3, source) = (client.generation, client.resp3, client.id);
         let own = request.raw.clone();
-        let ask = PeerAsk { client: index, generation, reply, resp3, how: Merge::Own, own };
-        let ask = self.peer_asks.insert(ask);
+        let ask = WorkersAsk { client: index, generation, reply, resp3, how: Merge::Own, own };
+        let ask = self.workers_asks.insert(ask);
         self.actions.push(Action::Redirect(Redirected::Ask { ask, source, target }));
         true
     }
@@ -94,7 +94,7 @@ impl WorkerCore {
 
     /// The other worker has said whether the client is there.
     fn finish_tracking(&mut self, ask: usize, exists: bool) {
-        let Some(ask) = self.peer_asks.try_remove(ask) else { return };
+        let Some(ask) = self.workers_asks.try_remove(ask) else { return };
         if self.clients.of_generation(ask.client, ask.generation).is_none() {
             return;
         }

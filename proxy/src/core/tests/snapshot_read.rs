@@ -2,7 +2,7 @@
 
 use super::moves::{commit, refuse_all};
 use super::*;
-use holdfast_proto::snapshot_read::{Control, Question, Step, Version};
+use holdfast_proto::snapshot_read::{Question, Step, Trailer, Version};
 
 fn two_shards() -> (World, ClientKey, [String; 2]) {
     let mut world = World::with(v1::Topology { level: 2, ..topology(2, "") });
@@ -11,17 +11,17 @@ fn two_shards() -> (World, ClientKey, [String; 2]) {
 }
 
 /// Answers the one question that a node has got.
-fn answer(world: &mut World, link: usize, changes: u64, content: &str) -> Control {
+fn answer(world: &mut World, link: usize, changes: u64, content: &str) -> Trailer {
     let Received::Read(read) = world.received_one(link) else { panic!("a write") };
     let mut payload = Vec::new();
     Version { changes, ..Version::default() }.encode(&mut payload);
     payload.extend(content.bytes());
     world.answer(link, read.tag, AnswerStatus::Reply, &payload);
-    Question::decode(&read.body).unwrap().control
+    Question::decode(&read.body).unwrap().trailer
 }
 
 /// Only the second shard changes.
-fn round(world: &mut World, changes: u64, content: &str) -> Control {
+fn round(world: &mut World, changes: u64, content: &str) -> Trailer {
     answer(world, 0, 0, content);
     answer(world, 1, changes, content)
 }
@@ -44,9 +44,9 @@ fn conflicts_lead_to_holds_and_at_last_to_an_error() {
     let (mut world, client, [a, b]) = two_shards();
     world.send(client, &format!("EXISTS {a} {b}"));
     let holds = [(); 32].map(|()| {
-        let control = round(&mut world, 1, ":1\r\n");
+        let trailer = round(&mut world, 1, ":1\r\n");
         round(&mut world, 2, "");
-        control.hold_ms
+        trailer.hold_ms
     });
     assert_eq!((&holds[..4], holds[31]), (&[0, 0, 2, 4][..], 128));
     assert!(world.told(client).starts_with("-TRYAGAIN"));

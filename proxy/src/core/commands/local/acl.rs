@@ -226,10 +226,10 @@ fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
     const COUNT_DEFAULT: usize = 10;
     let mut count = COUNT_DEFAULT;
     let known = core.clients.get(index).map(|client| client.resp3);
-    // Another worker's client says so at the end (`peers::in_resp3`).
-    let peer =
-        known.is_none() && request.arg(request.len() - 1) == crate::core::commands::peers::RESP3;
-    let given = request.len() - usize::from(peer);
+    // Another worker's client says so at the end (`other_workers::in_resp3`).
+    let other = known.is_none()
+        && request.arg(request.len() - 1) == crate::core::commands::other_workers::RESP3;
+    let given = request.len() - usize::from(other);
     if given > 3 {
         return unknown_subcommand("acl", request, out);
     }
@@ -243,7 +243,7 @@ fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
             None => return encode::error(out, respond::NOT_AN_INTEGER),
         }
     }
-    let resp3 = known.unwrap_or(peer);
+    let resp3 = known.unwrap_or(other);
     let entries = &core.refusals.entries;
     encode::array(out, entries.len().min(count));
     for entry in entries.iter().take(count) {

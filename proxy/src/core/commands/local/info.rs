@@ -88,7 +88,7 @@ impl WorkerCore {
     fn info(&mut self, request: &RawRequest, shards: &ShardNumbers) -> String {
         let wanted = Wanted::read(request);
         let mut stats = self.stats().clone();
-        stats.merge(&self.peer_stats);
+        stats.merge(&self.others_stats);
         let stats = &stats;
         let mut text = String::new();
         let mut section = |name: &str, by_default: bool, body: String| {

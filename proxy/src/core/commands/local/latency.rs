@@ -126,7 +126,7 @@ pub(super) fn latency(
         b"doctor" => encode::verbatim(out, b"txt", doctor(core).as_bytes(), resp3),
         b"histogram" => {
             let mut stats = core.stats().clone();
-            stats.merge(&core.peer_stats);
+            stats.merge(&core.others_stats);
             histogram(&stats, request, resp3, out);
         }
         b"help" => help(out, HELP),

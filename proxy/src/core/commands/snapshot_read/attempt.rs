@@ -9,7 +9,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
-use holdfast_proto::snapshot_read::{Control, Step, TOO_LARGE, VALUES_BYTES_MAX, Version};
+use holdfast_proto::snapshot_read::{Step, TOO_LARGE, Trailer, VALUES_BYTES_MAX, Version};
 use std::collections::BTreeMap;
 
 pub(super) struct Attempt {
@@ -79,10 +79,10 @@ impl Attempt {
     }
 
     /// Begins a round: the bodies of its reads, by part.
-    pub(super) fn ask(&mut self, request: &RawRequest, control: Control) -> Vec<(Slot, Bytes)> {
-        if control.step == Step::Evaluate {
+    pub(super) fn ask(&mut self, request: &RawRequest, trailer: Trailer) -> Vec<(Slot, Bytes)> {
+        if trailer.step == Step::Evaluate {
             let mut body = BytesMut::from(&request.raw[..]);
-            Control { hold_ms: 0, ..control }.encode(&mut body);
+            Trailer { hold_ms: 0, ..trailer }.encode(&mut body);
             for part in &mut self.parts {
                 body.extend_from_slice(&std::mem::take(&mut part.content));
             }
@@ -98,7 +98,7 @@ impl Attempt {
             for &position in [0].iter().chain(&part.positions) {
                 encode::bulk(&mut body, request.arg(position as usize));
             }
-            control.encode(&mut body);
+            trailer.encode(&mut body);
             (part.slot, body.freeze())
         };
         self.parts.iter().map(question).collect()

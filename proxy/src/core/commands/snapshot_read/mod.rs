@@ -15,7 +15,7 @@ use crate::core::{WorkerCore, respond};
 use attempt::{Attempt, Next};
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::resp::RawRequest;
-use holdfast_proto::snapshot_read::{self, Control, Step};
+use holdfast_proto::snapshot_read::{self, Step, Trailer};
 
 /// The longest hold, by the number of conflicts so far; the last one repeats. A hold mostly ends after a round trip.
 const HOLDS_MS: [u8; 9] = [0, 0, 2, 4, 8, 16, 32, 64, 128];
@@ -128,9 +128,9 @@ impl WorkerCore {
             return;
         }
         let index = index as u32;
-        let control = Control { reader: index, hold_ms: read.hold_ms(), step: read.attempt.step };
+        let trailer = Trailer { reader: index, hold_ms: read.hold_ms(), step: read.attempt.step };
         let client = asker.and_then(|asker| self.clients.get(asker.client));
-        for (part, (slot, body)) in (0..).zip(read.attempt.ask(&read.request, control)) {
+        for (part, (slot, body)) in (0..).zip(read.attempt.ask(&read.request, trailer)) {
             let shard = self.upstream.map().shard_of(slot).expect("every slot has its shard");
             self.upstream.submit(Draft {
                 owner: asker.map_or(Owner::Nobody, |asker| Owner::Snapshot { index, part, asker }),

@@ -32,16 +32,16 @@ pub(super) struct Part {
 }
 
 #[derive(Default)]
-struct Lane {
+struct Queue {
     parts: VecDeque<(u32, Part)>,
     /// How many units the transaction under way has; 0: none is.
     busy: usize,
 }
 
 /// Everything that was taken from the stream and is not done yet.
-pub(super) struct Lanes {
-    lanes: Vec<Lane>,
-    /// Lanes with something to send, in the order in which that came.
+pub(super) struct Queues {
+    queues: Vec<Queue>,
+    /// Queues with something to send, in the order in which that came.
     ready: VecDeque<Slot>,
     /// Units that are not done: where each ends, where it began with which database, and its parts left.
     open: BTreeMap<u64, (Place, usize)>,
@@ -59,12 +59,12 @@ pub(super) struct Place {
     pub(super) database: u32,
 }
 
-impl Lanes {
+impl Queues {
     /// For what follows after `from`.
     pub(super) fn new(from: Place) -> Self {
-        let lanes = (0..SLOT_COUNT).map(|_| Lane::default()).collect();
+        let queues = (0..SLOT_COUNT).map(|_| Queue::default()).collect();
         let (ready, open) = (VecDeque::new(), BTreeMap::new());
-        Self { lanes, ready, open, taken: from, executed: Marks::new(), bytes: 0 }
+        Self { queues, ready, open, taken: from, executed: Marks::new(), bytes: 0 }
     }
 
     /// The same where an earlier process has left these marks.
@@ -87,21 +87,21 @@ impl Lanes {
             self.open.insert(end.offset, (begin, parts.len()));
         }
         for ((slot, database), commands) in parts {
-            let lane = &mut self.lanes[slot.index()];
-            if lane.parts.is_empty() && lane.busy == 0 {
+            let queue = &mut self.queues[slot.index()];
+            if queue.parts.is_empty() && queue.busy == 0 {
                 self.ready.push_back(slot);
             }
-            lane.parts.push_back((database, Part { commands, end: end.offset }));
+            queue.parts.push_back((database, Part { commands, end: end.offset }));
         }
     }
 
     /// The next transaction that may be sent.
     pub(super) fn next_transaction(&mut self) -> Option<Transaction> {
         let slot = self.ready.pop_front()?;
-        let lane = &mut self.lanes[slot.index()];
-        let database = lane.parts.front()?.0;
+        let queue = &mut self.queues[slot.index()];
+        let database = queue.parts.front()?.0;
         let (mut parts, mut commands, mut bytes) = (Vec::new(), 0, 0);
-        for (of, part) in &lane.parts {
+        for (of, part) in &queue.parts {
             if *of != database || commands >= COMMANDS_MAX || bytes >= BYTES_MAX {
                 break;
             }
@@ -109,14 +109,14 @@ impl Lanes {
             commands += part.commands.len();
             parts.push(part.clone());
         }
-        lane.busy = parts.len();
+        queue.busy = parts.len();
         Some(Transaction { slot, database, parts })
     }
 
     /// The transaction under way in a slot is done.
     pub(super) fn done(&mut self, slot: Slot) {
-        let lane = &mut self.lanes[slot.index()];
-        for (_, part) in lane.parts.drain(..std::mem::take(&mut lane.busy)) {
+        let queue = &mut self.queues[slot.index()];
+        for (_, part) in queue.parts.drain(..std::mem::take(&mut queue.busy)) {
             self.bytes -= part.bytes();
             if let Some((_, left)) = self.open.get_mut(&part.end) {
                 *left -= 1;
@@ -125,7 +125,7 @@ impl Lanes {
                 }
             }
         }
-        if !lane.parts.is_empty() {
+        if !queue.parts.is_empty() {
             self.ready.push_back(slot);
         }
     }
@@ -173,41 +173,41 @@ mod tests {
     #[test]
     fn a_slot_has_one_transaction_at_a_time_and_others_do_not_wait() {
         let place = |offset| Place { offset, database: 0 };
-        let mut lanes = Lanes::new(place(10));
-        lanes.add(place(20), vec![(slot(1), 0, command("INCR a"))]);
-        lanes
+        let mut queues = Queues::new(place(10));
+        queues.add(place(20), vec![(slot(1), 0, command("INCR a"))]);
+        queues
             .add(place(30), vec![(slot(1), 0, command("INCR a")), (slot(2), 0, command("INCR b"))]);
-        lanes.add(place(40), vec![]);
-        let first = lanes.next_transaction().unwrap();
+        queues.add(place(40), vec![]);
+        let first = queues.next_transaction().unwrap();
         assert_eq!((first.slot, ends(&first)), (slot(1), vec![20, 30]));
-        lanes.add(place(50), vec![(slot(1), 0, command("INCR a"))]);
-        let second = lanes.next_transaction().unwrap();
+        queues.add(place(50), vec![(slot(1), 0, command("INCR a"))]);
+        let second = queues.next_transaction().unwrap();
         assert_eq!((second.slot, ends(&second)), (slot(2), vec![30]));
-        assert_eq!(lanes.next_transaction(), None);
-        lanes.done(slot(2));
-        assert_eq!(lanes.place(), place(10));
-        lanes.done(slot(1));
-        assert_eq!(lanes.place(), place(40));
-        assert_eq!(ends(&lanes.next_transaction().unwrap()), [50]);
-        lanes.done(slot(1));
-        assert!(lanes.is_idle() && lanes.bytes() == 0);
-        assert_eq!(lanes.place(), place(50));
+        assert_eq!(queues.next_transaction(), None);
+        queues.done(slot(2));
+        assert_eq!(queues.place(), place(10));
+        queues.done(slot(1));
+        assert_eq!(queues.place(), place(40));
+        assert_eq!(ends(&queues.next_transaction().unwrap()), [50]);
+        queues.done(slot(1));
+        assert!(queues.is_idle() && queues.bytes() == 0);
+        assert_eq!(queues.place(), place(50));
     }
 
     #[test]
     fn a_restart_skips_all_that_a_slot_has_executed() {
         let place = |offset| Place { offset, database: 0 };
-        let mut lanes = Lanes::resumed(place(0), [((slot(1), 0), 6), ((slot(1), 3), 5)].into());
+        let mut queues = Queues::resumed(place(0), [((slot(1), 0), 6), ((slot(1), 3), 5)].into());
         // Databases take turns, so each unit is a transaction of its own.
         for (end, database) in (1..=8).zip([3, 0].into_iter().cycle()) {
-            lanes.add(place(end), vec![(slot(1), database, command("INCR a"))]);
+            queues.add(place(end), vec![(slot(1), database, command("INCR a"))]);
         }
         let mut sent = Vec::new();
-        while let Some(transaction) = lanes.next_transaction() {
+        while let Some(transaction) = queues.next_transaction() {
             sent.extend(ends(&transaction));
-            lanes.done(slot(1));
+            queues.done(slot(1));
         }
-        assert_eq!((sent, lanes.place()), (vec![7, 8], place(8)));
+        assert_eq!((sent, queues.place()), (vec![7, 8], place(8)));
     }
 
     proptest! {
@@ -218,12 +218,12 @@ mod tests {
             units in prop::collection::vec(prop::collection::vec((0u16..4, 0u32..2), 0..4), 1..60),
             choices in prop::collection::vec(any::<u8>(), 600),
         ) {
-            let mut lanes = Lanes::new(Place::default());
+            let mut queues = Queues::new(Place::default());
             let mut choices = choices.into_iter().cycle();
             let (mut left, mut under_way) = (units.iter().enumerate(), Vec::<Transaction>::new());
             let mut done: Vec<Vec<String>> = vec![Vec::new(); 4];
             let mut waiting = true;
-            while waiting || !under_way.is_empty() || !lanes.is_idle() {
+            while waiting || !under_way.is_empty() || !queues.is_idle() {
                 match choices.next().unwrap() % 3 {
                     0 => match left.next() {
                         None => waiting = false,
@@ -232,10 +232,10 @@ mod tests {
                             let one = |(part, (number, db)): (usize, &(u16, u32))| {
                                 (slot(*number), *db, command(&format!("{at}.{part}.{db}")))
                             };
-                            lanes.add(place, unit.iter().enumerate().map(one).collect());
+                            queues.add(place, unit.iter().enumerate().map(one).collect());
                         }
                     },
-                    1 => under_way.extend(lanes.next_transaction()),
+                    1 => under_way.extend(queues.next_transaction()),
                     _ if under_way.is_empty() => {}
                     _ => {
                         let at = choices.next().unwrap() as usize % under_way.len();
@@ -243,10 +243,10 @@ mod tests {
                         let commands = transaction.parts.iter().flat_map(|part| &part.commands);
                         let names = commands.map(|words| String::from_utf8(words[0].to_vec()).unwrap());
                         done[transaction.slot.index()].extend(names);
-                        lanes.done(transaction.slot);
+                        queues.done(transaction.slot);
                     }
                 }
-                let place = lanes.place().offset as usize;
+                let place = queues.place().offset as usize;
                 for (at, unit) in units.iter().enumerate().take(place) {
                     for (part, (number, db)) in unit.iter().enumerate() {
                         let name = format!("{at}.{part}.{db}");
@@ -254,7 +254,7 @@ mod tests {
                     }
                 }
             }
-            prop_assert_eq!(lanes.place().offset as usize, units.len());
+            prop_assert_eq!(queues.place().offset as usize, units.len());
             for number in 0..4 {
                 // Within a unit the databases of a slot may trade places: they share no key.
                 let expected = units.iter().enumerate().flat_map(|(at, unit)| {

@@ -14,13 +14,13 @@ const OUTAGE_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection that is made again when it breaks.
-pub(super) struct Control {
+pub(super) struct Caller {
     target: Arc<Target>,
     number: usize,
     connection: Option<(Connection, u32)>,
 }
 
-impl Control {
+impl Caller {
     pub(super) fn new(target: Arc<Target>) -> Self {
         Self { target, number: 0, connection: None }
     }

@@ -10,7 +10,7 @@ use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{Args, RawRequest, encode};
 
 /// A command that waits for the other workers.
-pub(crate) struct PeerAsk {
+pub(crate) struct WorkersAsk {
     pub(crate) client: ClientIndex,
     pub(crate) generation: u32,
     pub(crate) reply: u32,
@@ -61,7 +61,7 @@ pub(crate) fn merge_of(request: &RawRequest) -> Option<Merge> {
 
 impl WorkerCore {
     /// Runs the command here and asks the other workers; the client waits for all.
-    pub(crate) fn ask_peers(
+    pub(crate) fn ask_workers(
         &mut self,
         index: ClientIndex,
         request: &RawRequest,
@@ -74,7 +74,7 @@ impl WorkerCore {
         if own.first() == Some(&b'-') && how != Merge::Sum {
             return client.reply_now(|out| out.extend_from_slice(&own));
         }
-        let ask = PeerAsk {
+        let ask = WorkersAsk {
             client: index,
             generation: client.generation,
             reply: client.expect_reply(),
@@ -83,13 +83,13 @@ impl WorkerCore {
             own: own.freeze(),
         };
         let resp3 = ask.resp3 && how == Merge::Concat;
-        let ask = self.peer_asks.insert(ask);
+        let ask = self.workers_asks.insert(ask);
         let request = if resp3 { in_resp3(request) } else { request.raw.clone() };
-        self.actions.push(Action::AskPeers { ask, request });
+        self.actions.push(Action::AskWorkers { ask, request });
     }
 
-    /// Another worker's client sent a command that [`Action::AskPeers`] passed on.
-    pub fn answer_peer(&mut self, raw: &Bytes, now: Now) -> Bytes {
+    /// Another worker's client sent a command that [`Action::AskWorkers`] passed on.
+    pub fn answer_worker(&mut self, raw: &Bytes, now: Now) -> Bytes {
         self.set_now(now);
         let mut reply = BytesMut::new();
         if let Ok(args) = Args::parse(raw) {
@@ -103,9 +103,9 @@ impl WorkerCore {
     }
 
     /// The answers of the other workers.
-    pub fn peers_answered(&mut self, ask: usize, answers: &[Bytes], now: Now) {
+    pub fn workers_answered(&mut self, ask: usize, answers: &[Bytes], now: Now) {
         self.set_now(now);
-        let Some(ask) = self.peer_asks.try_remove(ask) else { return };
+        let Some(ask) = self.workers_asks.try_remove(ask) else { return };
         if self.clients.of_generation(ask.client, ask.generation).is_some() {
             let reply = merged(&ask, answers);
             match ask.how {
@@ -120,8 +120,8 @@ impl WorkerCore {
     }
 
     /// What the other workers counted, for INFO.
-    pub fn set_peer_stats(&mut self, stats: Stats) {
-        self.peer_stats = stats;
+    pub fn set_others_stats(&mut self, stats: Stats) {
+        self.others_stats = stats;
     }
 }
 
@@ -137,7 +137,7 @@ fn in_resp3(request: &RawRequest) -> Bytes {
 /// See [`in_resp3`].
 pub(crate) const RESP3: &[u8] = b"RESP3";
 
-fn merged(ask: &PeerAsk, answers: &[Bytes]) -> Bytes {
+fn merged(ask: &WorkersAsk, answers: &[Bytes]) -> Bytes {
     let all = || std::iter::once(&ask.own).chain(answers).filter_map(|raw| reply::parse(raw).ok());
     let mut out = BytesMut::new();
     match ask.how {

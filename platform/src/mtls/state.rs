@@ -12,13 +12,13 @@ use tokio::io::ReadBuf;
 pub(super) const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The state of TLS, shared by both halves.
-pub(super) struct Session {
+pub(super) struct TlsState {
     connection: Mutex<rustls::Connection>,
     chain: Vec<CertificateDer<'static>>,
     revoked: AtomicBool,
 }
 
-impl Session {
+impl TlsState {
     pub(super) fn new(mut connection: rustls::Connection) -> Self {
         connection.set_buffer_limit(Some(CHUNK_BYTES));
         let chain = connection.peer_certificates().unwrap_or_default().to_vec();
