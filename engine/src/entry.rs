@@ -329,7 +329,7 @@ impl Entry {
         allocated(self.layout().size())
     }
 
-    /// The same while every entry had [`Lengths`]: what scripts are told at that level.
+    /// The same while every entry had [`Lengths`]: what `MEMORY USAGE` says at that level.
     pub(crate) fn own_memory_at_level_1(&self) -> usize {
         let fields =
             self.header().shape.lengths_offset() + size_of::<Lengths>() + self.kind().payload_len();

@@ -125,20 +125,17 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     let content_only = ctx.keys.clock().shows_content_only();
+    let own = if ctx.keys.level() < 2 { Entry::own_memory_at_level_1 } else { Entry::own_memory };
+    // The table's share: a bucket of 64 bytes for about five entries.
+    let usage = |entry: &Entry| own(entry) + entry.accounted() + 64 / 5;
     match ctx.keys.peek_entry(args[2]) {
         Some(entry) if content_only => {
             let len = entry.value().aggregate_len().unwrap_or(1);
             let entry = made_anew(args[2], entry, ctx.limits);
-            let own = if ctx.keys.level() < 2 {
-                entry.own_memory_at_level_1()
-            } else {
-                entry.own_memory()
-            };
-            ctx.reply.count(own + entry.accounted() + 64 / 5);
+            ctx.reply.count(usage(&entry));
             ctx.keys.charge(len);
         }
-        // The table's share: a bucket of 64 bytes for about five entries.
-        Some(entry) => ctx.reply.count(entry.own_memory() + entry.accounted() + 64 / 5),
+        Some(entry) => ctx.reply.count(usage(entry)),
         None => ctx.reply.null(),
     }
     Ok(())
