@@ -63,6 +63,10 @@ fn comparable(args: &Args, events: Vec<String>) -> Vec<String> {
         !event.starts_with("expired ") && (reads || !event.starts_with("keymiss "))
     };
     let mut kept: Vec<String> = events.into_iter().filter(keep).collect();
+    // Redis 7.0 reads its clock twice, and deletes the key at once if the millisecond has passed in between.
+    if args[0].eq_ignore_ascii_case(b"PEXPIRE") && args.get(2).is_some_and(|ms| ms == b"1") {
+        kept = kept.iter().map(|event| event.replacen("del ", "expire ", 1)).collect();
+    }
     let mut misses: Vec<String> =
         kept.extract_if(.., |event| event.starts_with("keymiss ")).collect();
     misses.sort();
@@ -136,7 +140,7 @@ fn expiry_and_random_members_have_equal_events() {
         SADD s a b; PEXPIRE s 3; sleep; SADD t x; SUNIONSTORE s t; DEL s t
         SADD s a; SPOP s; SADD s a b c; SPOP s 2; SPOP s 5; SPOP s
         SET k 1; EXPIRE k -1; SET k 1; GETEX k PXAT 1; SET k 1; GETEX k EX 9; GETEX k PERSIST
-        GETDEL k; GETDEL k; GETSET k 1; SETEX k 9 1; PSETEX k 9 1; PERSIST k; SETNX k 1; DEL k
+        GETDEL k; GETDEL k; GETSET k 1; SETEX k 9 1; PSETEX k 9000 1; PERSIST k; SETNX k 1; DEL k
         HSET h f 1; HDEL h f; HINCRBY h f 1; HINCRBYFLOAT h f 1; HSETNX h g 1; DEL h
         ZADD z 1 a 2 b; ZADD z INCR 1 a; ZINCRBY z 1 a; ZPOPMIN z; ZPOPMAX z; ZADD z XX 1 a
         SMOVE s t x; SADD s x; SMOVE s t x; SADD s x; SMOVE s t x; DEL s t
