@@ -98,6 +98,30 @@ fn followers_refuse_proposals_and_never_forward_them() {
 }
 
 #[test]
+fn of_a_leader_that_is_gone_only_the_lease_is_waited_for() {
+    let tune = |cfg: &mut holdfast_consensus::ReplicaConfig| cfg.lease_min = ms(40);
+    let mut cluster = Cluster::new(3, World { tune, ..World::calm(3) });
+    let leader = cluster.elect();
+    cluster.run(ms(500));
+    cluster.read(leader);
+    cluster.run(ms(10));
+    let (term, follower) = (Term(cluster.status(leader).term), others(&cluster, leader)[0]);
+    cluster.isolate(leader, true);
+    assert!(cluster.has_lease(leader));
+    let forgets = |cluster: &mut Cluster| {
+        cluster.with(follower, |r, now| {
+            r.leader_is_gone(term, leader);
+            r.forget_leader(now, term, leader).is_ok()
+        })
+    };
+    let waited_ms = (0..100).find(|_| {
+        cluster.run(ms(1));
+        forgets(&mut cluster)
+    });
+    assert!(waited_ms.is_some() && !cluster.has_lease(leader), "{waited_ms:?}");
+}
+
+#[test]
 fn forget_leader_then_campaign_elects_at_once_and_plain_campaign_does_not() {
     let mut cluster = Cluster::new(3, World::calm(3));
     let leader = cluster.elect();

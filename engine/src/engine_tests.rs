@@ -556,6 +556,35 @@ fn a_short_command_cannot_ask_for_minutes_of_work() {
 }
 
 #[test]
+fn only_fast_commands_on_small_values_are_cheap() {
+    let mut client = Client::new();
+    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
+    for command in [&format!("SADD big{members}"), "SETRANGE long 100000 x", "HSET small f v"] {
+        client.run(command);
+    }
+    let is_cheap = |command: &str| {
+        let mut request = Vec::new();
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        holdfast_proto::resp::encode::command(&mut request, words.into_iter());
+        client.engine.is_cheap(crate::Coming { db: 0, slot: Slot::default(), request: &request })
+    };
+    for command in ["SET new 1", "get new", "HGET small f", "SET small 1"] {
+        assert!(is_cheap(command), "{command}");
+    }
+    for command in [
+        "SET big 1",
+        "GET long",
+        "MGET new long",
+        "SETRANGE new 9 x",
+        "RPUSH new 1",
+        "KEYS *",
+        "EVAL 1 0",
+    ] {
+        assert!(!is_cheap(command), "{command}");
+    }
+}
+
+#[test]
 fn a_payload_may_come_in_pieces() {
     let payload =
         crate::rdb::payload::write(crate::value::ValueRef::Str(b"a long value"), 0, false);

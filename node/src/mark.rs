@@ -449,7 +449,7 @@ mod tests {
         marks[0].enter(LogIndex(11), LogIndex(10));
         let mark = marks[1].clone();
         let panicked = std::thread::spawn(move || {
-            blame_panics_on(&mark);
+            blame_panics_on(Some(&mark));
             mark.enter(LogIndex(12), LogIndex(10));
             panic!("as a test wants it");
         });

@@ -294,7 +294,7 @@ impl World {
                 }
             }
             // No client here asks for what these bring.
-            Action::AskPeers { .. }
+            Action::AskWorkers { .. }
             | Action::Monitoring { .. }
             | Action::Monitored { .. }
             | Action::Propose { .. }
