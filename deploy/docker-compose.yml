@@ -5,10 +5,13 @@
 #   docker compose run --rm cli status
 #
 # Works with `docker compose` and with `docker-compose` 1.29. Variables (environment or .env):
-# HOLDFAST_IMAGE, HOLDFAST_HOST (what clients call this machine), HOLDFAST_PORT_1, HOLDFAST_PORT_2,
-# HOLDFAST_SHARDS, HOLDFAST_PERSISTENCE, HOLDFAST_PASSWORD (default: generated). All but the image are
-# read when the cluster is founded and must stay as they were; `docker compose down -v` deletes it with its data.
-version: "3.8"
+# - Read when the cluster is founded, and to stay as they were: HOLDFAST_HOST (what clients call this machine),
+#   HOLDFAST_PORT_1, HOLDFAST_PORT_2, HOLDFAST_SHARDS, HOLDFAST_PERSISTENCE, HOLDFAST_PASSWORD (default: generated),
+#   HOLDFAST_INIT_FLAGS (more flags of `holdfast init`; default: --backup-store=file:///backups).
+# - Read at each start: HOLDFAST_IMAGE, HOLDFAST_NODE_MEMORY, HOLDFAST_DASHBOARD_PORT_1 to _3 (on loopback),
+#   HOLDFAST_BIND (the proxies' address and a colon, as `127.0.0.1:`; default: all addresses),
+#   HOLDFAST_BACKUPS (absolute path of a folder that belongs to root; default: the volume `backups`).
+# `docker compose down -v` deletes the cluster with its data, its keys and the volume `backups`.
 
 x-process: &process
   image: ${HOLDFAST_IMAGE:-holdfast:local}
@@ -53,19 +56,20 @@ services:
       dockerfile: deploy/Dockerfile
     network_mode: none
     cap_drop: [ALL]
-    command:
-      - init
-      - --dir=/config
-      - --sentinel=sentinel-1
-      - --sentinel=sentinel-2
-      - --sentinel=sentinel-3
-      - --node=node-1
-      - --node=node-2
-      - --node=node-3
-      - --proxy=${HOLDFAST_HOST:-127.0.0.1}:${HOLDFAST_PORT_1:-6379}
-      - --proxy=${HOLDFAST_HOST:-127.0.0.1}:${HOLDFAST_PORT_2:-6380}
-      - --shards=${HOLDFAST_SHARDS:-1}
-      - --persistence=${HOLDFAST_PERSISTENCE:-aof-everysec}
+    command: >-
+      init
+      --dir=/config
+      --sentinel=sentinel-1
+      --sentinel=sentinel-2
+      --sentinel=sentinel-3
+      --node=node-1
+      --node=node-2
+      --node=node-3
+      --proxy=${HOLDFAST_HOST:-127.0.0.1}:${HOLDFAST_PORT_1:-6379}
+      --proxy=${HOLDFAST_HOST:-127.0.0.1}:${HOLDFAST_PORT_2:-6380}
+      --shards=${HOLDFAST_SHARDS:-1}
+      --persistence=${HOLDFAST_PERSISTENCE:-aof-everysec}
+      ${HOLDFAST_INIT_FLAGS---backup-store=file:///backups}
     environment:
       HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:-}
       HOLDFAST_HAND_OUT: /processes
@@ -86,45 +90,48 @@ services:
     hostname: sentinel-1
     command: [sentinel, --config=/config/sentinel-1.toml]
     volumes: ["config-sentinel-1:/config:ro", "sentinel-1:/data"]
+    ports: ["127.0.0.1:${HOLDFAST_DASHBOARD_PORT_1:-8443}:8443"]
   sentinel-2:
     <<: *sentinel
     hostname: sentinel-2
     command: [sentinel, --config=/config/sentinel-2.toml]
     volumes: ["config-sentinel-2:/config:ro", "sentinel-2:/data"]
+    ports: ["127.0.0.1:${HOLDFAST_DASHBOARD_PORT_2:-8444}:8443"]
   sentinel-3:
     <<: *sentinel
     hostname: sentinel-3
     command: [sentinel, --config=/config/sentinel-3.toml]
     volumes: ["config-sentinel-3:/config:ro", "sentinel-3:/data"]
+    ports: ["127.0.0.1:${HOLDFAST_DASHBOARD_PORT_3:-8445}:8443"]
 
   node-1:
     <<: *node
     hostname: node-1
     command: [node, --config=/config/node-1.toml]
-    volumes: ["config-node-1:/config:ro", "node-1:/data"]
+    volumes: ["config-node-1:/config:ro", "node-1:/data", "${HOLDFAST_BACKUPS:-backups}:/backups"]
   node-2:
     <<: *node
     hostname: node-2
     command: [node, --config=/config/node-2.toml]
-    volumes: ["config-node-2:/config:ro", "node-2:/data"]
+    volumes: ["config-node-2:/config:ro", "node-2:/data", "${HOLDFAST_BACKUPS:-backups}:/backups"]
   node-3:
     <<: *node
     hostname: node-3
     command: [node, --config=/config/node-3.toml]
-    volumes: ["config-node-3:/config:ro", "node-3:/data"]
+    volumes: ["config-node-3:/config:ro", "node-3:/data", "${HOLDFAST_BACKUPS:-backups}:/backups"]
 
   proxy-1:
     <<: *proxy
     hostname: proxy-1
     command: [proxy, --config=/config/proxy-1.toml]
     volumes: ["config-proxy-1:/config:ro"]
-    ports: ["${HOLDFAST_PORT_1:-6379}:6379"]
+    ports: ["${HOLDFAST_BIND:-}${HOLDFAST_PORT_1:-6379}:6379"]
   proxy-2:
     <<: *proxy
     hostname: proxy-2
     command: [proxy, --config=/config/proxy-2.toml]
     volumes: ["config-proxy-2:/config:ro"]
-    ports: ["${HOLDFAST_PORT_2:-6380}:6379"]
+    ports: ["${HOLDFAST_BIND:-}${HOLDFAST_PORT_2:-6380}:6379"]
 
   # The operator's commands: docker compose run --rm cli status|events|failover 1|connection …
   cli:
@@ -134,7 +141,7 @@ services:
     environment:
       HOLDFAST_CLUSTER: /config
       HOLDFAST_VIA: proxy-1:6379,proxy-2:6379
-    volumes: ["config:/config:ro"]
+    volumes: ["config:/config:ro", "${HOLDFAST_BACKUPS:-backups}:/backups"]
 
 networks:
   cluster:
@@ -155,3 +162,4 @@ volumes:
   node-1:
   node-2:
   node-3:
+  backups:
