@@ -165,6 +165,8 @@ impl ComposeCluster {
             .env("HOLDFAST_IMAGE", &self.images[image])
             .env("HOLDFAST_PORT_1", options.ports[0].to_string())
             .env("HOLDFAST_PORT_2", options.ports[1].to_string())
+            // Any free ports: another cluster may have the usual ones.
+            .envs((1..=SENTINELS).map(|number| (format!("HOLDFAST_DASHBOARD_PORT_{number}"), "0")))
             .env("HOLDFAST_SHARDS", options.shards.to_string())
             .env("HOLDFAST_PERSISTENCE", &options.persistence);
         output(&mut command)

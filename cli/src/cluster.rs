@@ -112,7 +112,10 @@ impl ClusterArgs {
     }
 
     /// Each URI, and where to dial in its place.
-    fn routes<'a>(&'a self, file: &'a ClusterFile) -> Vec<(&'a String, Option<&'a String>)> {
+    pub(crate) fn routes<'a>(
+        &'a self,
+        file: &'a ClusterFile,
+    ) -> Vec<(&'a String, Option<&'a String>)> {
         match self.via.is_empty() {
             true => file.uris.iter().map(|uri| (uri, None)).collect(),
             false => file.uris.iter().cycle().zip(self.via.iter().map(Some)).collect(),
@@ -134,6 +137,15 @@ impl ClusterArgs {
     }
 }
 
+/// `uri` with the address `via`. The certificate must still have the name in `uri`.
+pub(crate) fn redirect(uri: &Uri, via: &str, tls: Option<&mut ClientTls>) -> anyhow::Result<Uri> {
+    let via = Uri::parse(&format!("rediss://{via}")).context("--via")?;
+    if let Some(tls) = tls {
+        tls.server_name = Some(uri.host.clone());
+    }
+    Ok(Uri { host: via.host, port: via.port, ..uri.clone() })
+}
+
 async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Result<Connection> {
     const TIMEOUT: Duration = Duration::from_secs(5);
     let mut uri = Uri {
@@ -144,11 +156,7 @@ async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Re
     };
     let mut tls = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
     if let Some(via) = via {
-        let via = Uri::parse(&format!("rediss://{via}")).context("--via")?;
-        if let Some(tls) = &mut tls {
-            tls.server_name = Some(uri.host);
-        }
-        (uri.host, uri.port) = (via.host, via.port);
+        uri = redirect(&uri, via, tls.as_mut())?;
     }
     let opened = tokio::time::timeout(TIMEOUT, Connection::open(&uri, tls.as_ref())).await;
     let opened = opened.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time")));

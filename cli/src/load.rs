@@ -2,7 +2,7 @@
 //! again whole: RESTORE … REPLACE may be repeated.
 
 use crate::client::{ClientTls, Connection, Uri};
-use crate::cluster::ClusterArgs;
+use crate::cluster::{ClusterArgs, redirect};
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::FileKey;
@@ -40,7 +40,13 @@ impl Target {
         let uris = present_uris(cluster).await;
         let uris: Vec<Uri> = uris?.iter().map(|uri| Uri::parse(uri)).collect::<Result<_, _>>()?;
         ensure!(!uris.is_empty(), "the cluster file names no proxy");
-        let tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
+        let mut tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
+        if cluster.via.is_empty() {
+            return Ok(Self { uris, tls });
+        }
+        // The proxies share a certificate, so the first one's name does for all.
+        let redirected = cluster.via.iter().map(|via| redirect(&uris[0], via, tls.as_mut()));
+        let uris = redirected.collect::<anyhow::Result<Vec<Uri>>>()?;
         Ok(Self { uris, tls })
     }
 

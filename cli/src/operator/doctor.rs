@@ -1,7 +1,7 @@
 //! `holdfast doctor`: what is likely to go wrong, and what to do about it.
 
 use crate::client::{ClientTls, Uri, connect};
-use crate::cluster::{ClusterArgs, ClusterFile};
+use crate::cluster::{ClusterArgs, ClusterFile, redirect};
 use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::{clock, tls};
@@ -46,8 +46,8 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     found.extend(examine_memory(&status, &spec));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
-    for uri in &file.uris {
-        found.extend(examine_proxy(uri, &file).await);
+    for (uri, via) in cluster.routes(&file) {
+        found.extend(examine_proxy(uri, via, &file).await);
     }
     if cluster.json {
         let found = found.iter().map(|Advice { finding, remedy }| {
@@ -156,9 +156,9 @@ fn examine_backups(
 }
 
 /// Can clients connect, and for how much longer is the certificate good?
-async fn examine_proxy(uri: &str, file: &ClusterFile) -> Option<Advice> {
+async fn examine_proxy(uri: &str, via: Option<&String>, file: &ClusterFile) -> Option<Advice> {
     let shown = uri.rsplit_once('@').map_or(uri, |(_, address)| address);
-    let days = tokio::time::timeout(ANSWER_TIMEOUT, certificate_days(uri, file)).await;
+    let days = tokio::time::timeout(ANSWER_TIMEOUT, certificate_days(uri, via, file)).await;
     match days {
         Err(_) => Some(advice(format!("proxy {shown} does not answer"), "is it running?")),
         Ok(Err(error)) => {
@@ -174,10 +174,17 @@ async fn examine_proxy(uri: &str, file: &ClusterFile) -> Option<Advice> {
 }
 
 /// `None`: it speaks plain text.
-async fn certificate_days(uri: &str, file: &ClusterFile) -> anyhow::Result<Option<i64>> {
+async fn certificate_days(
+    uri: &str,
+    via: Option<&String>,
+    file: &ClusterFile,
+) -> anyhow::Result<Option<i64>> {
     // Only the handshake: the password may be another one by now.
-    let uri = Uri { user: None, password: None, database: 0, ..Uri::parse(uri)? };
-    let settings = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
+    let mut uri = Uri { user: None, password: None, database: 0, ..Uri::parse(uri)? };
+    let mut settings = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
+    if let Some(via) = via {
+        uri = redirect(&uri, via, settings.as_mut())?;
+    }
     let stream = connect(&uri, settings.as_ref()).await?;
     let Some(certificate) = stream.certificate() else { return Ok(None) };
     let end = tls::end_of(certificate)?;
