@@ -69,6 +69,9 @@ impl Admission {
         own: &v1::ReplicaStatus,
         other: &v1::SentinelIntroduction,
     ) -> Option<String> {
+        if ![0, own.raft_id].contains(&other.you) {
+            return None;
+        }
         if other.you_are_removed && other.term >= own.term {
             return Some("another data folder has taken its place in the group".to_owned());
         }

@@ -145,6 +145,9 @@ impl Entrance {
         {
             return;
         }
+        if ![0, self.place.raft_id.0].contains(&other.you) {
+            other.you_stored = 0;
+        }
         let known =
             self.answers.get(&SentinelId(other.sentinel)).map_or(0, |known| known.you_stored);
         other.you_stored = other.you_stored.max(known);

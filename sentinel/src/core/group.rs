@@ -245,8 +245,9 @@ impl<T> Group<T> {
         now: Now,
         other: &v1::SentinelIntroduction,
     ) -> v1::SentinelIntroduction {
-        let answer = self.introduction();
-        if !self.state.leads {
+        let answer = v1::SentinelIntroduction { you: other.raft_id, ..self.introduction() };
+        // Not what was published: a message may have ended the leadership since.
+        if !self.replica.is_serving() {
             return answer;
         }
         Admission::answer(now.monotonic, &mut self.replica, other, answer)

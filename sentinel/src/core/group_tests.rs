@@ -355,3 +355,32 @@ fn an_old_copy_of_a_folder_is_noticed() {
     cluster.start_member(2);
     cluster.tick_until("it knows", |c| c.lost.contains_key(&2));
 }
+
+#[test]
+fn a_leader_that_was_just_deposed_sends_nobody_away() {
+    const HEARTBEAT: u32 = 8;
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let [own, asker] = [leader, 1 + leader % 3].map(|id| cluster.groups[&id].introduction());
+    let (to, from, term) = (own.raft_id, asker.raft_id, own.term + 1);
+    let group = cluster.groups.get_mut(&leader).unwrap();
+    group.receive(
+        cluster.now,
+        v1::RaftMessage { kind: HEARTBEAT, to, from, term, ..Default::default() },
+    );
+    assert!(!group.introduced(cluster.now, &asker).you_are_removed);
+}
+
+#[test]
+fn an_answer_to_its_former_self_does_not_concern_a_member() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let other = 1 + leader % 3;
+    let question = cluster.groups[&other].introduction();
+    let answer = cluster.groups.get_mut(&leader).unwrap().introduced(cluster.now, &question);
+    assert!(answer.you_stored > 0);
+    cluster.lose_disk(other);
+    cluster.groups.get_mut(&other).unwrap().answered(&answer);
+    cluster.settle(other);
+    assert_eq!(cluster.lost, BTreeMap::new());
+}
