@@ -20,6 +20,20 @@ use crate::text;
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
+/// Of one user, and of one change. Each rule is compared with those before it, by sentinels and proxies that others
+/// wait for.
+pub const RULES_MAX: usize = 1024;
+
+/// How many rules a text has, those in selectors included.
+pub fn count_rules(rules: &str) -> usize {
+    rules.split_ascii_whitespace().count()
+}
+
+/// For what is new: what is stored is read whatever its size.
+pub fn check_count(count: usize) -> Result<(), String> {
+    if count > RULES_MAX { Err(format!("a user has at most {RULES_MAX} rules")) } else { Ok(()) }
+}
+
 /// Why a rule is refused; the texts are Redis's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {

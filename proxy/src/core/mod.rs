@@ -157,6 +157,8 @@ pub struct WorkerCore {
     drain: Option<Drain>,
     scatters: Scatters,
     snapshot_reads: Slab<SnapshotRead>,
+    /// What they hold between their rounds.
+    snapshot_bytes: usize,
     census: Census,
     scripts: Scripts,
     pubsub: PubSub,
@@ -214,6 +216,7 @@ impl WorkerCore {
             drain: None,
             scatters: Scatters::default(),
             snapshot_reads: Slab::new(),
+            snapshot_bytes: 0,
             census: Census::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0),

@@ -15,8 +15,6 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-use holdfast_proto::parameters::REQUIREPASS;
-use holdfast_proto::v1::access_change::Step;
 use prost::Message;
 
 use super::metadata::{Command, LogRecord, Metadata};
@@ -119,15 +117,9 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
+/// Or may have, by mistake: a change is logged before it is refused.
 fn has_password(command: &Command) -> bool {
-    match command {
-        Command::Found(_) => true,
-        Command::SetSettings(set) => {
-            set.settings.keys().any(|name| name.eq_ignore_ascii_case(REQUIREPASS))
-        }
-        Command::ChangeAccess(change) => matches!(change.step, Some(Step::Rotate(_))),
-        _ => false,
-    }
+    matches!(command, Command::Found(_) | Command::SetSettings(_) | Command::ChangeAccess(_))
 }
 
 #[cfg(test)]

@@ -101,10 +101,16 @@ impl Users {
         if self.version > 0 && self.source.0 == password && self.source.1 == rules {
             return false;
         }
-        self.accounts.clear();
+        let mut former = std::mem::take(&mut self.accounts);
         let default = Account::new(DEFAULT_USER, User::with_password(password));
         self.accounts.insert(DEFAULT_USER.to_owned(), default);
         for (name, rules) in &rules {
+            if let Some(account) =
+                former.remove(name).filter(|_| self.source.1.get(name) == Some(rules))
+            {
+                self.accounts.insert(name.clone(), account);
+                continue;
+            }
             match User::parse(rules) {
                 Ok(user) => {
                     self.accounts.insert(name.clone(), Account::new(name, user));

@@ -259,3 +259,12 @@ fn the_clusters_own_user_does_everything_and_no_list_shows_it() {
     update(&mut world, 2, &[("default", "off")]);
     assert!(!world.is_closing(own));
 }
+
+#[test]
+fn too_many_rules_are_refused_before_they_are_read() {
+    let mut world = World::with(topology(1, ""));
+    let client = world.client();
+    let rules: String = (0..2000).map(|number| format!(" ~k{number}")).collect();
+    world.send(client, &format!("ACL SETUSER joe{rules}"));
+    assert_eq!(world.told(client), "-ERR a user has at most 1024 rules\r\n");
+}

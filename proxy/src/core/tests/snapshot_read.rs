@@ -98,3 +98,17 @@ fn what_writes_waits_or_makes_up_keys_is_refused() {
     world.send(client, &format!("SORT_RO {a} BY w*"));
     assert_eq!(world.told(client), format!("-{}\r\n", respond::CROSSSLOT).repeat(3));
 }
+
+#[test]
+fn what_reads_keep_between_their_rounds_is_bounded() {
+    let (mut world, first, [a, b]) = two_shards();
+    world.core.clients.budget.bytes_max = 100_000;
+    let (second, long) = (world.client(), format!("*1\r\n$60000\r\n{}\r\n", "x".repeat(60_000)));
+    world.send(first, &format!("MGET {a} {b}"));
+    round(&mut world, 1, &long);
+    let _validations = [0, 1].map(|link| world.received_one(link));
+    world.send(second, &format!("MGET {a} {b}"));
+    round(&mut world, 1, &long);
+    assert!(world.told(second).starts_with("-TRYAGAIN Too many"));
+    assert_eq!(world.core.snapshot_bytes, 2 * long.len());
+}

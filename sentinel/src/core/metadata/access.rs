@@ -302,6 +302,7 @@ pub fn permit(
     }
     let enabled = enabled.unwrap_or_else(|| present.as_ref().is_none_or(|user| user.enabled));
     let words: Vec<&str> = rules.split_whitespace().collect();
+    acl::check_count(words.len())?;
     let words = acl::merge_selectors(&words)
         .map_err(|word| format!("the parenthesis at '{word}' is never closed"))?;
     let mut user = present.unwrap_or_default();

@@ -1,7 +1,9 @@
 //! Groups of users that share their rules. The rules are written into each member, so proxies and `ACL LIST` need
 //! not know of groups.
 
-use holdfast_proto::acl::User;
+use std::collections::BTreeSet;
+
+use holdfast_proto::acl::{User, count_rules};
 use holdfast_proto::v1::{ClusterSpec, GroupChange, UserGroup};
 
 use super::access::permit;
@@ -11,6 +13,8 @@ use super::limits::{USER_LEN_MAX, USERS_MAX};
 const GROUPS_MAX: usize = 256;
 const RULES_LEN_MAX: usize = 16 * 1024;
 const _: () = assert!(RULES_LEN_MAX <= USER_LEN_MAX);
+/// Of all members together: a change writes each anew, and meanwhile the sentinels do nothing else.
+const MEMBERS_RULES_MAX: usize = 16 * 1024;
 
 /// Says what was done, or why not. An error may leave a part of the change: the caller works on copies.
 pub(super) fn change(
@@ -34,6 +38,16 @@ pub(super) fn change(
     if spec.users.len() + add.len() > USERS_MAX {
         return Err(format!("more than {USERS_MAX} users"));
     }
+    let add: BTreeSet<&String> = add.iter().collect();
+    let new = add.iter().filter(|user| group.users.binary_search(user).is_err());
+    let members = (group.users.len() + new.clone().count()).saturating_sub(remove.len());
+    let former: usize =
+        new.filter_map(|user| spec.users.get(*user)).map(|rules| count_rules(rules)).sum();
+    if former.max(members * count_rules(&group.rules)) > MEMBERS_RULES_MAX {
+        return Err(format!(
+            "the members of a group have at most {MEMBERS_RULES_MAX} rules together"
+        ));
+    }
     for user in remove {
         let at = group.users.iter().position(|member| member == user);
         group.users.remove(at.ok_or_else(|| format!("'{user}' is not in the group {name}"))?);
@@ -42,7 +56,7 @@ pub(super) fn change(
     for other in groups.iter_mut() {
         other.users.retain(|user| !add.contains(user));
     }
-    group.users.extend(add.iter().cloned());
+    group.users.extend(add.into_iter().cloned());
     group.users.sort();
     group.users.dedup();
     group.users.iter().try_for_each(|user| grant(spec, user, &group.rules))?;
@@ -79,4 +93,22 @@ fn grant(spec: &mut ClusterSpec, user: &str, rules: &str) -> Result<(), String> 
 
 fn permissions(rules: &str) -> String {
     User::parse(rules).unwrap_or_default().permissions()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_cannot_ask_for_minutes_of_work() {
+        let outcome = |patterns: usize, users: usize| {
+            let rules = Some((0..patterns).map(|number| format!("~k{number} ")).collect());
+            let add = (0..users).map(|number| format!("u{number}")).collect();
+            let wanted = GroupChange { name: "g".to_owned(), rules, add, remove: Vec::new() };
+            change(&mut Vec::new(), &mut ClusterSpec::default(), &wanted)
+        };
+        assert!(outcome(2000, 1).unwrap_err().contains("at most 1024 rules"));
+        assert!(outcome(500, 9000).unwrap_err().contains("rules together"));
+        assert!(outcome(5, 1000).is_ok());
+    }
 }

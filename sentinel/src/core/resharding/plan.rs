@@ -187,7 +187,7 @@ fn is_even(shards: &[v1::ShardInfo], weights: &Weights) -> bool {
     loads.iter().all(|load| (load - mean).abs() * 100 <= mean * EVEN_PERCENT)
 }
 
-/// How many shards will share `maxmemory`, if none of them will refuse writes for that.
+/// How many shards will share `maxmemory`, if none of them will refuse writes for that, or evict much.
 fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result<u32, String> {
     let mut after: BTreeMap<ShardId, u64> = BTreeMap::new();
     for (slot, owner) in owners(view) {
@@ -196,8 +196,9 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     }
     let settings = settings(&view.topology);
     let share = settings.maxmemory / after.len().max(1) as u64;
-    let refuses = share > 0 && settings.maxmemory_policy == EvictPolicy::NoEviction;
-    match after.iter().find(|(_, bytes)| refuses && **bytes > share) {
+    // A cache is full all the time, and no plan is quite even.
+    let slack = if settings.maxmemory_policy == EvictPolicy::NoEviction { 0 } else { share / 10 };
+    match after.iter().find(|(_, bytes)| share > 0 && **bytes > share + slack) {
         Some((shard, bytes)) => Err(format!(
             "shard {shard:#} would hold {} MiB, and its share of maxmemory would be {}: raise it first with `holdfast plan set --memory`",
             bytes >> 20,

@@ -7,7 +7,7 @@ use crate::core::commands::users::DEFAULT_USER;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
-use holdfast_proto::acl::{self, Selector, merge_selectors};
+use holdfast_proto::acl::{self, Selector, check_count, count_rules, merge_selectors};
 use holdfast_proto::command::{self, AclCategories};
 use holdfast_proto::parameters::NewUsersChannels;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -107,6 +107,8 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     }
     let words: Vec<String> = request.iter().skip(3).map(|arg| text::of(arg).into_owned()).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let check = |count| check_count(count).map_err(|reason| format!("ERR {reason}"));
+    check(words.iter().map(|word| count_rules(word)).sum())?;
     let rules = merge_selectors(&words).map_err(|first| {
         format!("ERR Unmatched parenthesis in acl selector starting at '{first}'.")
     })?;
@@ -124,6 +126,9 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     let rules = user.describe();
     if known && rules == before {
         return Ok(None);
+    }
+    if count_rules(&rules) > count_rules(&before) {
+        check(count_rules(&rules))?;
     }
     let expected = core.users.stored_rules(&name).to_owned();
     Ok(Some(UserChange { name, expected, rules }))

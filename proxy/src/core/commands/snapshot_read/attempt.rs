@@ -78,6 +78,11 @@ impl Attempt {
         self.parts.iter().map(|part| part.slot)
     }
 
+    /// Bytes of answers that it keeps.
+    pub(super) fn bytes(&self) -> usize {
+        self.parts.iter().map(|part| part.content.len()).sum()
+    }
+
     /// Begins a round: the bodies of its reads, by part.
     pub(super) fn ask(&mut self, request: &RawRequest, trailer: Trailer) -> Vec<(Slot, Bytes)> {
         if trailer.step == Step::Evaluate {
@@ -124,12 +129,11 @@ impl Attempt {
             return reply(answer);
         }
         let (version, content) = answer.split_at(Version::LEN.min(answer.len()));
-        let fetched = || self.parts.iter().map(|part| part.content.len()).sum::<usize>();
         match self.step {
             Step::Validate if bugs::active(Bug::SnapshotNotValidated) => None,
             Step::Validate => (self.parts[part].version != version).then_some(Next::Conflict),
             _ if content.starts_with(b"-") => reply(content),
-            Step::Fetch if fetched() + content.len() > VALUES_BYTES_MAX => {
+            Step::Fetch if self.bytes() + content.len() > VALUES_BYTES_MAX => {
                 Some(Next::Reply(respond::error_bytes(TOO_LARGE)))
             }
             _ => {

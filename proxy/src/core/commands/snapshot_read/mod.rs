@@ -21,6 +21,9 @@ use holdfast_proto::snapshot_read::{self, Step, Trailer};
 const HOLDS_MS: [u8; 9] = [0, 0, 2, 4, 8, 16, 32, 64, 128];
 /// Those that a move of slots has spoilt count too.
 const ATTEMPTS_MAX: u32 = 32;
+/// A shard's answer that is kept even when the reads under way hold the clients' whole budget.
+const SHORT_BYTES: usize = 16 * 1024;
+const NO_ROOM: &[u8] = b"-TRYAGAIN Too many large reads over several shards are under way\r\n";
 
 /// One such command.
 pub(crate) struct SnapshotRead {
@@ -33,6 +36,8 @@ pub(crate) struct SnapshotRead {
     attempt: Attempt,
     attempts: u32,
     conflicts: usize,
+    /// The most that its attempts have kept, or sent on to be evaluated: its part of `snapshot_bytes`.
+    bytes: usize,
 }
 
 impl SnapshotRead {
@@ -113,6 +118,7 @@ impl WorkerCore {
             attempt,
             attempts: 1,
             conflicts: 0,
+            bytes: 0,
         });
         self.send_round(index, Some(asker));
     }
@@ -150,7 +156,14 @@ impl WorkerCore {
     pub(crate) fn snapshot_answered(&mut self, index: usize, part: usize, payload: &[u8]) {
         let read = &mut self.snapshot_reads[index];
         let holds = read.hold_ms() > 0 && matches!(read.attempt.step, Step::Execute | Step::Fetch);
-        let Some(next) = read.attempt.answered(part, payload) else { return };
+        // What the others keep counts, so that one of any size can end.
+        let is_crowded = self.snapshot_bytes - read.bytes > self.clients.budget.bytes_max;
+        let refused =
+            is_crowded && payload.len() > SHORT_BYTES && read.attempt.step != Step::Evaluate;
+        let next = read.attempt.answered(part, if refused { NO_ROOM } else { payload });
+        let grown = read.attempt.bytes().saturating_sub(read.bytes);
+        (read.bytes, self.snapshot_bytes) = (read.bytes + grown, self.snapshot_bytes + grown);
+        let Some(next) = next else { return };
         let (asker, is_wanted) = (read.asker, self.clients.is_connected(read.asker));
         read.conflicts += usize::from(matches!(next, Next::Conflict));
         if holds && !(is_wanted && matches!(next, Next::Round)) {
@@ -159,7 +172,7 @@ impl WorkerCore {
             self.send_round(index, None);
         }
         match next {
-            _ if !is_wanted => drop(self.snapshot_reads.remove(index)),
+            _ if !is_wanted => drop(self.remove_snapshot(index)),
             Next::Round => self.send_round(index, Some(asker)),
             Next::Reply(reply) => self.finish_snapshot(index, &reply),
             Next::Conflict | Next::Outdated => self.retry_snapshot(index),
@@ -182,9 +195,14 @@ impl WorkerCore {
         self.finish_snapshot(index, &respond::error_bytes(error));
     }
 
+    fn remove_snapshot(&mut self, index: usize) -> SnapshotRead {
+        let read = self.snapshot_reads.remove(index);
+        self.snapshot_bytes -= read.bytes;
+        read
+    }
+
     fn finish_snapshot(&mut self, index: usize, reply: &[u8]) {
-        let SnapshotRead { asker, resolved, request, begun_us, .. } =
-            self.snapshot_reads.remove(index);
+        let SnapshotRead { asker, resolved, request, begun_us, .. } = self.remove_snapshot(index);
         self.stats.count_answer(resolved.index, self.now_us - begun_us, reply);
         self.clients.answer(asker.client, asker.reply, reply);
         // No primary has noted the reader.
