@@ -110,7 +110,9 @@ impl<I: Send> Turns<I> {
 impl<I: Send> Seat<I> {
     fn turn(&mut self, inbox: &Mailbox<I>) -> bool {
         inbox.take(&mut self.inputs);
-        let idle = self.inputs.is_empty() && clock::instant() < self.worker.deadline();
+        // In this order: a deadline that has passed may be given as the present moment.
+        let deadline = self.worker.deadline();
+        let idle = self.inputs.is_empty() && clock::instant() < deadline;
         !idle && self.worker.turn(&mut self.inputs)
     }
 }
@@ -159,7 +161,8 @@ mod tests {
         }
 
         fn deadline(&self) -> Instant {
-            self.deadline
+            // As the consensus loop says it.
+            self.deadline.max(Instant::now())
         }
     }
 
