@@ -250,8 +250,14 @@ impl World {
         // Everything that waited happens at once; which thread runs first is chance. Now and then
         // those that slept until some time are all before those that read sockets.
         let timers_first = self.rng.chance(30);
-        for event in self.held.remove(&proc).unwrap_or_default() {
-            let ordered = matches!(event, Event::LinkData { .. } | Event::Request { .. });
+        let is_ordered =
+            |event: &Event| matches!(event, Event::LinkData { .. } | Event::Request { .. });
+        let mut events = self.held.remove(&proc).unwrap_or_default();
+        // What arrives on a connection in this very instant comes behind what waited.
+        let arriving = self.queue.extract_if(..=(self.now, u64::MAX), |_, event| is_ordered(event));
+        events.extend(arriving.map(|(_, event)| event));
+        for event in events {
+            let ordered = is_ordered(&event);
             let timer = timers_first && event.is_timer();
             let delay = if ordered || timer { 0 } else { self.rng.below(500) };
             self.after(Duration::from_micros(delay), event);

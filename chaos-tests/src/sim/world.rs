@@ -237,7 +237,7 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) now: Duration,
     pub(crate) rng: Rng,
-    queue: BTreeMap<(Duration, u64), Event>,
+    pub(crate) queue: BTreeMap<(Duration, u64), Event>,
     sequence: u64,
     pub(crate) machines: Vec<Machine>,
     pub(crate) proxies: Vec<Proxy>,
