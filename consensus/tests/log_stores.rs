@@ -130,7 +130,7 @@ fn raft_engine_holds_what_the_model_holds_across_restarts_and_purges() {
             model.write(std::slice::from_ref(&write), false).unwrap();
             store.write(&[write], rng.chance(10)).unwrap();
             if rng.chance(3) {
-                store.purge().unwrap();
+                store.purger()().unwrap();
             }
             if rng.chance(3) {
                 drop(store);

@@ -50,6 +50,9 @@ fn description_path(folder: &Path, index: LogIndex) -> PathBuf {
 /// How much is written before it is looked again whether there is room.
 const LOOK_EVERY_BYTES: u64 = 4 << 20;
 
+/// A sync of the log waits behind one of a checkpoint, so that is done in parts.
+const SYNC_EVERY_BYTES: u64 = 16 << 20;
+
 /// A checkpoint being written; without [`Writer::finish`] nothing remains of it. It is given up when it does
 /// not fit on the disk: the log needs the rest. A failed sync ends the process.
 pub(crate) struct Writer {
@@ -82,6 +85,9 @@ impl Writer {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.len_bytes % SYNC_EVERY_BYTES + bytes.len() as u64 >= SYNC_EVERY_BYTES {
+            self.file.sync();
+        }
         self.len_bytes += bytes.len() as u64;
         self.crc.update(bytes);
         if let Some(room) = &self.room

@@ -42,7 +42,7 @@ pub(crate) async fn pull(
         anyhow::ensure!(chunk.offset == writer.len_bytes(), "a chunk is missing");
         anyhow::ensure!(crc32fast::hash(&chunk.data) == chunk.crc32, "a chunk is damaged");
         total.get_or_insert(chunk.total_len);
-        writer.write(&chunk.data)?;
+        tokio::task::block_in_place(|| writer.write(&chunk.data))?;
     }
     anyhow::ensure!(total == Some(writer.len_bytes()), "the checkpoint is cut");
     // Syncing takes its time, and other orders share this runtime.

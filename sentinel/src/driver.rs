@@ -288,7 +288,7 @@ impl Driver {
         }
         if now >= self.purge_at {
             self.purge_at = now + PURGE_EVERY;
-            must(self.disk.store.purge(), "give space of the metadata log back");
+            must(self.disk.store.purger()(), "give space of the metadata log back");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The log store on disk: raft-engine, one append-only stream for all groups.
 //!
 //! Recycling of files is off (it leaks them after each SIGKILL, tikv/raft-engine#407), files are
-//! 64 MiB, and space is given back by [`LogStore::purge`] from outside. A damaged tail is cut at
+//! 64 MiB, and space is given back by [`LogStore::purger`] from outside. A damaged tail is cut at
 //! open; whether acknowledged entries were in it is for [`super::side_record`] to find out. A failed
 //! write or sync ends the process (see [`holdfast_platform::durable`]).
 //!
@@ -21,7 +21,7 @@ use prost::Message as _;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use super::files::{APPENDED, LogFiles};
-use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite};
+use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
 use holdfast_platform::faults::{self, Point};
@@ -103,7 +103,7 @@ impl Group {
 pub struct RaftEngineOptions {
     /// Target size of one file, bytes; default 64 MiB.
     pub file_bytes: u64,
-    /// Size of the log from which [`LogStore::purge`] rewrites and deletes; default 512 MiB.
+    /// Size of the log from which [`LogStore::purger`] rewrites and deletes; default 512 MiB.
     pub purge_bytes: u64,
 }
 
@@ -347,11 +347,11 @@ impl LogStore for RaftEngineStore {
         Some(Box::new(Syncer { dir: self.dir.clone(), synced_to: None }))
     }
 
-    fn purge(&mut self) -> Result<(), LogError> {
+    fn purger(&self) -> Purger {
+        let engine = Arc::clone(&self.engine);
         // The groups that hold old files back are not reported further: checkpoints are taken on a
         // schedule that bounds every log.
-        self.engine.purge_expired_files().map_err(engine_error)?;
-        Ok(())
+        Box::new(move || engine.purge_expired_files().map(drop).map_err(engine_error))
     }
 }
 

@@ -118,6 +118,9 @@ pub trait LogSyncer: Send {
     fn sync(&mut self) -> Result<(), LogError>;
 }
 
+/// Deletes and rewrites old files. That can take seconds, in which writes go on.
+pub type Purger = Box<dyn Fn() -> Result<(), LogError> + Send>;
+
 /// Stores the logs of all groups of a process.
 pub trait LogStore: Send {
     /// What is stored of a group; `None`: nothing.
@@ -138,9 +141,9 @@ pub trait LogStore: Send {
     fn syncer(&self) -> Option<Box<dyn LogSyncer>> {
         None
     }
-    /// Gives space back. Called every few seconds on the thread that writes.
-    fn purge(&mut self) -> Result<(), LogError> {
-        Ok(())
+    /// What gives space back, to be called every few seconds.
+    fn purger(&self) -> Purger {
+        Box::new(|| Ok(()))
     }
 }
 
@@ -166,7 +169,7 @@ impl LogStore for Box<dyn LogStore> {
     fn syncer(&self) -> Option<Box<dyn LogSyncer>> {
         (**self).syncer()
     }
-    fn purge(&mut self) -> Result<(), LogError> {
-        (**self).purge()
+    fn purger(&self) -> Purger {
+        (**self).purger()
     }
 }

@@ -16,7 +16,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 
 use super::side_record::{Decision, SideRecord, SyncedTo};
-use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite};
+use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::StoredState;
 use holdfast_platform::durable;
 
@@ -121,6 +121,8 @@ impl LogWriterStats {
 pub struct LogWriter {
     handle: LogWriterHandle,
     writer: JoinHandle<()>,
+    /// It ends when the sender is dropped.
+    purger: (Sender<()>, JoinHandle<()>),
     pen: SharedPen,
     syncer: JoinHandle<Box<dyn LogSyncer>>,
     side: SharedSideRecord,
@@ -267,6 +269,7 @@ impl LogWriter {
         let stats = Arc::new(LogWriterStats::default());
         stats.policy.store(cfg.policy as u8, Ordering::Relaxed);
         let side = Arc::new(Mutex::new(side));
+        let purger = start_purger(store.purger())?;
         let log_syncer = store.syncer().unwrap_or_else(|| Box::new(NoSyncer));
         let outstanding = Arc::new(AtomicUsize::new(0));
         let syncing = Arc::new(AtomicBool::new(false));
@@ -312,6 +315,7 @@ impl LogWriter {
                 stats,
             },
             writer,
+            purger,
             pen,
             syncer,
             side,
@@ -326,6 +330,8 @@ impl LogWriter {
 
     /// Writes what is queued, syncs, and records that the process ended cleanly.
     pub fn close(self) {
+        drop(self.purger.0);
+        self.purger.1.join().expect("the purger does not panic");
         self.handle.send(Job::Stop);
         self.writer.join().expect("the writer does not panic");
         let pen = self.pen.lock().expect("no panic while locked").take();
@@ -343,6 +349,16 @@ impl LogWriter {
     }
 }
 
+fn start_purger(purge: Purger) -> io::Result<(Sender<()>, JoinHandle<()>)> {
+    let (stop, stopped) = crossbeam_channel::bounded(0);
+    let thread = thread::Builder::new().name("log-purger".into()).spawn(move || {
+        while stopped.recv_timeout(PURGE_EVERY) == Err(RecvTimeoutError::Timeout) {
+            or_end(purge(), "purge the log");
+        }
+    })?;
+    Ok((stop, thread))
+}
+
 struct Writer {
     pen: SharedPen,
     queue: Receiver<Job>,
@@ -353,10 +369,9 @@ struct Writer {
 
 impl Writer {
     fn run(mut self) {
-        let mut purged = Instant::now();
         let mut batch = Vec::new();
         loop {
-            let control = match self.queue.recv_timeout(PURGE_EVERY) {
+            let control = match self.queue.recv() {
                 Ok(Job::Write(writes)) => {
                     batch.extend(writes);
                     let (jobs, control) = self.gather(&mut batch);
@@ -364,8 +379,7 @@ impl Writer {
                     control
                 }
                 Ok(control) => Some(control),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(_) => return,
             };
             if let Some(control) = control {
                 let goes_on = self.pen(|pen| pen.control(control));
@@ -373,10 +387,6 @@ impl Writer {
                 if !goes_on {
                     return;
                 }
-            }
-            if purged.elapsed() >= PURGE_EVERY {
-                self.pen(|pen| or_end(pen.store.purge(), "purge the log"));
-                purged = Instant::now();
             }
         }
     }
