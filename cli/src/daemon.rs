@@ -34,6 +34,7 @@ impl DaemonArgs {
                 .context("follow the parent process")?;
         }
         raise_file_limit();
+        holdfast_node::tune_allocator();
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
         let builder =

@@ -303,7 +303,9 @@ impl Lanes {
     #[inline]
     pub(crate) fn prefetch(&self, slot: Slot) {
         if let Some(lanes) = self.slots.get(slot.index()) {
+            // A lane lies in two cache lines, mostly.
             prefetch(lanes.as_ptr());
+            prefetch(lanes.as_ptr().wrapping_byte_add(size_of::<Lane>() - 1));
         }
     }
 
@@ -355,7 +357,12 @@ impl Lane {
         if confirmed * 2 < self.replies.len() || confirmed == 0 {
             return 0;
         }
-        self.replies.drain(..confirmed).map(|reply| reply.memory()).sum()
+        let freed = self.replies.drain(..confirmed).map(|reply| reply.memory()).sum();
+        if self.replies.is_empty() && self.replies.spilled() {
+            // Or every lane that once had two records under way would cost another miss of the cache for good.
+            self.replies = Replies::new();
+        }
+        freed
     }
 
     fn repeated(&self, seq: u64) -> Admission {

@@ -31,6 +31,7 @@
 // Allowed in `page` and `trim` alone.
 #![deny(unsafe_code)]
 
+mod allocator;
 mod archive;
 mod backups;
 mod checkpoint_disk;
@@ -68,10 +69,10 @@ mod shared;
 pub mod sim;
 mod subscribers;
 mod topology_cache;
-mod trim;
 mod turns;
 mod watchdog;
 
+pub use allocator::tune_allocator;
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
 pub use identity::DataDirError;

@@ -497,7 +497,7 @@ impl Starter {
         let pages = http::pages(render, || None);
         self.control.spawn(http::serve(listener, pages));
         self.control.spawn(watchdog::run(Arc::clone(&self.shared)));
-        self.control.spawn(crate::trim::run(Arc::clone(&self.shared)));
+        self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
         let service = grpc::serve(listener, mtls, INTERNAL_STRANGERS_MAX, callers_of, services);

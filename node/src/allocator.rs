@@ -40,3 +40,15 @@ fn trim() {
         libc::malloc_trim(0);
     }
 }
+
+/// For every kind of process, before it has threads. By default glibc follows the largest block that was ever freed,
+/// and from then on keeps up to 64 MiB for each thread, which no trimming gives back.
+#[allow(unsafe_code)]
+pub fn tune_allocator() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, and only sets numbers under the allocator's lock.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 2 << 20);
+    }
+}
