@@ -578,6 +578,8 @@ fn only_fast_commands_on_small_values_are_cheap() {
         "SETRANGE new 9 x",
         "RPUSH new 1",
         "KEYS *",
+        "MOVE small 1",
+        "HMGET small f f f f f f f f",
         "EVAL 1 0",
     ] {
         assert!(!is_cheap(command), "{command}");

@@ -138,11 +138,15 @@ impl Engine {
             (spec.flags.has(flag::FAST) || spec.name == "set")
                 && (spec.first_key, spec.last_key) == (1, 1)
                 && !wakes
+                && spec.name != "move"
         });
         let entry = || {
             self.space.dbs.get(usize::from(db))?.slot(Slot::of_key(key).index())?.entries.get(key)
         };
+        // One digit: a field that is named hundreds of times makes a long reply.
+        let has_few_arguments = request.get(2) == Some(&b'\r');
         is_fast
+            && has_few_arguments
             && entry().is_none_or(|entry| entry.own_memory() + entry.accounted() <= CHEAP_BYTES_MAX)
     }
 }

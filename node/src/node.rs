@@ -612,11 +612,12 @@ fn open_store(
         let mut store = RaftEngineStore::open(folder, &RaftEngineOptions::for_disk(room))?;
         stored_replicas(&mut store).map(|_| store)
     };
+    let mut names = (1..u32::MAX).map(|number| folder.with_extension(format!("damaged-{number}")));
+    let aside = names.find(|name| !name.exists()).expect("no folder has so many");
     match open() {
         Err(error @ LogError::Corrupt(_))
-            if has_other_copies && SideRecord::condemn_all(folder)? =>
+            if has_other_copies && SideRecord::condemn_all(folder, &aside)? =>
         {
-            let aside = folder.with_extension("damaged");
             tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
             RaftEngineStore::give_up(folder, &aside)?;
             open()

@@ -399,7 +399,7 @@ async fn a_replica_restarts_by_order_and_an_amnesiac_one_is_replaced_where_it_is
         raft_id(s).is_some_and(|(id, role)| id != old && role == v1::ReplicaRole::Voter)
     };
     let took = cluster.until("the amnesiac replica is replaced", 30, replaced).await;
-    assert!(log.with_extension("damaged").exists());
+    assert!(log.with_extension("damaged-1").exists());
     eprintln!("an amnesiac replica was replaced after {took:?}");
     cluster.all_served().await;
     let events = cluster.client.events(0, 0).await.unwrap().events;

@@ -166,7 +166,6 @@ impl RaftEngineStore {
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
     pub fn give_up(dir: &Path, aside: &Path) -> std::io::Result<()> {
-        std::fs::create_dir_all(aside)?;
         for path in log_files(dir)? {
             std::fs::rename(&path, aside.join(path.file_name().unwrap_or_default()))?;
         }
@@ -253,9 +252,7 @@ impl LogStore for RaftEngineStore {
         let truncated = (LogIndex(base.truncated_index), Term(base.truncated_term));
         let last = match self.engine.last_index(id) {
             Some(last) if last > truncated.0.0 => {
-                let entry = self
-                    .engine
-                    .get_entry::<Entries>(id, last)
+                let entry = despite_purge(|| self.engine.get_entry::<Entries>(id, last))
                     .map_err(engine_error)?
                     .ok_or_else(|| LogError::Corrupt(format!("last entry of {shard}")))?;
                 (LogIndex(entry.index), Term(entry.term))
@@ -374,12 +371,20 @@ impl LogReader for Reader {
             lock(&self.groups).get(&shard).map(|g| g.generation).ok_or_else(missing)?;
         let max = usize::try_from(max_bytes).unwrap_or(usize::MAX);
         let before = out.len();
-        self.engine
-            .fetch_entries_to::<Entries>(group_id(shard, generation), low.0, high.0, Some(max), out)
-            .map_err(|error| match error {
-                raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
-                other => engine_error(other),
-            })?;
+        let fetch = || {
+            out.truncate(before);
+            self.engine.fetch_entries_to::<Entries>(
+                group_id(shard, generation),
+                low.0,
+                high.0,
+                Some(max),
+                out,
+            )
+        };
+        despite_purge(fetch).map_err(|error| match error {
+            raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
+            other => engine_error(other),
+        })?;
         if out.len() == before && low < high {
             return Err(missing());
         }
@@ -491,6 +496,11 @@ fn check_alignments(dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
+/// A purge may move an entry between the look at where it is and the read. Purges are seconds apart.
+fn despite_purge<T>(mut read: impl FnMut() -> raft_engine::Result<T>) -> raft_engine::Result<T> {
+    read().or_else(|_| read())
+}
+
 fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let files = std::fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
     let mut paths = files.collect::<Result<Vec<_>, _>>()?;
@@ -501,6 +511,8 @@ fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 fn engine_error(error: raft_engine::Error) -> LogError {
     match error {
         raft_engine::Error::Io(error) => LogError::Io(error),
+        // Such as a lock that cannot be taken.
+        raft_engine::Error::Other(error) => LogError::Io(std::io::Error::other(error)),
         other => LogError::Corrupt(other.to_string()),
     }
 }

@@ -215,14 +215,17 @@ impl SideRecord {
         self.save()
     }
 
-    /// The same for all replicas of a folder whose log cannot be read. False: there is no record to say who they were.
-    pub fn condemn_all(dir: &Path) -> Result<bool, LogError> {
+    /// The same for all replicas of a folder whose log cannot be read. The record as it was is kept in the new folder
+    /// `aside`. False: there is none to say who they were.
+    pub fn condemn_all(dir: &Path, aside: &Path) -> Result<bool, LogError> {
         let mut side = Self::read(dir)?;
-        side.record.groups.values_mut().for_each(|group| group.lost = true);
-        if !side.missing {
-            side.save()?;
+        if side.missing {
+            return Ok(false);
         }
-        Ok(!side.missing)
+        fs::create_dir(aside)?;
+        fs::copy(dir.join(FILE), aside.join(FILE))?;
+        side.record.groups.values_mut().for_each(|group| group.lost = true);
+        side.save().map(|()| true)
     }
 
     /// Forgets a group: its replica was removed for good.

@@ -311,6 +311,8 @@ impl Executor {
             self.applied = entry.index;
         }
         self.publish();
+        // Who has made room may use it as soon as the answer is there.
+        self.note_memory();
         self.serve_ready_reads();
         faults::reach(Point::AfterApply);
         // Answers do not wait for what else is in this turn.
