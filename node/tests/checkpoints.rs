@@ -151,12 +151,12 @@ fn a_planned_stop_hands_leadership_over_first() {
     let mut client = Client::new(&topology, 1, 1);
     assert_eq!(client.write(&[b"INCR", b"n"]), ":1\r\n");
     let old = client.primary();
-    let begun = std::time::Instant::now();
     assert_eq!(cluster.terminate(old), Some(0));
     client.link = None;
     assert_eq!(client.write(&[b"INCR", b"n"]), ":2\r\n");
-    // An election by time-out would take a second at least.
-    assert!(begun.elapsed() < Duration::from_millis(900), "{:?}", begun.elapsed());
+    let log = cluster.log(old);
+    let (_, after) = log.rsplit_once("handing leadership over").expect("it hands over");
+    assert!(after.contains("role changed"), "it ended before another one led: {log}");
     assert_ne!(client.primary(), old);
     cluster.start_node(old);
     wait_until("the node to come back", Duration::from_secs(5), || {

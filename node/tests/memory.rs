@@ -82,8 +82,10 @@ fn a_primary_keeps_within_the_limit_under_load() {
         }
         assert!(greatest > LIMIT * 9 / 10, "{policy}: only {greatest} bytes were used");
         assert!(greatest < LIMIT * 105 / 100, "{policy}: {greatest} bytes were used");
-        let evicted = cluster.metric(client.primary(), "redis_evicted_keys_total");
-        assert!(evicted > 20_000 * (round as u64 + 1), "{policy}: {evicted} evicted");
+        wait_until("the evictions to be counted", Duration::from_secs(10), || {
+            cluster.metric(client.primary(), "redis_evicted_keys_total")
+                > 20_000 * (round as u64 + 1)
+        });
     }
     // Every replica has given up the same keys.
     wait_until("the replicas to agree", Duration::from_secs(10), || {
