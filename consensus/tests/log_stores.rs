@@ -397,3 +397,32 @@ fn a_newest_file_without_a_header_is_begun_anew_and_read_again() {
         assert_eq!(open(dir.path()).shards(), [ShardId(1), ShardId(2)]);
     }
 }
+
+#[test]
+fn damage_that_a_read_finds_is_told_to_the_next_process() {
+    let (dir, shard) = (tempfile::tempdir().unwrap(), ShardId(1));
+    let mut store = open(dir.path());
+    store.write(&[start(shard, 1)], true).unwrap();
+    let first = store.load(shard).unwrap().unwrap().last.0.0 + 1;
+    for (index, data) in (first..).zip(["victim", "later"]) {
+        let entries = vec![holdfast_consensus::state::Entry {
+            index,
+            term: 1,
+            data: data.into(),
+            ..Default::default()
+        }];
+        store.write(&[LogWrite { shard, entries, ..Default::default() }], true).unwrap();
+    }
+    drop(store);
+    let path = dir.path().join("0000000000000001.raftlog");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let at = bytes.windows(6).position(|part| part == b"victim").unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+    let (low, high) = (LogIndex(first), LogIndex(first + 1));
+    assert!(open(dir.path()).reader().entries(shard, low, high, 100, &mut Vec::new()).is_err());
+    assert!(matches!(
+        RaftEngineStore::open(dir.path(), &SMALL),
+        Err(holdfast_consensus::LogError::Corrupt(_))
+    ));
+}

@@ -8,15 +8,21 @@ use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// An entry's time goes ahead of its primary's clock by no more than this for the sake of a cause on another shard.
 pub(crate) const CAUSE_AHEAD_MAX_MS: u64 = 40;
+
+/// Five heartbeats.
+const SILENCE: Duration = Duration::from_millis(500);
 
 /// One per process.
 #[derive(Default)]
 pub(crate) struct ClusterClock {
     /// What each sentinel says that most clocks show.
     said: Mutex<Clocks<u64>>,
+    /// When the last one was heard, and when the last silence ended.
+    heard: Mutex<(Duration, Duration)>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
     /// See [`Self::cause_ms`]. Only the links' thread writes it.
@@ -30,11 +36,25 @@ impl ClusterClock {
             return;
         }
         let now = clock::monotonic();
+        if self.is_stale(now, time_us) {
+            return;
+        }
         let mut said = lock(&self.said);
         said.hear(now, sentinel, time_us);
         if let Some(distance) = said.majority(now, None) {
             self.distance.store(distance, Ordering::Relaxed);
         }
+    }
+
+    /// Heartbeats that have waited for a paused process, or behind a cut, look like a clock that was set back.
+    fn is_stale(&self, now: Duration, time_us: u64) -> bool {
+        let (last, resumed) = &mut *lock(&self.heard);
+        let was_silent = now > std::mem::replace(last, now) + SILENCE;
+        if was_silent && self.distance.load(Ordering::Relaxed) != 0 {
+            *resumed = now;
+        }
+        let is_behind = time_us + (SILENCE.as_micros() as u64) < self.unix_us();
+        !resumed.is_zero() && now < *resumed + SILENCE && is_behind
     }
 
     /// Microseconds since the Unix epoch.
@@ -70,7 +90,6 @@ impl ClusterClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     const UNIX: u64 = 1_700_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;
@@ -91,6 +110,21 @@ mod tests {
         at(12, UNIX - HOUR);
         assert_eq!(clock.unix_us(), UNIX + 2_000_000, "it goes on, whatever the machine shows");
         assert_eq!(clock.machine_ahead_ms(), -3_602_000);
+    }
+
+    #[test]
+    fn heartbeats_that_waited_through_a_pause_set_no_clock_back() {
+        let clock = ClusterClock::default();
+        at(10, UNIX);
+        clock.hear(1, UNIX);
+        at(20, UNIX);
+        clock.hear(1, UNIX + 100_000);
+        assert_eq!(clock.unix_us(), UNIX + 10_000_000);
+        for beat in 1..=30 {
+            clock::set_virtual(Duration::from_millis(20_000 + 100 * beat), UNIX);
+            clock.hear(1, UNIX + 100_000 * beat);
+        }
+        assert_eq!(clock.unix_us(), UNIX + 3_000_000, "it really was set back");
     }
 
     #[test]

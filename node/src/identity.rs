@@ -9,6 +9,7 @@
 //! shard-<id>/      replica.json and the checkpoints of one replica
 //! ```
 
+use holdfast_consensus::log::side_record::SideRecord;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{durable, random};
@@ -29,6 +30,10 @@ pub enum DataDirError {
     OtherCluster { path: PathBuf, found: String, wanted: String },
     #[error("data-dir {path}: {IDENTITY} is damaged: {reason}")]
     Damaged { path: PathBuf, reason: String },
+    #[error(
+        "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder"
+    )]
+    Incomplete { path: PathBuf, lacks: &'static str },
 }
 
 /// What names this node, durably.
@@ -59,7 +64,22 @@ impl DataDir {
         if rustix::fs::flock(&lock, operation).is_err() {
             return Err(DataDirError::InUse(path.to_owned()));
         }
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        let dir = Self { path: path.to_owned(), _lock: lock };
+        match dir.lacks() {
+            Some(lacks) => Err(DataDirError::Incomplete { path: dir.path, lacks }),
+            None => Ok(dir),
+        }
+    }
+
+    /// Without its identity a node would delete its data as another's. Without the record of its log it would vote as
+    /// if it had never promised anything.
+    fn lacks(&self) -> Option<&'static str> {
+        let was_used = self.topology_file().exists() || self.shard_dirs().next().is_some();
+        let parts = [
+            (IDENTITY, self.path.join(IDENTITY).exists()),
+            ("raft/durable.json", SideRecord::exists(&self.raft_dir())),
+        ];
+        parts.into_iter().find_map(|(name, is_there)| (was_used && !is_there).then_some(name))
     }
 
     pub(crate) fn raft_dir(&self) -> PathBuf {
@@ -147,6 +167,19 @@ mod tests {
         assert_eq!(dir.identity(&[1; 16]).unwrap(), identity);
         let error = dir.identity(&[2; 16]).unwrap_err().to_string();
         assert!(error.contains("another cluster") && error.contains("0202"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_of_which_a_part_is_gone_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(folder.path()).unwrap();
+        dir.identity(&[1; 16]).unwrap();
+        fs::create_dir(dir.shard_dir(1)).unwrap();
+        drop(dir);
+        let refusal = || DataDir::open(folder.path()).err().unwrap().to_string();
+        assert!(refusal().contains("durable.json is missing"));
+        fs::remove_file(folder.path().join(IDENTITY)).unwrap();
+        assert!(refusal().contains("identity.json is missing"));
     }
 
     #[test]

@@ -107,6 +107,10 @@ const BUILD: usize = 11;
 const SAVING: usize = 12;
 /// How often in a row that ended the process.
 const FAILED_SAVES: usize = 13;
+/// How often the process ended while it tried a suspect that it had once applied.
+const RETRIALS: usize = 14;
+/// Such a death is rather somebody's `kill`, and the record may have been answered: to fear it stops the shard.
+const RETRIALS_MAX: u64 = 8;
 /// Index, record, and the index of the decision.
 const NOTE_WORDS: usize = 3;
 const NOTES_MAX: usize = (WORDS - NOTES) / NOTE_WORDS;
@@ -239,6 +243,7 @@ impl Mark {
     pub(crate) fn acquit(&self) {
         self.set(SUSPECT, 0);
         self.set(HOW, 0);
+        self.set(RETRIALS, 0);
     }
 
     /// The latest notes.
@@ -289,11 +294,19 @@ impl Mark {
         match self.busy() {
             None => self.set(FAILED_SAVES, self.word(FAILED_SAVES) + 1),
             Some(place) if evidence == Evidence::Present => self.set(SUSPECT, place.index.0),
+            Some(place) if evidence == Evidence::Alone && self.is_tried_again(place.index) => {
+                self.set(RETRIALS, self.word(RETRIALS) + 1);
+                self.set(HOW, Evidence::Present as u64);
+            }
             Some(place) => {
                 self.note(Note { place, decided_at: None });
                 self.acquit();
             }
         }
+    }
+
+    fn is_tried_again(&self, index: LogIndex) -> bool {
+        (index.0..UNKNOWN).contains(&self.reached()) && self.word(RETRIALS) < RETRIALS_MAX
     }
 
     fn evidence(&self) -> Evidence {
@@ -425,6 +438,20 @@ mod tests {
         assert_eq!(marks[0].notes(), [Note { place: place(11, 3), decided_at: None }]);
         assert!(marks.iter().all(|mark| mark.suspect().is_none()));
         assert!(marks[1].notes().is_empty() && marks[2].notes().is_empty());
+    }
+
+    #[test]
+    fn what_was_once_applied_is_feared_only_after_many_deaths() {
+        let marks: [Mark; 1] = marks();
+        let feared_after = (1..20).find(|_| {
+            if marks[0].suspect().is_some() {
+                marks[0].try_alone();
+            }
+            marks[0].enter(LogIndex(11), LogIndex(15));
+            again(&marks);
+            !marks[0].notes().is_empty()
+        });
+        assert_eq!(feared_after, Some(2 + RETRIALS_MAX));
     }
 
     #[test]

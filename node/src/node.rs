@@ -25,7 +25,7 @@ use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
-use holdfast_platform::starts::Start;
+use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{faults, http};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
@@ -162,7 +162,9 @@ impl Node {
             stop: &stop,
             clock: &clock,
         };
-        let cluster = control.block_on(joining.join(identity, start.number, source))?;
+        let own = NodeId(identity.node_id);
+        let joined = control.block_on(joining.join(identity, start.number, source));
+        let cluster = joined.map_err(|error| stay_refused(error, &config, &data, own, start))?;
         let consensus = Mailbox::new();
         let mode = wait_for_mode(&control, &cluster)?;
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
@@ -336,6 +338,26 @@ impl Joining<'_> {
         let info = v1::NodeInfo { id: reply.id, ..info };
         tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone()));
         Ok(Cluster { node: NodeId(reply.id), topology, sentinels: Some(sentinels) })
+    }
+}
+
+/// An old copy of a data folder is refused for its count of starts. It must not get in by starting again and again,
+/// unless nobody else has its data.
+fn stay_refused(
+    error: anyhow::Error,
+    config: &Config,
+    data: &DataDir,
+    own: NodeId,
+    start: Start,
+) -> anyhow::Error {
+    let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
+    let is_refused = matches!(error.downcast_ref(), Some(ClientError::Refused(_)));
+    if !is_refused || !known.is_some_and(|known| has_other_copies(&known, own)) {
+        return error;
+    }
+    match starts::take_back(&data.path, start) {
+        Ok(()) => error.context("the sentinels do not take this data folder; with an empty one the node gets new copies"),
+        Err(failure) => error.context(failure),
     }
 }
 

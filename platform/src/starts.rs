@@ -34,8 +34,19 @@ pub fn count(folder: &Path) -> io::Result<Start> {
         Err(error) => return Err(error),
     };
     let start = Start { number: former.number + 1, ..former };
-    durable::replace(&path, format!("{:016x} {}\n", start.directory, start.number).as_bytes())?;
-    Ok(start)
+    write(folder, start).map(|()| start)
+}
+
+/// For a start that nobody has heard of.
+pub fn take_back(folder: &Path, start: Start) -> io::Result<()> {
+    write(folder, Start { number: start.number - 1, ..start })
+}
+
+fn write(folder: &Path, start: Start) -> io::Result<()> {
+    durable::replace(
+        &folder.join(FILE),
+        format!("{:016x} {}\n", start.directory, start.number).as_bytes(),
+    )
 }
 
 /// Counts anew where the counter is damaged: as on a directory that was never used.

@@ -33,8 +33,9 @@ pub(crate) async fn make_plan(
     request: &v1::ReshardRequest,
 ) -> Result<Option<BeginResharding>, String> {
     if let Some(Order::ApplyPlan(id)) = request.order {
-        let view = sentinel.observer().view().clone();
+        let (view, weights) = survey(sentinel, None).await?;
         let mut plan = sentinel.drafts().find(clock::monotonic(), &view, id)?;
+        plan::check_memory(&view, &plan, &weights)?;
         plan.resharding.nonce = request.nonce;
         return Ok(Some(plan));
     }

@@ -38,6 +38,10 @@ const BASE: &[u8] = b"b";
 /// raft-engine does not sync an empty batch. No shard has this number.
 const SYNC_GROUP: u64 = u64::MAX;
 
+/// Entries are checked only when they are read, and Raft ends the process if it cannot have one. This file tells the
+/// next process.
+const DAMAGE: &str = "damage";
+
 struct Entries;
 
 impl MessageExt for Entries {
@@ -154,6 +158,11 @@ impl RaftEngineStore {
             ..Config::default()
         };
         power::lose_unsynced(dir)?;
+        if let Ok(damage) = std::fs::read_to_string(dir.join(DAMAGE)) {
+            // Once: who has no other log may not need that entry.
+            std::fs::remove_file(dir.join(DAMAGE))?;
+            return Err(LogError::Corrupt(damage));
+        }
         check_alignments(dir)?;
         let files = LogFiles::default();
         let end = Arc::clone(&files.end);
@@ -337,7 +346,11 @@ impl LogStore for RaftEngineStore {
     }
 
     fn reader(&self) -> Box<dyn LogReader> {
-        Box::new(Reader { engine: Arc::clone(&self.engine), groups: Arc::clone(&self.groups) })
+        Box::new(Reader {
+            dir: self.dir.clone(),
+            engine: Arc::clone(&self.engine),
+            groups: Arc::clone(&self.groups),
+        })
     }
 
     fn syncer(&self) -> Option<Box<dyn LogSyncer>> {
@@ -353,6 +366,7 @@ impl LogStore for RaftEngineStore {
 }
 
 struct Reader {
+    dir: PathBuf,
     engine: Arc<Engine>,
     groups: Groups,
 }
@@ -383,6 +397,11 @@ impl LogReader for Reader {
         };
         despite_purge(fetch).map_err(|error| match error {
             raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
+            raft_engine::Error::Corruption(damage) => {
+                // Without the note it is found again.
+                let _ = std::fs::write(self.dir.join(DAMAGE), &damage);
+                LogError::Corrupt(damage)
+            }
             other => engine_error(other),
         })?;
         if out.len() == before && low < high {

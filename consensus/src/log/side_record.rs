@@ -96,6 +96,11 @@ impl SideRecord {
         Ok(side)
     }
 
+    /// Whether `dir` has one that can be read.
+    pub fn exists(dir: &Path) -> bool {
+        Self::read(dir).is_ok_and(|side| !side.missing)
+    }
+
     fn read(dir: &Path) -> Result<Self, LogError> {
         let path = dir.join(FILE);
         let (record, missing) = match fs::read(&path) {

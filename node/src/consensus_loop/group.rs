@@ -275,7 +275,8 @@ impl Group {
         self.wake_executor();
         self.look_at_script();
         if self.serves {
-            self.follow_clock(now, shell);
+            // Not the beginning of this turn: the process may have been paused since.
+            self.follow_clock(clock::monotonic(), shell);
             self.retire(retired);
         }
         self.publish_status();

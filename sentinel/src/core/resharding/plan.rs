@@ -208,6 +208,18 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     }
 }
 
+/// Whether a plan that was made earlier still fits into the shards' memory.
+pub fn check_memory(
+    view: &ClusterView,
+    plan: &BeginResharding,
+    weights: &Weights,
+) -> Result<(), String> {
+    let moves = plan.resharding.transfers.iter().flat_map(|part| {
+        migration::slots(part.first..=part.last).map(|slot| (slot, (part.from(), part.to())))
+    });
+    memory_shares(view, &moves.collect(), weights).map(drop)
+}
+
 /// A plan in words.
 pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
     let mut steps = Vec::new();
