@@ -47,7 +47,7 @@ class Kubernetes(unittest.TestCase):
 class Compose(unittest.TestCase):
     def test_each_process_gets_the_files_that_it_names_and_no_others(self):
         text = (DEPLOY / "docker-compose.yml").read_text()
-        flags = re.findall(r"- (--(?:sentinel|node|proxy)=.*)", re.sub(r"\$\{\w+:-(.*?)\}", r"\1", text))
+        flags = re.findall(r" (--(?:sentinel|node|proxy)=.*)", re.sub(r"\$\{\w+:-(.*?)\}", r"\1", text))
         volumes = dict(re.findall(r'/config/(\S+)\.toml\]\n +volumes: \["(\S+?):/config:ro"', text))
         self.assertEqual(len(set(volumes.values())), 8)
         with tempfile.TemporaryDirectory() as folder:
