@@ -79,9 +79,8 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
         }
         Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
         Bug::LanesLeftBehind => plan.only_moves_slots(),
-        Bug::GapIgnored | Bug::OrderLostInMove | Bug::SnapshotNotValidated => {
-            plan.think.as_millis() < 25
-        }
+        Bug::SnapshotNotValidated => plan.readers > 0,
+        Bug::GapIgnored | Bug::OrderLostInMove => plan.think.as_millis() < 25,
         Bug::EmptySentinelVotes => matches!(fault, Fault::SentinelDiskLost { .. }),
         Bug::RefusedWithoutPlace => matches!(fault, Fault::AllDisksFull { .. }),
         Bug::MoveNotSynced => !plan.synced && plan.ambush_percent >= Some(10),
@@ -97,47 +96,44 @@ const fn known(bug: Bug) -> Run {
     use PlanKind::{Deadly, Moves, Plain, Reshard, Rush, Staged};
     use Run::{Cluster, Replicas};
     match bug {
-        Bug::ReplyBeforeCommit
-        | Bug::ReadBeforeOwnWrite
-        | Bug::RepliesOutOfOrder
-        | Bug::TimeRunsAway
-        | Bug::ExpiryByLocalClock => Cluster(Plain, 0),
-        Bug::LeaseNotChecked => Cluster(Plain, 6),
-        Bug::UnknownCalledFailed => Cluster(Plain, 34),
-        Bug::NoVoteRefusal | Bug::PromiseNotKept => Cluster(Plain, 43),
-        Bug::PromiseBeforePersisted
-        | Bug::LanesNotInCheckpoint
-        | Bug::DuplicateExecutes
-        | Bug::CheckpointBeforeRecord => Cluster(Staged, 1),
-        Bug::TimeGoesBack => Cluster(Staged, 2),
-        Bug::LeaseKeptInHandOver => Cluster(Staged, 3),
-        Bug::ServeBeforeOwnEntry => Cluster(Staged, 4),
-        Bug::TickBurst => Cluster(Staged, 6),
-        Bug::AmnesiacRejoins => Cluster(Staged, 13),
-        Bug::SnapshotBeforeDisk => Cluster(Rush, 3),
-        Bug::ReadContextReused => Cluster(Staged, 24),
-        Bug::VoteNotStored => Cluster(Staged, 40),
-        Bug::GapIgnored | Bug::SnapshotNotValidated => Cluster(Reshard, 3),
-        Bug::NewSeqOnResend => Cluster(Rush, 1),
-        Bug::ReadWithoutRound => Cluster(Rush, 149),
-        Bug::RepairedOnce => Cluster(Rush, 0),
-        Bug::SleeperRetires => Cluster(Staged, 31),
-        Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
-        Bug::EmptySentinelVotes | Bug::RefusedWithoutPlace | Bug::AmnesiaIgnored => {
+        Bug::PromiseBeforePersisted | Bug::LeaseKeptInHandOver | Bug::EmptySentinelVotes => {
+            Cluster(Plain, 1)
+        }
+        Bug::VoteNotStored => Cluster(Staged, 20),
+        Bug::ReadContextReused => Cluster(Staged, 298),
+        Bug::LeaseNotChecked | Bug::DuplicateExecutes => Cluster(Staged, 1),
+        Bug::GapIgnored => Cluster(Reshard, 3),
+        Bug::LanesNotInCheckpoint | Bug::RepairedOnce | Bug::AmnesiaIgnored => Cluster(Plain, 2),
+        Bug::ReplyBeforeCommit | Bug::RepliesOutOfOrder | Bug::ExpiryByLocalClock => {
             Cluster(Plain, 0)
         }
-        Bug::VoteBeforeCopy | Bug::NoMassGuard => Cluster(Moves, 0),
-        Bug::LeadAfterRemoval => Replicas(66),
-        Bug::LanesLeftBehind => Cluster(Reshard, 4),
-        Bug::WaitersLeftBehind => Cluster(Reshard, 1),
-        Bug::TailNotSent => Cluster(Reshard, 0),
-        Bug::FrozenSlotServes => Cluster(Reshard, 1),
-        Bug::CommitBeforeSeal => Cluster(Reshard, 0),
-        Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
-        Bug::TimerThaws => Cluster(Reshard, 0),
-        Bug::MoveNotInCheckpoint => Cluster(Reshard, 0),
-        Bug::MoveNotSynced => Cluster(Reshard, 0),
-        Bug::OrderLostInMove => Cluster(Reshard, 0),
+        Bug::NoVoteRefusal => Cluster(Staged, 66),
+        Bug::AmnesiacRejoins => Cluster(Plain, 5),
+        Bug::TickBurst => Cluster(Staged, 12),
+        Bug::ReadBeforeOwnWrite => Cluster(Staged, 0),
+        Bug::ReadWithoutRound => Cluster(Staged, 181),
+        Bug::ServeBeforeOwnEntry => Cluster(Staged, 4),
+        Bug::SnapshotBeforeDisk => Cluster(Plain, 37),
+        Bug::NewSeqOnResend => Cluster(Rush, 4),
+        Bug::TimeGoesBack | Bug::TimeRunsAway => Cluster(Rush, 0),
+        Bug::UnknownCalledFailed => Cluster(Staged, 24),
+        Bug::LeadAfterRemoval => Replicas(135),
+        Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
+        Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
+        Bug::SleeperRetires => Cluster(Staged, 67),
+        Bug::RefusedWithoutPlace => Cluster(Plain, 4),
+        Bug::PromiseNotKept => Cluster(Staged, 32),
+        Bug::VoteBeforeCopy => Cluster(Moves, 7),
+        Bug::NoMassGuard => Cluster(Moves, 57),
+        Bug::LanesLeftBehind => Cluster(Reshard, 63),
+        Bug::WaitersLeftBehind | Bug::FrozenSlotServes | Bug::MoveNotInCheckpoint => {
+            Cluster(Reshard, 2)
+        }
+        Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
+        Bug::TimerThaws => Cluster(Reshard, 6),
+        Bug::MoveNotSynced => Cluster(Reshard, 39),
+        Bug::OrderLostInMove => Cluster(Reshard, 11),
+        Bug::SnapshotNotValidated => Cluster(Reshard, 5),
     }
 }
 

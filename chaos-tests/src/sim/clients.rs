@@ -328,7 +328,11 @@ impl Clients {
     fn draw(&mut self, client: usize) -> Vec<Ask> {
         let rng = &mut self.clients[client].rng;
         if client >= self.first_reader {
-            return vec![Ask::Count(Key::Counter(rng.below(TAGS)))];
+            let counter = Key::Counter(rng.below(TAGS));
+            return vec![match self.shards {
+                Some(_) => Ask::Count(counter),
+                None => Ask::CountBoth([counter, Key::Counter(rng.below(TAGS))]),
+            }];
         }
         if self.shards.is_none() && rng.chance(2 * STREAM_PERCENT) {
             // Its slot may move between the write and one of the reads.

@@ -36,6 +36,9 @@ impl Plan {
         if rng.chance(50) {
             plan.faults.clear();
         }
+        if seed % 8 == 5 {
+            plan.tear_reads(&mut rng);
+        }
         let mut at = ms(1_000);
         while at < BEGIN + plan.length {
             plan.faults.push((at, Fault::Reshard { choice: rng.draw() }));
@@ -43,6 +46,17 @@ impl Plan {
         }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
+    }
+
+    /// One proxy's reads reach one shard much later than the other, while the other proxy's clients write to both.
+    fn tear_reads(&mut self, rng: &mut Rng) {
+        (self.shards, self.proxies, self.readers) = (2, 2, 2);
+        for number in 0..8 {
+            let (from, to) =
+                (Proc::Proxy(number % 2), Proc::Node(rng.below(self.nodes as u64) as usize));
+            let cut = Fault::CutPair { from, to, cut: Cut::Full, length: ms(300) };
+            self.faults.push((BEGIN + ms(500) * number as u32, cut));
+        }
     }
 
     /// Nothing fails.
