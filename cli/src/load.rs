@@ -18,7 +18,7 @@ const CONNECTIONS: usize = 4;
 const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_KEYS: usize = 1000;
 /// A longer value goes in pieces; a command could not have more than 512 MiB.
-const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const PIECE_BYTES: usize = 8 * 1024 * 1024;
 /// A cluster that does not serve for so long is given up.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
@@ -77,6 +77,9 @@ impl Target {
             };
             if begun.elapsed() >= OUTAGE_MAX {
                 return Err(passing.context("the cluster does not serve"));
+            }
+            if number == self.uris.len() {
+                eprintln!("holdfast: {passing:#}; trying for {} s", OUTAGE_MAX.as_secs());
             }
             number += 1;
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -338,3 +338,25 @@ async fn what_cannot_be_restored_whole_is_not_restored() {
     let error = refused(&folder, &["backup", "download", "--from", &from]).await;
     assert!(error.contains("several clusters"), "{error}");
 }
+
+#[tokio::test]
+async fn no_setting_makes_a_restore_stop_halfway() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    populate(&mut client).await;
+    call(&mut client, &["SET", "for ever", "1", "PXAT", &i64::MAX.to_string()]).await;
+    let keys = call(&mut client, &["DBSIZE"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    let status = json(&cluster.folder, &["status"]).await;
+    let restore = ["restore", "--keep-ttl", "--replace", status["cluster_id"].as_str().unwrap()];
+    for (len, said) in
+        [("1mb", "would refuse large values"), ("512mb", "all keys are restored, but not")]
+    {
+        let limit = format!("proto-max-bulk-len={len}");
+        json_or_nothing(&cluster.folder, &["parameters", "set", "scripting=no", &limit]).await;
+        let error = refused(&cluster.folder, &restore).await;
+        assert!(error.contains(said), "{error}");
+        assert_eq!(call(&mut client, &["DBSIZE"]).await, keys);
+    }
+}

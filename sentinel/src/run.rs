@@ -93,9 +93,11 @@ async fn serve(
     };
     let sentinels = config.members.iter().map(|m| SentinelId(m.id)).collect();
     let driver = Driver::open(SentinelId(config.id), sentinels, folder, peers, published)?;
-    let driver = thread::Builder::new()
-        .name("metadata".to_owned())
-        .spawn(move || driver.run(&inputs_received))?;
+    let (lives, died) = tokio::sync::oneshot::channel::<()>();
+    let driver = thread::Builder::new().name("metadata".to_owned()).spawn(move || {
+        let _lives = lives;
+        driver.run(&inputs_received);
+    })?;
 
     let sight = Arc::new(Sight::new());
     let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
@@ -130,6 +132,7 @@ async fn serve(
     let server = grpc::serve(api, mtls, API_CONNECTIONS_MAX, roles::callers_of, service);
     tokio::select! {
         served = server => served.context("serve the api")?,
+        _ = died => anyhow::bail!("the metadata thread has ended"),
         () = stop => tracing::info!("sentinel ends"),
     }
     room::stop_waiting();

@@ -158,6 +158,7 @@ fn examine_backups(
 /// Can clients connect, and for how much longer is the certificate good?
 async fn examine_proxy(uri: &str, via: Option<&String>, file: &ClusterFile) -> Option<Advice> {
     let shown = uri.rsplit_once('@').map_or(uri, |(_, address)| address);
+    let shown = via.map_or(shown, String::as_str);
     let days = tokio::time::timeout(ANSWER_TIMEOUT, certificate_days(uri, via, file)).await;
     match days {
         Err(_) => Some(advice(format!("proxy {shown} does not answer"), "is it running?")),

@@ -11,6 +11,7 @@ use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_proto::glob;
+use holdfast_proto::parameters::ClusterSettings;
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -51,6 +52,13 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let state = State::find(&source, args.backup.as_deref(), &args.moment).await?;
     state.check_keys(&source).await?;
     let spec = super::parameters::present(cluster).await?;
+    let mut settings = ClusterSettings::default();
+    // What this build does not understand is not among what it asks for.
+    let _ = settings.take(&spec);
+    ensure!(
+        settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,
+        "proto-max-bulk-len would refuse large values: for the restore, `holdfast parameters set proto-max-bulk-len=512mb`"
+    );
     let target = Arc::new(Target::of(cluster).await?);
     if let Some(backup) = state.backup() {
         ensure!(
@@ -70,10 +78,10 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         None => None,
     };
     let later_ms = if args.keep_ttl { now_ms.saturating_sub(state.at_ms) } else { 0 };
-    let filling = Filling { args, cluster, target, later_ms };
+    let filling = Filling { args, cluster, target, later_ms, scripting: settings.scripting };
     let restored = filling.run(&source, &state).await;
     source.unmark(mark).await;
-    let (keys, seconds) = (restored?, begun.elapsed().as_secs_f64());
+    let (Loaded { keys, refusals }, seconds) = (restored?, begun.elapsed().as_secs_f64());
     if cluster.json {
         let id = state.backup().map(|backup| &backup.id);
         let value = serde_json::json!({
@@ -83,6 +91,11 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     } else {
         say!("restored {} keys in {seconds:.1} s", HumanCount(keys));
     }
+    ensure!(
+        refusals.is_empty(),
+        "all keys are restored, but not these functions: {}",
+        refusals.join("; ")
+    );
     Ok(())
 }
 
@@ -103,11 +116,17 @@ struct Filling<'a> {
     target: Arc<Target>,
     /// Keys expire so much later than they did.
     later_ms: u64,
+    scripting: bool,
+}
+
+struct Loaded {
+    keys: u64,
+    /// Why libraries were not taken. That is no reason to do without the keys.
+    refusals: Vec<String>,
 }
 
 impl Filling<'_> {
-    /// Returns how many keys came.
-    async fn run(&self, source: &Source, state: &State) -> anyhow::Result<u64> {
+    async fn run(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
         if self.args.only.is_some() {
             return self.load(source, state, None).await;
         }
@@ -121,7 +140,7 @@ impl Filling<'_> {
     }
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
-    async fn replace(&self, source: &Source, state: &State) -> anyhow::Result<u64> {
+    async fn replace(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
         let path = PathBuf::from(format!("holdfast-restore-{}.rdb", state.at_ms));
         ensure!(!path.exists(), "{} exists already", path.display());
         let file = Temporary(path);
@@ -129,16 +148,18 @@ impl Filling<'_> {
         fill::check_room(&self.target, file.0.metadata()?.len()).await?;
         let former = create::make(self.cluster).await.context("back up what is there now")?;
         eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
+        if self.scripting {
+            self.target.call(&["FUNCTION", "FLUSH"]).await?;
+        }
         self.target.call(&["FLUSHALL"]).await?;
-        self.target.call(&["FUNCTION", "FLUSH"]).await?;
         fill::begin_anew(&self.target, &state.identity()).await?;
-        let keys =
+        let loaded =
             fill::without_eviction(&self.target, self.load(source, state, Some(&file.0))).await;
-        let keys = keys.with_context(|| {
+        let loaded = loaded.with_context(|| {
             format!("the cluster is filled in part only; backup {} has what it had", former.id)
         })?;
         fill::end(&self.target).await?;
-        Ok(keys)
+        Ok(loaded)
     }
 
     async fn load(
@@ -146,7 +167,7 @@ impl Filling<'_> {
         source: &Source,
         state: &State,
         file: Option<&PathBuf>,
-    ) -> anyhow::Result<u64> {
+    ) -> anyhow::Result<Loaded> {
         let keeps = self.args.only.is_some() && !self.args.overwrite;
         let existing = if keeps { Existing::Stay } else { Existing::Go };
         let (mut loader, workers) = load::start(&self.target, existing);
@@ -185,11 +206,15 @@ impl Filling<'_> {
             Ok((libraries, keys))
         });
         let (libraries, keys) = workers.finish(reading.await?).await?;
+        let mut refusals = Vec::new();
         for code in libraries.iter().filter(|_| self.args.only.is_none()) {
             let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
-            self.target.call(&words).await?;
+            if let Err(error) = self.target.call(&words).await {
+                let text = String::from_utf8_lossy(code);
+                refusals.push(format!("{}: {error:#}", text.lines().next().unwrap_or_default()));
+            }
         }
-        Ok(keys)
+        Ok(Loaded { keys, refusals })
     }
 }
 

@@ -56,7 +56,7 @@ impl FileKey {
 
     /// Lets the key, and its fields if some expire, live longer.
     pub fn prolong(&mut self, by_ms: u64) {
-        self.expires_ms = self.expires_ms.map(|at| at.saturating_add(by_ms));
+        self.expires_ms = self.expires_ms.map(|at| at.saturating_add(by_ms).min(i64::MAX as u64));
         let Some(hash) = self.entry.dated_hash() else { return };
         let expiring = hash.iter_dated().filter_map(|(field, _, at)| Some((field.to_vec(), at?)));
         for (field, at) in expiring.collect::<Vec<_>>() {

@@ -13,9 +13,15 @@ use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
+/// Of the names of tracked keys together; `tracking-table-max-keys` bounds only their number.
+const NAMES_BYTES_MAX: usize = 64 << 20;
+
+type Readers = SmallVec<[WorkerId; 2]>;
+
 #[derive(Default)]
 pub(crate) struct Tracked {
-    keys: BTreeMap<Box<[u8]>, SmallVec<[WorkerId; 2]>>,
+    keys: BTreeMap<Box<[u8]>, Readers>,
+    bytes: usize,
 }
 
 impl Tracked {
@@ -28,7 +34,29 @@ impl Tracked {
     }
 
     pub(super) fn clear(&mut self) {
-        self.keys.clear();
+        *self = Self::default();
+    }
+
+    fn add(&mut self, key: &[u8], worker: WorkerId) {
+        let readers = self.keys.entry(key.into()).or_default();
+        if readers.is_empty() {
+            self.bytes += key.len();
+        }
+        if !readers.contains(&worker) {
+            readers.push(worker);
+        }
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Readers {
+        self.keys.remove(key).inspect(|_| self.bytes -= key.len()).unwrap_or_default()
+    }
+
+    /// Gives a key up if there are too many. `keys_max` 0: any number.
+    fn surplus(&mut self, keys_max: usize) -> Option<(Box<[u8]>, Readers)> {
+        if self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
+            return None;
+        }
+        self.keys.pop_first().inspect(|(key, _)| self.bytes -= key.len())
     }
 }
 
@@ -40,17 +68,9 @@ impl Executor {
         let Ok(spec) = command::resolve(name, args.get(1).copied()) else { return };
         let Ok(positions) = command::keys(spec, &args) else { return };
         for position in positions.iter() {
-            let readers =
-                self.tracked.keys.entry(args[position.index as usize].into()).or_default();
-            if !readers.contains(&worker) {
-                readers.push(worker);
-            }
+            self.tracked.add(args[position.index as usize], worker);
         }
-        // Beyond the limit the first ones are invalidated.
-        let keys_max = self.settings.tracking_table_max_keys;
-        if keys_max > 0
-            && self.tracked.len() > keys_max
-            && let Some((key, readers)) = self.tracked.keys.pop_first()
+        while let Some((key, readers)) = self.tracked.surplus(self.settings.tracking_table_max_keys)
         {
             readers.iter().for_each(|&worker| self.invalidate(worker, 0, &[&key]));
         }
@@ -65,7 +85,7 @@ impl Executor {
             match effect {
                 Effect::AllChanged => all = true,
                 Effect::Changed { key } => {
-                    let readers = self.tracked.keys.remove(key).unwrap_or_default();
+                    let readers = self.tracked.remove(key);
                     let mut receivers = SmallVec::new();
                     self.node.links.subscribers.prefix_receivers(key, &mut receivers);
                     for worker in readers.into_iter().chain(receivers) {
@@ -109,5 +129,21 @@ impl Executor {
         if (keys, subscribers.any_monitor()) != (self.watched.keys, self.watched.calls) {
             self.watch();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_bounded_in_number_and_in_bytes() {
+        let mut tracked = Tracked::default();
+        for (byte, worker) in (0..10).chain(0..2).zip(1..) {
+            tracked.add(&vec![byte; NAMES_BYTES_MAX / 8], WorkerId(worker));
+        }
+        let given_up =
+            [0, 3].map(|keys_max| std::iter::from_fn(|| tracked.surplus(keys_max)).count());
+        assert_eq!(given_up, [2, 5]);
     }
 }

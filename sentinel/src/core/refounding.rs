@@ -120,7 +120,7 @@ fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[NodeId], none: boo
             return format!("a majority of shard {id} is there: it will serve by itself");
         }
         return format!(
-            "a majority of shard {id} may come back: start node {}. If its disk is gone for good, say so \\
+            "a majority of shard {id} may come back: start node {}. If its disk is gone for good, say so \
              with `holdfast node remove`",
             down.join(" and ")
         );

@@ -345,10 +345,13 @@ impl WorkerCore {
         index: ClientIndex,
         reason: &'static str,
         mut object: Vec<u8>,
-        user: String,
+        mut user: String,
     ) {
         const OBJECT_BYTES_MAX: usize = 4096;
         object.truncate(OBJECT_BYTES_MAX);
+        object.shrink_to_fit();
+        user.truncate(user.floor_char_boundary(OBJECT_BYTES_MAX));
+        user.shrink_to_fit();
         let refusal = Refusal {
             id: 0,
             count: 1,
