@@ -72,6 +72,8 @@ pub enum Bug {
     AmnesiaIgnored = 30,
     /// A voter that is told that its leader is gone does not wait for the end of the lease.
     PromiseNotKept = 31,
+    /// A read on a lease goes before those that wait for the round which gave it.
+    ReadOvertakesRound = 32,
     /// A new copy is to vote before it has caught up.
     VoteBeforeCopy = 40,
     /// Nodes are replaced however many are away.
@@ -102,7 +104,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -134,6 +136,7 @@ impl Bug {
         Self::RefusedWithoutPlace,
         Self::AmnesiaIgnored,
         Self::PromiseNotKept,
+        Self::ReadOvertakesRound,
         Self::VoteBeforeCopy,
         Self::NoMassGuard,
         Self::LanesLeftBehind,

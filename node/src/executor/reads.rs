@@ -107,10 +107,14 @@ impl Executor {
         }
         self.shared.reads_came.store(true, Ordering::Relaxed);
         self.shared.counters.reads.fetch_add(batch.items.len() as u64, Ordering::Relaxed);
+        let has_lease = self.shared.lease_holds(clock::monotonic());
+        if has_lease && !bugs::active(bugs::Bug::ReadOvertakesRound) {
+            self.confirm_parked();
+        }
         // A message must not overtake one that waits: whoever reads a channel sees an order.
         let publishes = |item: &ReadItem| item.header.op == ReadOp::Publish;
         let in_order = !batch.items.iter().any(publishes) || !self.reads.holds_message();
-        if !in_order || !self.shared.lease_holds(clock::monotonic()) {
+        if !in_order || !has_lease {
             return self.park_for_round(batch);
         }
         self.watch_for_others();
@@ -149,6 +153,23 @@ impl Executor {
         }
         self.ask_for_slow_clients();
         self.replies.flush();
+    }
+
+    /// The lease does for reads that came while it had lapsed. They go first, or a client's later read could see an
+    /// older state than its earlier one.
+    fn confirm_parked(&mut self) {
+        let at_once = Condition::Applied(LogIndex(0));
+        let Reads { rounds, waiting, .. } = &mut self.reads;
+        waiting.extend(rounds.drain(..).flat_map(|(_, reads)| reads).map(|read| (at_once, read)));
+        let mut any = false;
+        for (condition, _) in
+            waiting.iter_mut().filter(|(condition, _)| matches!(condition, Condition::Applied(_)))
+        {
+            (*condition, any) = (at_once, true);
+        }
+        if any {
+            self.serve_ready_reads();
+        }
     }
 
     fn park_for_round(&mut self, batch: ReadBatch) {
