@@ -406,7 +406,7 @@ impl Group {
         }
         shared.publish_followers(published);
         // Those who take the places of replicas that cannot apply the log get a state from after that.
-        let needed = self.impasse.applied_everywhere().filter(|_| self.serves);
+        let needed = self.impasse.furthest_standstill().filter(|_| self.serves);
         if needed.is_some_and(|applied| self.replica.status().checkpoint_index <= applied.0) {
             self.handle.executor.send(ToExecutor::Checkpoint(None));
         }

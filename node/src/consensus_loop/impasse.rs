@@ -177,10 +177,10 @@ impl Impasse {
         is_it
     }
 
-    /// The last entry that is applied wherever an executor stands still.
-    pub(crate) fn applied_everywhere(&self) -> Option<LogIndex> {
+    /// How far the furthest of the executors that stand still has come.
+    pub(crate) fn furthest_standstill(&self) -> Option<LogIndex> {
         let still = self.heard.values().filter(|heard| heard.stands_still);
-        still.map(|heard| heard.reached).min()
+        still.map(|heard| heard.reached).max()
     }
 
     /// The executor goes on.

@@ -102,6 +102,8 @@ impl Aside {
         // A second record of one entry: then none of them is executed.
         let same = known.refused.is_none_or(|(record, _)| record == place.record);
         known.old = false;
+        // A replay meets the first decision again when a later one is known already.
+        let at = known.refused.map_or(at, |(_, last)| last.max(at));
         known.refused = Some((if same { place.record } else { Place::ALL }, at));
     }
 
@@ -368,6 +370,15 @@ mod tests {
         assert!(aside.is_ahead(), "the second decision is still to come");
         assert_eq!(aside.heed(LogIndex(7), LogIndex(14)), Verdict::Heeded);
         assert!(aside.known.is_empty());
+    }
+
+    #[test]
+    fn a_replay_does_not_forget_the_second_decision_over_the_first() {
+        let notes = [note(7, 1, Some(12)), note(7, Place::ALL, Some(14))];
+        let mut aside = Aside::new(None, &notes, LogIndex(5));
+        aside.decide(place(7, 1), LogIndex(12));
+        aside.applied(LogIndex(7));
+        assert_eq!([12, 14].map(|at| aside.heed(LogIndex(7), LogIndex(at))), [Verdict::Heeded; 2]);
     }
 
     #[test]

@@ -59,8 +59,11 @@ impl Recoveries {
         let (live, all) =
             (view.live_voters(shard).count(), super::metadata::copies::places(shard).count());
         let can_spare = group.is_served() && (live >= all || 2 * live > all + 2);
-        let still =
-            |status: &v1::ReplicaStatus| status.stands_still && group.is_whole() && can_spare;
+        let still = |status: &v1::ReplicaStatus| {
+            // A copy that is being made may meet another such record; nobody needs it as it is.
+            let learns = group.is_served() && !votes(status) && group.learns(status.raft_id());
+            status.stands_still && (learns || group.is_whole() && can_spare)
+        };
         let idle =
             |status: &&v1::ReplicaStatus| status.held || group.is_late(status) || still(status);
         // Who leaves anyway is not replaced.
@@ -109,6 +112,13 @@ impl<'a> Group<'a> {
     /// No replica is being replaced.
     fn is_whole(&self) -> bool {
         self.shard.replicas.iter().all(|replica| replica.role() == v1::ReplicaRole::Voter)
+    }
+
+    fn learns(&self, raft_id: RaftId) -> bool {
+        self.shard
+            .replicas
+            .iter()
+            .any(|r| r.raft_id() == raft_id && r.role() == v1::ReplicaRole::Learner)
     }
 
     fn leaves(&self, raft_id: RaftId) -> bool {
@@ -311,6 +321,19 @@ mod tests {
         down(&mut view, 3);
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(ms(60_000), &view), []);
+    }
+
+    #[test]
+    fn a_learner_that_stands_still_is_made_anew() {
+        let (mut recoveries, mut view) = (Recoveries::default(), three_nodes());
+        topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Learner.into();
+        let status = status_mut(&mut view, 2);
+        (status.stands_still, status.membership) = (true, Some(v1::Membership::default()));
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert!(matches!(
+            recoveries.plan(SETTLED, &view)[..],
+            [Step::Replace { node: NodeId(2), .. }]
+        ));
     }
 
     #[test]
