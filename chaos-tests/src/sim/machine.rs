@@ -275,6 +275,10 @@ impl Machine {
             if let Ok(Some(stored)) = self.store.load(shard) {
                 let synced = self.with_side(|side| Ok(side.synced(shard)));
                 let synced = synced.map_or(0, |synced| synced.index.0);
+                // The first index stands for no record: all that there is, is of the last second.
+                if synced <= holdfast_consensus::StoredState::GENESIS.0 {
+                    continue;
+                }
                 let from = stored.last.0.0.saturating_sub(back).min(synced);
                 self.store.lose_tail(shard, LogIndex(from));
             }

@@ -242,11 +242,11 @@ impl Oracle {
     /// An executor was given a state to load, which only ever holds what is committed.
     pub fn restored(&mut self, shard: ShardId, id: RaftId, recovery: u64, index: LogIndex) {
         let known = self.shards.entry(shard).or_default();
+        // A state without a checkpoint is the empty one, whose index is 1.
+        known.applied.insert(id, index.0.max(1));
         if recovery < known.recovery {
             return;
         }
-        // A state without a checkpoint is the empty one, whose index is 1.
-        known.applied.insert(id, index.0.max(1));
         let newest = known.committed.keys().next_back().copied().unwrap_or(0);
         if index.0 > newest.max(1) {
             let text = format!("{shard}: replica {id} loads {index}, committed is {newest}");
