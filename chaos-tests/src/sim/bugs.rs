@@ -131,10 +131,10 @@ const fn known(bug: Bug) -> Run {
         }
         Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
         Bug::TimerThaws => Cluster(Reshard, 6),
-        Bug::ReadOvertakesRound => Cluster(Reshard, 1_000_452),
         Bug::MoveNotSynced => Cluster(Reshard, 39),
         Bug::OrderLostInMove => Cluster(Reshard, 11),
-        Bug::SnapshotNotValidated => Cluster(Reshard, 5),
+        Bug::ReadOvertakesRound => Cluster(Reshard, 1_000_452),
+        Bug::SnapshotNotValidated => Cluster(Reshard, 21),
     }
 }
 
