@@ -298,6 +298,23 @@ fn a_former_primarys_message_does_not_come_behind_its_successors() {
 }
 
 #[test]
+fn a_message_of_an_earlier_term_is_late_also_if_its_node_leads_again() {
+    let mut world = World::new(1);
+    let client = world.subscribed("SUBSCRIBE c");
+    world.primary_is(0, 1, 4);
+    world.primary_is(1, 1, 5);
+    world.message(1, 2, "c", "two");
+    let mut newer = topology(1, "");
+    (newer.version, newer.shards[0].primary_node, newer.shards[0].term) = (2, 1, 6);
+    world.core.topology(Arc::new(newer), world.now());
+    world.message(0, 1, "c", "one");
+    world.primary_is(0, 1, 6);
+    world.message(0, 3, "c", "three");
+    let told = world.told(client);
+    assert_eq!(["one", "two", "three"].map(|word| told.contains(word)), [false, true, true]);
+}
+
+#[test]
 fn a_message_does_not_overtake_its_publishers_writes_to_other_shards() {
     let mut world = World::new(2);
     let client = world.client();

@@ -10,6 +10,7 @@ use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 use index_vec::IndexVec;
+use std::collections::BTreeMap;
 
 /// No shard serves the slot.
 const UNSERVED: u16 = u16::MAX;
@@ -57,16 +58,22 @@ pub(crate) struct Shard {
     pub(crate) outage_since_us: u64,
     pub(crate) outage_term: Term,
     /// The last primary that has handed out a message here.
-    pub(crate) messages_from: Option<NodeId>,
+    messages_from: Option<(NodeId, Term)>,
+    /// What each node has last announced on its own link: its messages are of that term, whatever others say by now.
+    pub(super) announced: BTreeMap<NodeId, Term>,
 }
 
 impl Shard {
     /// A former primary's message that comes behind its successor's: it was held up on its way, and
     /// would be out of order. Notes whose message this is.
     pub(crate) fn is_late(&mut self, from: NodeId) -> bool {
-        let late = self.primary.node != Some(from) && self.messages_from.is_some_and(|n| n != from);
+        let term = self.announced.get(&from).copied();
+        let late = self.messages_from.is_some_and(|(node, latest)| {
+            node != from
+                && (self.primary.node != Some(from) || term.is_some_and(|term| term < latest))
+        });
         if !late {
-            self.messages_from = Some(from);
+            self.messages_from = Some((from, term.unwrap_or_default()));
         }
         late
     }
@@ -286,6 +293,7 @@ impl Router {
             outage_since_us: 0,
             outage_term: Term(0),
             messages_from: None,
+            announced: BTreeMap::new(),
         })
     }
 }
