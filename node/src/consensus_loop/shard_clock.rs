@@ -41,11 +41,13 @@ impl ShardClock {
         let behind = shown as i64 - steady as i64;
         // Monotonic clocks are not exact either.
         let was_set = behind.abs() > CORRECTION_MAX + (passed / 10) as i64;
+        // A correction must not add to what an entry is ahead for the sake of a cause.
+        let least = steady.min(self.last_stamp.saturating_sub(CAUSE_AHEAD_MAX_MS) * 1000);
         self.time = match behind {
             _ if was_set => steady,
             0.. => shown,
             // At half the pace until the clock has caught up: nothing that waits stands still.
-            _ => shown.max(self.time + passed / 2),
+            _ => shown.max(self.time + passed / 2).max(least),
         };
         self.at = now;
         was_set.then(|| (unix_us as i64 - steady as i64) / 1000)
@@ -125,6 +127,14 @@ mod tests {
         assert_eq!([0, 30, 31].map(|now| clock.stamp(ms(now)) - UNIX), [30, 30, 31]);
         clock.not_before(ms(32), UNIX + 1000);
         assert_eq!(clock.stamp(ms(32)), UNIX + 32);
+    }
+
+    #[test]
+    fn a_cause_and_a_correction_do_not_add_up() {
+        let mut clock = begun();
+        clock.not_before(ms(50), UNIX + 90);
+        clock.follow(ms(50), unix(50, -20), 0);
+        assert_eq!(clock.stamp(ms(50)) - clock.time_ms(ms(50)), CAUSE_AHEAD_MAX_MS);
     }
 
     #[test]
