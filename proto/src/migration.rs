@@ -52,7 +52,16 @@ impl SlotSet {
 
     /// The slots of these ranges.
     pub fn of(ranges: &[v1::SlotRange]) -> Self {
-        ranges.iter().flat_map(|range| slots(range.first..=range.last)).collect()
+        let mut set = Self(Box::new([0; _]));
+        for range in ranges {
+            let (mut first, last) = (range.first, range.last.min(u32::from(SLOT_COUNT) - 1));
+            while first <= last {
+                let end = last.min(first | 63);
+                set.0[first as usize / 64] |= (u64::MAX >> (63 - (end - first))) << (first % 64);
+                first = end + 1;
+            }
+        }
+        set
     }
 
     /// Whether the slot is in the set.
@@ -75,10 +84,16 @@ impl SlotSet {
     /// As few ranges as there can be, in ascending order.
     pub fn ranges(&self) -> Vec<v1::SlotRange> {
         let mut ranges: Vec<v1::SlotRange> = Vec::new();
-        for slot in self.iter().map(|slot| u32::from(slot.get())) {
-            match ranges.last_mut() {
-                Some(range) if range.last + 1 == slot => range.last = slot,
-                _ => ranges.push(v1::SlotRange { first: slot, last: slot }),
+        for (base, mut word) in (0..).step_by(64).zip(self.0.iter().copied()) {
+            while word != 0 {
+                let begin = word.trailing_zeros();
+                let end = begin + (word >> begin).trailing_ones();
+                word &= u64::MAX.unbounded_shl(end);
+                let (first, last) = (base + begin, base + end - 1);
+                match ranges.last_mut() {
+                    Some(range) if range.last + 1 == first => range.last = last,
+                    _ => ranges.push(v1::SlotRange { first, last }),
+                }
             }
         }
         ranges
@@ -111,5 +126,25 @@ impl v1::ClusterSpec {
     /// Each shard may use one of so many equal parts of `maxmemory`.
     pub fn memory_divisor(&self) -> u32 {
         if self.memory_shares > 0 { self.memory_shares } else { self.shards.max(1) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_kept_wherever_they_begin_and_end_in_a_word() {
+        for (first, last) in (2..140).flat_map(|first| (first..200).map(move |last| (first, last)))
+        {
+            let ranges = [(0, 0), (first, last), (16_380, 16_383)]
+                .map(|(first, last)| v1::SlotRange { first, last });
+            let set = SlotSet::of(&ranges);
+            assert_eq!(
+                set,
+                ranges.iter().flat_map(|range| slots(range.first..=range.last)).collect()
+            );
+            assert_eq!(set.ranges(), ranges);
+        }
     }
 }

@@ -271,6 +271,12 @@ impl<'a> Configs<'a> {
     }
 
     fn sentinel(&self, index: usize, name: &str, folder: &Path) -> serde_json::Value {
+        // Some faults are to last longer than it takes a spare to step in.
+        let settings = if self.shape.nodes > self.shape.replicas as usize {
+            json!({ "replace-copy-after": "2", "replace-vote-after": "4" })
+        } else {
+            json!({})
+        };
         json!({
             "id": index + 1,
             "cluster-id": self.cluster_id,
@@ -285,8 +291,7 @@ impl<'a> Configs<'a> {
                 "replicas": self.shape.replicas,
                 "persistence": self.shape.persistence,
                 "password": self.password,
-                // Some faults are to last longer.
-                "settings": { "replace-copy-after": "2", "replace-vote-after": "4" },
+                "settings": settings,
             },
             "members": self.members,
         })

@@ -24,7 +24,9 @@ impl Plan {
     pub fn moves(seed: u64) -> Self {
         let mut plan = if seed.is_multiple_of(3) { Self::rush(seed) } else { Self::new(seed) };
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x30fe5);
-        (plan.nodes, plan.replicas, plan.sentinels) = (4 + rng.below(3) as usize, 3, 3);
+        // The faults that it has may name any of its nodes.
+        plan.nodes = plan.nodes.max(4 + rng.below(3) as usize);
+        (plan.replicas, plan.sentinels) = (3, 3);
         plan.shards = 1 + rng.below(2) as u32;
         plan.clocks = Clocks::WithinMargin;
         plan.length = ms(6_000 + rng.below(9_000));
