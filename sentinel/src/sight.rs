@@ -28,6 +28,8 @@ use holdfast_platform::mtls::{Mtls, Role, Stream};
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Between attempts at a node that is known to be away.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// A process that dies may close its listener last: the first attempt is then taken, and reset.
+const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// A connection without an answer for this long is given up and made anew: the machine may have
 /// been replaced under the same address without telling us.
 const CONNECTION_SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -151,32 +153,30 @@ pub(crate) async fn watch_nodes(
 }
 
 async fn watch_node(sight: Arc<Sight>, identity: Identity, node: NodeId, addr: String) {
+    let mut pause = RECONNECT_PAUSE_MIN;
     loop {
         let began = Instant::now();
         match identity.mtls.connect(&addr, Role::Node, CONNECT_TIMEOUT).await {
             Ok(stream) => {
-                let ended = converse(&sight, &identity, node, stream).await;
-                if let Err(error) = ended {
+                if let Err(error) = converse(&sight, &identity, node, stream).await {
                     tracing::debug!(%node, %error, "heartbeat connection ended");
                     if error.kind() != io::ErrorKind::TimedOut {
                         sight.input(node, Input::Reset);
                     }
                 }
-                // Reconnect at once after a loss; slowly to somebody who only hangs up.
-                if began.elapsed() < HEARTBEAT_INTERVAL {
-                    sleep(RECONNECT_PAUSE).await;
-                }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 sight.input(node, Input::Refused);
-                let known = sight.lock().is_gone(node);
-                sleep(if known { RECONNECT_PAUSE } else { REFUSAL_SPACING }).await;
+                pause = if sight.lock().is_gone(node) { RECONNECT_PAUSE } else { REFUSAL_SPACING };
             }
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
-            Err(error) => {
-                tracing::debug!(%node, addr, %error, "heartbeat connection failed");
-                sleep(RECONNECT_PAUSE).await;
-            }
+            Err(error) => tracing::debug!(%node, addr, %error, "heartbeat connection failed"),
+        }
+        // Reconnect at once after a loss; ever more slowly to somebody who only hangs up.
+        if began.elapsed() >= HEARTBEAT_INTERVAL {
+            pause = RECONNECT_PAUSE_MIN;
+        } else {
+            sleep(pause).await;
+            pause = (pause * 2).min(RECONNECT_PAUSE);
         }
     }
 }
@@ -201,37 +201,37 @@ async fn converse(
     beats.reset_immediately();
     loop {
         tokio::select! {
-                    _ = beats.tick() => {
-                        let now = Instant::now();
-                        if now > heard + CONNECTION_SILENCE_MAX {
-                            return Err(io::ErrorKind::TimedOut.into());
-                        }
-                        request.sequence += 1;
-                        request.time_us = sight.time_us();
-                        encode(&request, &mut output);
-                        // A stopped process reads nothing, but 3 s of requests fit into its socket.
-                        stream.send(&output).await?;
-                        if request.sequence == 1 {
-                            // From now on in step with the others.
-                            request.secret = bytes::Bytes::new();
-                            beats = sight.beats();
-                        }
-                    }
-                    read = stream.read_buf(&mut input) => {
-                        if read? == 0 {
-                            return Err(io::ErrorKind::UnexpectedEof.into());
-                        }
-                        while let Some(reply) = decode(&mut input)? {
-                            if reply.node != node.0 {
-                                let text = format!("node {} answers for node {node:#}", reply.node);
-                                return Err(io::Error::new(io::ErrorKind::TimedOut, text));
-                            }
-                            heard = Instant::now();
-        sight.certificates.note(Role::Node, node.0, reply.tls);
-                            sight.note(|heard, now| heard.reply(now, reply));
-                        }
-                    }
+            _ = beats.tick() => {
+                let now = Instant::now();
+                if now > heard + CONNECTION_SILENCE_MAX {
+                    return Err(io::ErrorKind::TimedOut.into());
                 }
+                request.sequence += 1;
+                request.time_us = sight.time_us();
+                encode(&request, &mut output);
+                // A stopped process reads nothing, but 3 s of requests fit into its socket.
+                stream.send(&output).await?;
+                if request.sequence == 1 {
+                    // From now on in step with the others.
+                    request.secret = bytes::Bytes::new();
+                    beats = sight.beats();
+                }
+            }
+            read = stream.read_buf(&mut input) => {
+                if read? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                while let Some(reply) = decode(&mut input)? {
+                    if reply.node != node.0 {
+                        let text = format!("node {} answers for node {node:#}", reply.node);
+                        return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+                    }
+                    heard = Instant::now();
+                    sight.certificates.note(Role::Node, node.0, reply.tls);
+                    sight.note(|heard, now| heard.reply(now, reply));
+                }
+            }
+        }
     }
 }
 
