@@ -61,7 +61,7 @@ pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
 
 async fn watch_own_timers(health: Rc<Health>) {
     loop {
-        let due = Instant::now() + SELF_CHECK_PERIOD;
+        let due = Instant::now() + clock::until_next(SELF_CHECK_PERIOD);
         tokio::time::sleep_until(due).await;
         let now = Instant::now();
         if now.saturating_duration_since(due) > LATE {

@@ -26,7 +26,7 @@ use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::starts::{self, Start};
-use holdfast_platform::{faults, http};
+use holdfast_platform::{clock, faults, http};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
@@ -442,7 +442,7 @@ impl Starter {
             // On a thread of its own: a disk that hangs answers no question about its room either.
             while node.stop.reason().is_none() {
                 node.room.look();
-                std::thread::sleep(ROOM_PERIOD);
+                std::thread::sleep(clock::until_next(ROOM_PERIOD));
             }
         })?;
         let host = Host {

@@ -40,6 +40,13 @@ pub fn since(instant: Instant) -> Duration {
     self::instant().saturating_duration_since(instant)
 }
 
+/// Until the next multiple of `period` on the machine's clock. Timers that go by it fall due together, in all
+/// processes: most of what an idle machine's wake-up costs is that the processor was asleep.
+pub fn until_next(period: Duration) -> Duration {
+    let passed = (u128::from(wall_us()) % period.as_micros().max(1)) as u64;
+    period - Duration::from_micros(passed)
+}
+
 pub(crate) fn true_monotonic() -> Duration {
     read(ClockId::Boottime)
 }

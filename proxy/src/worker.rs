@@ -17,6 +17,7 @@ use crate::core::{Drain, SharedLimits};
 use crate::link_io;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
+use holdfast_platform::clock::until_next;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::tls::TlsSettings;
 use holdfast_platform::usage::Usage;
@@ -254,7 +255,7 @@ async fn tick(shell: Rc<Shell>) {
     loop {
         let interval = shell.core.borrow().tick_interval();
         tokio::select! {
-            () = tokio::time::sleep(interval) => {}
+            () = tokio::time::sleep(until_next(interval)) => {}
             () = shell.tick.notified() => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -59,7 +59,7 @@ impl Sight {
             certificates: Certificates::default(),
             heard: Mutex::default(),
             news: Notify::new(),
-            began: Instant::now(),
+            began: Instant::now() + clock::until_next(HEARTBEAT_INTERVAL) - HEARTBEAT_INTERVAL,
         }
     }
 

@@ -15,6 +15,7 @@ use crate::deployment::certificates::{self, CA_CERT, SERVER_CERT};
 use crate::deployment::{configs, files};
 use crate::output::say;
 use anyhow::{Context, bail};
+use holdfast_platform::clock;
 use holdfast_platform::mtls::Mode;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
@@ -203,7 +204,7 @@ async fn live(
         }
         let pause = if ready { Duration::from_millis(100) } else { Duration::from_millis(30) };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(clock::until_next(pause)) => {}
             () = stop.wait() => {
                 status.say("stopping");
                 return Ok(());
