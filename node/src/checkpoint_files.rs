@@ -51,7 +51,7 @@ fn description_path(folder: &Path, index: LogIndex) -> PathBuf {
 const LOOK_EVERY_BYTES: u64 = 4 << 20;
 
 /// A sync of the log waits behind one of a checkpoint, so that is done in parts.
-const SYNC_EVERY_BYTES: u64 = 16 << 20;
+const SYNC_EVERY_BYTES: u64 = 2 << 20;
 
 /// A checkpoint being written; without [`Writer::finish`] nothing remains of it. It is given up when it does
 /// not fit on the disk: the log needs the rest. A failed sync ends the process.

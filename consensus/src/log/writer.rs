@@ -23,6 +23,10 @@ use holdfast_platform::durable;
 /// Payload gathered for one write; more waits for the next.
 const GATHER_BYTES_MAX: usize = 8 << 20;
 
+/// After so many bytes the log is synced, due or not. A full file is synced before the next one is begun, and all
+/// writes wait for what is left to do then.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
+
 /// How often space is given back.
 const PURGE_EVERY: Duration = Duration::from_secs(10);
 
@@ -72,6 +76,8 @@ enum Job {
 enum ToSyncer {
     /// Answered when it goes by this one.
     Follow(SyncPolicy, Sender<()>),
+    /// Another [`UNSYNCED_BYTES_MAX`] were written.
+    Much,
     Stop,
 }
 
@@ -476,7 +482,12 @@ impl Pen {
         }
         let stats = &self.stats;
         let bytes: usize = batch.iter().map(payload).sum();
-        stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let before = stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let is_much = before % UNSYNCED_BYTES_MAX + bytes as u64 >= UNSYNCED_BYTES_MAX;
+        if is_much && !sync && self.to_syncer.is_empty() {
+            // It ends after the last write.
+            let _ = self.to_syncer.send(ToSyncer::Much);
+        }
         stats.writes.fetch_add(1, Ordering::Relaxed);
         let micros = start.elapsed().as_micros() as u64;
         stats.last_write_us.store(micros, Ordering::Relaxed);
@@ -574,9 +585,14 @@ struct Syncer {
 
 impl Syncer {
     fn run(mut self) -> Box<dyn LogSyncer> {
+        let mut due = Instant::now() + self.cfg.sync_interval;
         loop {
-            match self.orders.recv_timeout(self.cfg.sync_interval) {
-                Err(RecvTimeoutError::Timeout) => self.sync(),
+            match self.orders.recv_deadline(due) {
+                Ok(ToSyncer::Much) if Instant::now() < due => self.sync_files(),
+                Ok(ToSyncer::Much) | Err(RecvTimeoutError::Timeout) => {
+                    self.sync();
+                    due = Instant::now() + self.cfg.sync_interval;
+                }
                 Ok(ToSyncer::Follow(policy, done)) => {
                     self.cfg.policy = policy;
                     let _ = done.send(());
@@ -584,6 +600,12 @@ impl Syncer {
                 _ => return self.syncer,
             }
         }
+    }
+
+    fn sync_files(&mut self) {
+        self.syncing.store(true, Ordering::Relaxed);
+        or_end(self.syncer.sync(), "sync the log");
+        self.syncing.store(false, Ordering::Relaxed);
     }
 
     fn sync(&mut self) {
@@ -599,9 +621,7 @@ impl Syncer {
         // What was written before the sync began is synced when it ends.
         let tails = self.tails.lock().expect("no panic while locked").clone();
         if self.cfg.policy == SyncPolicy::EverySecond {
-            self.syncing.store(true, Ordering::Relaxed);
-            or_end(self.syncer.sync(), "sync the log");
-            self.syncing.store(false, Ordering::Relaxed);
+            self.sync_files();
         }
         if let Some(side) = &mut *self.side.lock().expect("no panic while locked") {
             or_end(side.update(&tails), "record what is synced");
