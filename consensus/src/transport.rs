@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -24,14 +24,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
 use holdfast_platform::mtls::{Mtls, ReadHalf, Role, Stream, WriteHalf};
+use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
-use holdfast_platform::tcp::make_room;
+use holdfast_platform::tcp::{delay_acknowledgements, make_room};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, PeerHello, RaftMessage};
 use prost::Message;
 use raft::eraftpb::MessageType;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
@@ -54,6 +54,8 @@ const REDIAL_MIN: Duration = Duration::from_millis(20);
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 /// Below the second after which TCP repeats a lost SYN: the next dial comes sooner.
 const DIAL_MAX: Duration = Duration::from_millis(500);
+/// Batches of messages after which the kernel is reminded: it forgets with each pause.
+const DELAY_ACKS_EVERY: u32 = 16;
 /// Limits how long a hello may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 
@@ -174,11 +176,11 @@ impl Transport {
     /// Starts the thread, which accepts peers on `listener` from now on.
     pub fn start(
         cfg: TransportConfig,
-        listener: StdListener,
+        listener: impl Into<Listener>,
         events: impl TransportEvents,
     ) -> io::Result<Self> {
+        let listener: Listener = listener.into();
         let local_addr = listener.local_addr()?;
-        listener.set_nonblocking(true)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let bulk = Builder::new_multi_thread()
             .worker_threads(1)
@@ -201,7 +203,7 @@ impl Transport {
         let thread =
             std::thread::Builder::new().name("peer-transport".into()).spawn(move || {
                 runtime.block_on(async move {
-                    let listener = match TcpListener::from_std(listener) {
+                    let listener = match listener.register() {
                         Ok(listener) => listener,
                         Err(error) => {
                             tracing::error!(%error, "cannot listen for peers");
@@ -465,7 +467,7 @@ impl Dialer {
     async fn dial(&self) -> io::Result<Stream> {
         let cfg = &self.shared.cfg;
         let stream = cfg.mtls.connect(&self.peer.addr, cfg.peer_role, DIAL_MAX).await?;
-        holdfast_platform::tcp::prepare_internal(stream.tcp())?;
+        holdfast_platform::tcp::prepare_internal(&stream)?;
         let hello = PeerHello {
             cluster_id: cfg.cluster_id.clone(),
             secret: cfg.secret.clone(),
@@ -544,15 +546,15 @@ fn put_frame(out: &mut BytesMut, message: &impl Message) {
     message.encode(out).expect("space was reserved");
 }
 
-async fn accept(shared: Arc<Shared>, listener: TcpListener) {
+async fn accept(shared: Arc<Shared>, listener: Acceptor) {
     let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
     loop {
         match listener.accept().await {
-            Ok((stream, addr)) => {
+            Ok(stream) => {
                 let (shared, stranger) = (Arc::clone(&shared), strangers.enter());
                 tokio::spawn(async move {
                     if let Err(error) = receive(&shared, stream, stranger).await {
-                        tracing::debug!(%addr, %error, "a peer's connection ended");
+                        tracing::debug!(%error, "a peer's connection ended");
                     }
                 });
             }
@@ -564,11 +566,11 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-async fn receive(shared: &Arc<Shared>, stream: TcpStream, stranger: Stranger) -> io::Result<()> {
-    holdfast_platform::tcp::prepare_internal(&stream)?;
+async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io::Result<()> {
     let mut buf = BytesMut::new();
     let hello = stranger.during(async {
         let mut stream = shared.cfg.mtls.accept(stream, &[shared.cfg.peer_role]).await?;
+        holdfast_platform::tcp::prepare_internal(&stream)?;
         let hello = read_frame(&mut stream, &mut buf, HELLO_LEN_MAX).await?;
         io::Result::Ok((stream, hello))
     });
@@ -608,7 +610,12 @@ async fn receive_messages(
     place: (u64, bool),
     name: Name,
 ) -> io::Result<()> {
+    let mut batches = 0u32;
     loop {
+        batches = batches.wrapping_add(1);
+        if batches.is_multiple_of(DELAY_ACKS_EVERY) {
+            delay_acknowledgements(&stream);
+        }
         let frame = read_frame(&mut stream, &mut buf, FRAME_LEN_MAX).await?;
         let mut messages = Vec::new();
         decode_messages(frame, &mut messages)?;

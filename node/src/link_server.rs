@@ -18,6 +18,7 @@ use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::{ReadHalf, Role, WriteHalf};
+use holdfast_platform::socket::{Acceptor, Socket};
 use holdfast_platform::tcp::make_room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
@@ -29,7 +30,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
@@ -40,11 +40,11 @@ const PAUSE: Duration = Duration::from_millis(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves links until the process stops.
-pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
+pub(crate) async fn serve(node: Arc<NodeShared>, listener: Acceptor) {
     let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok(stream) => {
                 let (node, stranger) = (Arc::clone(&node), strangers.enter());
                 tokio::task::spawn_local(async move {
                     if let Err(error) = run_link(node, stream, stranger).await {
@@ -61,15 +61,12 @@ pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
     }
 }
 
-async fn run_link(
-    node: Arc<NodeShared>,
-    stream: TcpStream,
-    stranger: Stranger,
-) -> anyhow::Result<()> {
-    holdfast_platform::tcp::prepare_internal(&stream)?;
+async fn run_link(node: Arc<NodeShared>, stream: Socket, stranger: Stranger) -> anyhow::Result<()> {
     let stream = stranger.during(node.mtls.accept(stream, &[Role::Proxy]));
     let stream = tokio::time::timeout(HELLO_TIMEOUT, stream).await.context("no hello in time")?;
-    let (mut read, write) = stream.context("others came while it was silent")??.into_split();
+    let stream = stream.context("others came while it was silent")??;
+    holdfast_platform::tcp::prepare_internal(&stream)?;
+    let (mut read, write) = stream.into_split();
     let mut buffer = BytesMut::new();
     let hello = stranger.during(read_hello(&node, &mut read, &mut buffer));
     let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;

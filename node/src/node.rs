@@ -25,6 +25,7 @@ use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
+use holdfast_platform::socket::Listener;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{clock, faults, http};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
@@ -66,8 +67,8 @@ pub enum Source {
 
 /// The listening sockets, bound before anything is started.
 pub struct Bound {
-    link: TcpListener,
-    peer: TcpListener,
+    link: Listener,
+    peer: Listener,
     heartbeat: TcpListener,
     control: TcpListener,
     metrics: TcpListener,
@@ -82,8 +83,8 @@ impl Bound {
                 .with_context(|| format!("{name}: bind {address}"))
         };
         Ok(Self {
-            link: bind("link-listen", config.link_listen)?,
-            peer: bind("peer-listen", config.peer_listen)?,
+            link: Listener::with_local(bind("link-listen", config.link_listen)?)?,
+            peer: Listener::with_local(bind("peer-listen", config.peer_listen)?)?,
             heartbeat: bind("heartbeat-listen", config.heartbeat_listen)?,
             control: bind("control-listen", config.control_listen)?,
             metrics: bind("metrics-listen", config.metrics_listen)?,
@@ -98,8 +99,8 @@ impl Bound {
         Ok(v1::NodeInfo {
             memory_bytes: memory.map_or(0, |memory| memory.bytes),
             memory_pool: memory.map_or(0, |memory| memory.pool),
-            link_addr: address(&self.link)?,
-            peer_addr: address(&self.peer)?,
+            link_addr: config.advertised(self.link.local_addr()?),
+            peer_addr: config.advertised(self.peer.local_addr()?),
             heartbeat_addr: address(&self.heartbeat)?,
             control_addr: address(&self.control)?,
             metrics_addr: address(&self.metrics)?,
@@ -496,8 +497,7 @@ impl Starter {
         let node = Arc::clone(&self.shared);
         let listener = self.bound.link.try_clone()?;
         self.local_runtime("link-net", move || async move {
-            let listener = tokio::net::TcpListener::from_std(listener)?;
-            link_server::serve(node, listener).await;
+            link_server::serve(node, listener.register()?).await;
             Ok(())
         })?;
         let node = Arc::clone(&self.shared);

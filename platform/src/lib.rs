@@ -3,7 +3,7 @@
 //! [`clock`] is the machine's time and [`clocks`] what most machines show; [`config_file`] reads
 //! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
-//! between processes, [`mtls`] secures them,
+//! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes; [`faults`] and [`power`] make all of this fail
 //! in tests.
 
@@ -21,6 +21,7 @@ pub mod mtls;
 pub mod power;
 pub mod random;
 pub mod room;
+pub mod socket;
 pub mod starts;
 pub mod tcp;
 pub mod tls;

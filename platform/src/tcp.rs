@@ -1,5 +1,6 @@
 //! Connections between Holdfast's processes: how soon a broken path is noticed, and room to read.
 
+use crate::mtls::Stream;
 use bytes::BytesMut;
 use std::io;
 use std::os::fd::AsFd;
@@ -17,9 +18,9 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The kernel's, which on Linux only a closed connection gives.
-pub fn prepare_internal(stream: &tokio::net::TcpStream) -> io::Result<()> {
+pub fn prepare_internal(stream: &Stream) -> io::Result<()> {
     use rustix::net::sockopt;
-    stream.set_nodelay(true)?;
+    let Some(stream) = stream.tcp() else { return Ok(()) };
     let fd = stream.as_fd();
     let timeout_ms = u32::try_from(UNACKNOWLEDGED_MAX.as_millis()).unwrap_or(u32::MAX);
     sockopt::set_tcp_user_timeout(fd, timeout_ms)?;
@@ -27,6 +28,15 @@ pub fn prepare_internal(stream: &tokio::net::TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepintvl(fd, PROBE_EVERY)?;
     sockopt::set_socket_keepalive(fd, true)?;
     Ok(())
+}
+
+/// Where nothing is ever sent back, the kernel acknowledges each message at once, before its reader gets it. This has
+/// it wait for several, until the connection is idle again.
+pub fn delay_acknowledgements(stream: &Stream) {
+    if let Some(tcp) = stream.tcp() {
+        // Only speed depends on it.
+        let _ = rustix::net::sockopt::set_tcp_quickack(tcp, false);
+    }
 }
 
 /// Makes room for the next read of a connection, in pieces of `piece` bytes.

@@ -54,7 +54,7 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
 
 async fn connect(mtls: &Mtls, addr: &str) -> io::Result<Stream> {
     let stream = mtls.connect(addr, Role::Node, CONNECT_TIMEOUT).await?;
-    holdfast_platform::tcp::prepare_internal(stream.tcp())?;
+    holdfast_platform::tcp::prepare_internal(&stream)?;
     Ok(stream)
 }
 

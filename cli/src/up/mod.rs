@@ -20,6 +20,7 @@ use holdfast_platform::mtls::Mode;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use supervisor::Process;
@@ -75,6 +76,9 @@ pub(crate) struct UpArgs {
     /// Mutual TLS between the processes: off, accept or require.
     #[arg(long, env = "HOLDFAST_INTERNAL_TLS", default_value = "require", value_name = "MODE")]
     pub(crate) internal_tls: Mode,
+    /// Carry requests and the log over TCP, as between machines, instead of Unix sockets in the data folder.
+    #[arg(long, env = "HOLDFAST_TCP_ONLY")]
+    pub(crate) tcp_only: bool,
     /// Do not redraw a status line.
     #[arg(long)]
     pub(crate) no_status: bool,
@@ -149,6 +153,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let deployment = layout.deployment(&args)?;
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
     write_cluster_file(&data_dir, &layout, &deployment)?;
+    let sockets = (!args.tcp_only).then(|| make_socket_folder(&data_dir)).transpose()?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -156,7 +161,13 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
         let mut processes = Vec::new();
         for file in &files {
             let log = logs.join(format!("{}.log", file.name));
-            processes.push(Process::start(&file.name, file.role, &file.path, &log)?);
+            processes.push(Process::start(
+                &file.name,
+                file.role,
+                &file.path,
+                &log,
+                sockets.as_deref(),
+            )?);
         }
         let result = live(&args, &layout, &mut processes, &mut stop).await;
         shut_down(&mut processes);
@@ -248,6 +259,12 @@ fn shut_down(processes: &mut [Process]) {
             process.wait();
         }
     }
+}
+
+fn make_socket_folder(data_dir: &Path) -> anyhow::Result<PathBuf> {
+    let folder = data_dir.join("sockets");
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
+    made.with_context(|| format!("create {}", folder.display())).map(|()| folder)
 }
 
 /// One `up` per data folder at a time.

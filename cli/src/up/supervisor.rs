@@ -1,6 +1,7 @@
 //! Runs the cluster's processes and starts each again when it dies.
 
 use anyhow::Context;
+use holdfast_platform::socket::FOLDER_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ pub(crate) struct Process {
     role: &'static str,
     config: PathBuf,
     log: PathBuf,
+    sockets: Option<PathBuf>,
     state: State,
     pause: Duration,
     pub(crate) restarts: u32,
@@ -48,12 +50,14 @@ impl Process {
         role: &'static str,
         config: &Path,
         log: &Path,
+        sockets: Option<&Path>,
     ) -> anyhow::Result<Self> {
         let mut process = Self {
             name: name.to_owned(),
             role,
             config: config.to_owned(),
             log: log.to_owned(),
+            sockets: sockets.map(Path::to_owned),
             state: State::Waiting { until: Instant::now() },
             pause: RESTART_PAUSE_MIN,
             restarts: 0,
@@ -74,6 +78,7 @@ impl Process {
             .arg("--config")
             .arg(&self.config)
             .arg("--end-with-parent")
+            .envs(self.sockets.iter().map(|folder| (FOLDER_VARIABLE, folder)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const MODE: &str = "HOLDFAST_INTERNAL_TLS";
+const TCP_ONLY: (&str, &str) = ("HOLDFAST_TCP_ONLY", "true");
 const KEY: &str = "a-confidential-key";
 const VALUE: &str = "a-confidential-value";
 const PROCESSES: [&str; 7] =
@@ -130,7 +131,8 @@ async fn a_capture_holds_no_key_value_or_secret() {
         let Some(capture) = Capture::start(options.internal_port..options.port + 99) else {
             return eprintln!("skipped: a capture needs CAP_NET_RAW");
         };
-        let cluster = Cluster::start_in(folder.path(), &options, &[(MODE, mode)]).await.unwrap();
+        let cluster =
+            Cluster::start_in(folder.path(), &options, &[(MODE, mode), TCP_ONLY]).await.unwrap();
         let wanted = [KEY.into(), VALUE.into(), secret(&cluster)];
         let readable = || {
             let seen = capture.seen();
@@ -151,7 +153,8 @@ async fn a_capture_holds_no_key_value_or_secret() {
 #[ignore = "fourteen restarts: a step of .ci/long"]
 async fn a_running_cluster_changes_over() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_in(folder.path(), &options(1, 3), &[(MODE, "off")]).await.unwrap();
+    let cluster =
+        Cluster::start_in(folder.path(), &options(1, 3), &[(MODE, "off"), TCP_ONLY]).await.unwrap();
     let mut loaded = Loaded::new(cluster).await;
     for mode in ["accept", "require"] {
         set_mode(&loaded.cluster, ClusterFile::NAME, Authority::OPERATOR, mode);

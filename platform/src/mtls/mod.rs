@@ -18,6 +18,7 @@ pub use credentials::Pem;
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
 use crate::metrics::Metric;
+use crate::socket::{self, Socket};
 use anyhow::Context as _;
 use keyring::Keyring;
 use std::io;
@@ -75,6 +76,9 @@ impl Mtls {
 
     /// Connects to a process that has `role`. `dial_max` limits TCP's part of that.
     pub async fn connect(&self, addr: &str, role: Role, dial_max: Duration) -> io::Result<Stream> {
+        if let Some(local) = socket::connect_locally(addr).await {
+            return Stream::local(local);
+        }
         let tcp = dial(addr, dial_max).await?;
         let Some(keyring) = &self.0 else { return Ok(tcp.into()) };
         let credentials = keyring.current();
@@ -91,11 +95,15 @@ impl Mtls {
     }
 
     /// Takes a connection if it comes from one of `roles`.
-    pub async fn accept(&self, tcp: TcpStream, roles: &[Role]) -> io::Result<Stream> {
-        let stream = self.identify(tcp).await?;
+    pub async fn accept(&self, socket: impl Into<Socket>, roles: &[Role]) -> io::Result<Stream> {
+        let tcp = match socket.into() {
+            Socket::Tcp(tcp) => tcp,
+            Socket::Local(local) => return Stream::local(local),
+        };
+        let (addr, stream) = (tcp.peer_addr()?, self.identify(tcp).await?);
         if let (Some(keyring), Err(reason)) = (&self.0, stream.caller().check(roles)) {
             let error = io::Error::new(io::ErrorKind::PermissionDenied, reason);
-            return Err(keyring.complain(stream.tcp().peer_addr()?, error));
+            return Err(keyring.complain(addr, error));
         }
         Ok(stream)
     }

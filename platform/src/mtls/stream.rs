@@ -6,14 +6,16 @@
 
 use super::state::{CHUNK_BYTES, TlsState, lock};
 use super::{Caller, Role};
+use crate::socket::{self, Halves, Reader, Writer};
 use bytes::{Buf as _, BytesMut};
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
+use std::os::unix::net::UnixStream;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 /// A connection between two processes. What is written through [`AsyncWrite`] must be flushed.
 pub struct Stream {
@@ -24,7 +26,7 @@ pub struct Stream {
 
 /// The receiving half of a [`Stream`].
 pub struct ReadHalf {
-    tcp: OwnedReadHalf,
+    socket: Reader,
     tls: Option<Arc<TlsState>>,
     /// Received, and not decrypted yet.
     records: BytesMut,
@@ -32,7 +34,7 @@ pub struct ReadHalf {
 
 /// The sending half of a [`Stream`]. Threads may take turns at it.
 pub struct WriteHalf {
-    tcp: OwnedWriteHalf,
+    socket: Writer,
     tls: Option<Arc<TlsState>>,
     unsent: Mutex<Unsent>,
 }
@@ -47,17 +49,20 @@ struct Unsent {
 
 impl Stream {
     pub(super) fn plain(tcp: TcpStream, caller: Caller) -> Self {
-        Self::new(tcp, None, caller)
+        Self::new(socket::split_tcp(tcp), None, caller)
     }
 
     pub(super) fn secure(tcp: TcpStream, tls: Arc<TlsState>, peer: Role) -> Self {
-        Self::new(tcp, Some(tls), Caller::Certified(peer))
+        Self::new(socket::split_tcp(tcp), Some(tls), Caller::Certified(peer))
     }
 
-    fn new(tcp: TcpStream, tls: Option<Arc<TlsState>>, caller: Caller) -> Self {
-        let (read, write) = tcp.into_split();
-        let read = ReadHalf { tcp: read, tls: tls.clone(), records: BytesMut::new() };
-        Self { read, write: WriteHalf { tcp: write, tls, unsent: Mutex::default() }, caller }
+    pub(super) fn local(socket: UnixStream) -> io::Result<Self> {
+        Ok(Self::new(socket::split_local(socket)?, None, Caller::Unchecked))
+    }
+
+    fn new((read, write): Halves, tls: Option<Arc<TlsState>>, caller: Caller) -> Self {
+        let read = ReadHalf { socket: read, tls: tls.clone(), records: BytesMut::new() };
+        Self { read, write: WriteHalf { socket: write, tls, unsent: Mutex::default() }, caller }
     }
 
     /// Who is at the other end.
@@ -65,9 +70,12 @@ impl Stream {
         self.caller
     }
 
-    /// The socket, for its options and addresses.
-    pub fn tcp(&self) -> &TcpStream {
-        self.read.tcp.as_ref()
+    /// The socket, for its options and addresses, unless it is a local one.
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match &self.read.socket {
+            Reader::Tcp(tcp) => Some(tcp.as_ref()),
+            Reader::Local(_) => None,
+        }
     }
 
     /// See [`WriteHalf::send`].
@@ -82,8 +90,8 @@ impl Stream {
 
     /// Has the socket wake the caller's runtime, instead of the one that made it.
     pub fn move_to_current_runtime(mut self) -> io::Result<Self> {
-        let tcp = self.read.tcp.reunite(self.write.tcp).map_err(io::Error::other)?;
-        (self.read.tcp, self.write.tcp) = TcpStream::from_std(tcp.into_std()?)?.into_split();
+        (self.read.socket, self.write.socket) =
+            socket::move_to_current_runtime((self.read.socket, self.write.socket))?;
         Ok(self)
     }
 }
@@ -100,7 +108,7 @@ impl WriteHalf {
     /// The others must be the beginning of the next write, as with `SSL_write`: some may be encrypted already.
     /// In return nothing that was reported is left to flush.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.tcp.try_write(bytes) };
+        let Some(tls) = &self.tls else { return self.socket.try_write(bytes) };
         let mut unsent = lock(&self.unsent);
         debug_assert!(unsent.plain_len <= bytes.len(), "what has not left is offered again");
         if unsent.plain_len == 0 {
@@ -113,12 +121,10 @@ impl WriteHalf {
     /// Writes all of `bytes`; nothing is left to flush.
     pub async fn send(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            self.tcp.writable().await?;
-            match self.try_write(bytes) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(written) => bytes = &bytes[written..],
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
+            tokio::task::coop::consume_budget().await;
+            match poll_fn(|cx| self.socket.poll(cx, || self.try_write(bytes))).await? {
+                0 => return Err(ErrorKind::WriteZero.into()),
+                written => bytes = &bytes[written..],
             }
         }
         Ok(())
@@ -126,7 +132,7 @@ impl WriteHalf {
 
     fn try_flush(&self, records: &mut BytesMut) -> io::Result<()> {
         while !records.is_empty() {
-            match self.tcp.try_write(records)? {
+            match self.socket.try_write(records)? {
                 0 => return Err(ErrorKind::WriteZero.into()),
                 all if all == records.len() => records.clear(),
                 some => records.advance(some),
@@ -136,14 +142,10 @@ impl WriteHalf {
     }
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.tls.is_some() {
-            match self.try_flush(&mut lock(&self.unsent).records) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                done => return Poll::Ready(done),
-            }
-            ready!(self.tcp.as_ref().poll_write_ready(cx))?;
+        if self.tls.is_none() {
+            return Poll::Ready(Ok(()));
         }
-        Poll::Ready(Ok(()))
+        self.socket.poll(cx, || self.try_flush(&mut lock(&self.unsent).records))
     }
 }
 
@@ -153,12 +155,12 @@ impl AsyncRead for ReadHalf {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { tcp, tls, records } = self.get_mut();
-        let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, out) };
+        let Self { socket, tls, records } = self.get_mut();
+        let Some(tls) = tls else { return Pin::new(socket).poll_read(cx, out) };
         while tls.decrypt(records, out)?.is_pending() {
             records.reserve(CHUNK_BYTES);
             // No `close_notify` is expected: every protocol above knows where its messages end.
-            if ready!(pin!(tcp.read_buf(records)).poll(cx))? == 0 {
+            if ready!(pin!(socket.read_buf(records)).poll(cx))? == 0 {
                 break;
             }
         }
@@ -178,13 +180,13 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let write = &mut self.write;
+        let write = &self.write;
         let Some(tls) = &write.tls else {
-            return Pin::new(&mut write.tcp).poll_write(cx, bytes);
+            return write.socket.poll(cx, || write.socket.try_write(bytes));
         };
         ready!(write.poll_flush(cx))?;
         Poll::Ready(tls.encrypt(bytes, &mut lock(&write.unsent).records))
@@ -194,8 +196,8 @@ impl AsyncWrite for Stream {
         self.write.poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.write.poll_flush(cx))?;
-        Pin::new(&mut self.write.tcp).poll_shutdown(cx)
+        Poll::Ready(self.write.socket.shutdown())
     }
 }

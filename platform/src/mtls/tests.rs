@@ -168,6 +168,6 @@ async fn a_shutdown_flushes() {
 #[tokio::test]
 async fn a_forged_record_ends_the_connection() {
     let (from, mut to) = secure_link().await;
-    from.tcp().try_write(&[&[0x17, 3, 3, 0, 32][..], &[0; 32]].concat()).unwrap();
+    from.tcp().unwrap().try_write(&[&[0x17, 3, 3, 0, 32][..], &[0; 32]].concat()).unwrap();
     assert!(to.read_u8().await.is_err());
 }
