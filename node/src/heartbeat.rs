@@ -89,6 +89,7 @@ async fn answer(
                 anyhow::ensure!(first.cluster_id[..] == node.cluster_id, "another cluster");
                 anyhow::ensure!(same_secret(&first.secret, &node.secret), "wrong secret");
                 stranger = None;
+                holdfast_platform::systemd::notify_ready();
                 first
             }
             None => read_request(&mut stream).await?,

@@ -4,7 +4,8 @@
 //! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
-//! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes; [`faults`] and [`power`] make all of this fail
+//! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes,
+//! [`systemd`] hears that it is ready; [`faults`] and [`power`] make all of this fail
 //! in tests.
 
 #![forbid(unsafe_code)]
@@ -23,6 +24,7 @@ pub mod random;
 pub mod room;
 pub mod socket;
 pub mod starts;
+pub mod systemd;
 pub mod tcp;
 pub mod tls;
 pub mod usage;

@@ -158,6 +158,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         inbox,
     };
     tokio::spawn(control.run());
+    holdfast_platform::systemd::notify_ready();
 
     tokio::select! {
         _ = terminate.recv() => {}

@@ -127,6 +127,7 @@ async fn serve(
         ?dashboard,
         "sentinel listens"
     );
+    holdfast_platform::systemd::notify_ready();
     let service = SentinelServer::new(Service::new(sentinel))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
     let server = grpc::serve(api, mtls, API_CONNECTIONS_MAX, roles::callers_of, service);

@@ -189,6 +189,7 @@ impl Policy {
             term: primary.term,
             detected_ms: elected_ms,
             elected_ms,
+            planned: has_taken_leave(view, old.node.0),
             ..Default::default()
         };
         self.last_failover.insert(shard, now);
@@ -269,6 +270,8 @@ impl Policy {
             Cause::NodeDown { .. } | Cause::Restarted => true,
         };
         if is_failover {
+            let report =
+                v1::FailoverReport { planned: has_taken_leave(view, report.old_node), ..report };
             self.last_failover.insert(ShardId(report.shard), now);
             out.push(Effect::RecordFailover { report, ago: now.saturating_sub(last_alive) });
         }
@@ -320,6 +323,10 @@ impl Policy {
     }
 }
 
+/// A node that is stopped says so, and hands its shards over while it answers no heartbeat any more.
+fn has_taken_leave(view: &ClusterView, node: u64) -> bool {
+    view.topology.nodes.iter().any(|info| info.id == node && info.duty() == v1::NodeDuty::Restarts)
+}
 #[cfg(test)]
 mod tests {
     use super::super::view::testing::*;
