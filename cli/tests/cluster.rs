@@ -110,3 +110,27 @@ async fn redis_cli_works_through_tls() {
     assert!(replies[5].starts_with("ERR unknown command 'NOSUCH'"), "{}", replies[5]);
     assert_eq!(replies[6], "1");
 }
+
+#[tokio::test]
+async fn processes_tell_systemd_and_meet_at_local_sockets() {
+    let folder = tempfile::tempdir().unwrap();
+    let name = folder.path().join("notify");
+    let systemd = tokio::net::UnixDatagram::bind(&name).unwrap();
+    let variables = [("NOTIFY_SOCKET", name.to_str().unwrap())];
+    let cluster = Cluster::start_in(folder.path(), &crate::clusters::options(1, 3), &variables)
+        .await
+        .unwrap();
+    // Three sentinels, three nodes and a proxy.
+    for _ in 0..7 {
+        let mut said = [0; 7];
+        tokio::time::timeout(Duration::from_secs(60), systemd.recv(&mut said))
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(&said, b"READY=1");
+    }
+    cluster.connect().await.unwrap().call(&["SET", "k", "v"]).await.unwrap();
+    let own = format!("{}/sockets/", cluster.folder.file_name().unwrap().display());
+    let sockets = std::fs::read_to_string("/proc/net/unix").unwrap();
+    assert!(sockets.matches(&own).count() > 6, "only the listeners are there: {sockets}");
+}

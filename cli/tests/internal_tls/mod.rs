@@ -166,7 +166,8 @@ async fn a_running_cluster_changes_over() {
 async fn certificates_and_their_authority_are_replaced_without_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let mut loaded = Loaded::new(Cluster::start(folder, &options(1, 3)).await.unwrap()).await;
+    let mut loaded =
+        Loaded::new(Cluster::start_in(folder, &options(1, 3), &[TCP_ONLY]).await.unwrap()).await;
     let pids = PROCESSES.map(|name| loaded.cluster.pid(name));
     loaded.renew(5).await;
     let warns = async |c: &Cluster| status(c).await.to_string().contains("expires in 4 days");
