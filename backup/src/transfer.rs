@@ -14,10 +14,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::mpsc;
 
-/// Zstandard's fastest ordinary level: a checkpoint shrinks to a third, at several hundred MB/s.
-const COMPRESSION: i32 = 1;
 /// Pieces between the thread and the network, about a segment each.
 const PIECES: usize = 4;
+
+/// Compressed between two chances for others to run: Zstandard's block, half a millisecond of work.
+const STEP_BYTES: u64 = 128 * 1024;
+/// Where every core is wanted, a backup gets a tenth of one.
+const NICE: i32 = 10;
+
+/// What is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// Has time, and gives way to clients.
+    Checkpoint,
+    /// Must keep up with the writes, to whose cost it adds.
+    Log,
+}
+
+impl Content {
+    /// Zstandard's fastest ordinary level shrinks a checkpoint to a third. Those below only look for repetitions, of
+    /// which a log is full.
+    fn compression(self) -> i32 {
+        match self {
+            Self::Checkpoint => 1,
+            Self::Log => -3,
+        }
+    }
+}
 
 /// What became of an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +57,7 @@ pub async fn upload(
     store: &Store,
     keys: &KeyRing,
     name: &str,
+    content: Content,
     len: u64,
     source: impl Read + Send + 'static,
     done: Arc<AtomicU64>,
@@ -42,7 +66,8 @@ pub async fn upload(
     let (pieces, mut sealed) = mpsc::channel(PIECES);
     let (keys, object) = (keys.clone(), name.to_owned());
     let sealing = tokio::task::spawn_blocking(move || {
-        seal_all(&keys, &object, Counted { source, done }, pieces)
+        let seal = || seal_all(&keys, &object, content, Counted { source, done }, pieces);
+        if content == Content::Checkpoint { with_low_priority(seal) } else { seal() }
     });
     let mut refused = None;
     while let Some(piece) = sealed.recv().await {
@@ -70,6 +95,19 @@ pub async fn upload(
     }
 }
 
+/// On a thread of its own: a priority cannot be raised again.
+fn with_low_priority(work: impl FnOnce() -> io::Result<Stored> + Send) -> io::Result<Stored> {
+    std::thread::scope(|scope| {
+        let thread =
+            std::thread::Builder::new().name("backup".to_owned()).spawn_scoped(scope, || {
+                // On Linux it is the thread's. Only speed depends on it.
+                let _ = rustix::process::nice(NICE);
+                work()
+            });
+        thread?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Counts what is read.
 struct Counted<R> {
     source: R,
@@ -87,14 +125,19 @@ impl<R: Read> Read for Counted<R> {
 fn seal_all(
     keys: &KeyRing,
     name: &str,
+    content: Content,
     mut source: impl Read,
     pieces: mpsc::Sender<Bytes>,
 ) -> io::Result<Stored> {
     let mut sealed = Vec::new();
     let sealer = Sealer::new(keys.current(), name, &random::bytes::<SALT_BYTES>(), &mut sealed);
     let sender = SealingSender { sealer, sealed, pieces, hash: Context::new(&SHA256), bytes: 0 };
-    let mut encoder = zstd::Encoder::new(sender, COMPRESSION)?;
-    io::copy(&mut source, &mut encoder)?;
+    let mut encoder = zstd::Encoder::new(sender, content.compression())?;
+    while io::copy(&mut (&mut source).take(STEP_BYTES), &mut encoder)? > 0 {
+        if content == Content::Checkpoint {
+            std::thread::yield_now();
+        }
+    }
     encoder.finish()?.finish()
 }
 

@@ -153,7 +153,16 @@ impl Archiver {
         let folder = archive::folder(&self.cluster_id, self.handle.shared.shard.0);
         let (name, len) = (format!("{folder}/{}", piece.name()), content.len() as u64);
         let content = Cursor::new(content);
-        transfer::upload(&self.store, &self.keys, &name, len, content, Arc::default()).await?;
+        transfer::upload(
+            &self.store,
+            &self.keys,
+            &name,
+            transfer::Content::Log,
+            len,
+            content,
+            Arc::default(),
+        )
+        .await?;
         Ok(())
     }
 }

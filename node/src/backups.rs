@@ -230,7 +230,16 @@ impl Job {
         let object = format!("shard-{shard}-{unique}.rdb.zst.enc");
         let name = format!("{}/{object}", manifest::folder(&self.cluster_id, &self.backup));
         let done = Arc::clone(&upload.done_bytes);
-        let stored = transfer::upload(&store, &keys, &name, file.len_bytes, source, done).await;
+        let stored = transfer::upload(
+            &store,
+            &keys,
+            &name,
+            transfer::Content::Checkpoint,
+            file.len_bytes,
+            source,
+            done,
+        )
+        .await;
         if let Err(BackupError::Source(error)) = &stored
             && error.kind() == std::io::ErrorKind::InvalidData
         {

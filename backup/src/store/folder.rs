@@ -4,10 +4,12 @@ use super::{Failure, Object};
 use bytes::Bytes;
 use holdfast_platform::room;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
 const READ_BYTES: usize = 1024 * 1024;
+/// A log on the same disk would wait behind one large sync.
+const SYNC_EVERY_BYTES: u64 = 4 << 20;
 /// What backups leave of a disk: a tenth, but no more than this. It may be the one that the cluster itself needs.
 const LEFT_BYTES_MAX: u64 = 10 << 30;
 /// At the end of the names of files that are being written.
@@ -159,7 +161,14 @@ impl Upload {
         let Some(mut file) = self.file.take() else {
             return Err(Failure::Other("an earlier write failed".to_owned()));
         };
-        let file = blocking(move || file.write_all(&bytes).map(|()| file)).await?;
+        let file = blocking(move || {
+            file.write_all(&bytes)?;
+            if file.stream_position()? % SYNC_EVERY_BYTES < bytes.len() as u64 {
+                file.sync_data()?;
+            }
+            Ok(file)
+        })
+        .await?;
         self.file = Some(file);
         Ok(())
     }

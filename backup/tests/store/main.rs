@@ -33,7 +33,16 @@ async fn upload(
     source: impl Read + Send + 'static,
 ) -> Result<u64, BackupError> {
     let (done, len) = (Arc::new(AtomicU64::new(0)), len as u64);
-    let stored = transfer::upload(store, &keys("0a"), name, len, source, Arc::clone(&done)).await?;
+    let stored = transfer::upload(
+        store,
+        &keys("0a"),
+        name,
+        transfer::Content::Checkpoint,
+        len,
+        source,
+        Arc::clone(&done),
+    )
+    .await?;
     assert!(stored.bytes > 0 && stored.sha256.len() == 64);
     Ok(done.load(Ordering::Relaxed))
 }
