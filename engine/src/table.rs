@@ -215,6 +215,13 @@ impl<E: Keyed> Table<E> {
         Iter { table: self, index: 0, which: 0, bucket: ptr::null(), at: 0 }
     }
 
+    /// Faster than [`Table::iter`] where the entries are far from the processor.
+    pub(crate) fn for_each<'t>(&'t self, mut visit: impl FnMut(&'t E)) {
+        for table in self.tables.iter().filter(|table| !table.array.is_null()) {
+            (0..=table.mask()).for_each(|index| table.visit(index, &mut visit));
+        }
+    }
+
     /// Visits the entries of one bucket and returns the cursor of the next; 0 begins, and 0 is
     /// returned at the end. Every entry that is in the table from the first to the last call is
     /// visited at least once, whatever is inserted, removed or rehashed in between. (Pieter
@@ -538,7 +545,12 @@ impl<E> Buckets<E> {
             let mut bucket = self.array.add(index);
             loop {
                 let presence = (*bucket).presence;
-                for at in Bits(presence & ALL & !chain_bit(presence)) {
+                let present = presence & ALL & !chain_bit(presence);
+                // The waits for them overlap; see `Table::prefetch_entry`.
+                for at in Bits(present) {
+                    prefetch((&raw const (*bucket).cells[at]).cast::<*const u8>().read());
+                }
+                for at in Bits(present) {
                     visit(&(*bucket).cells[at].entry);
                 }
                 if presence & CHAINED == 0 {

@@ -52,3 +52,12 @@ pub fn tune_allocator() {
         libc::mallopt(libc::M_TRIM_THRESHOLD, 2 << 20);
     }
 }
+
+/// Data grow by so much between two calls of [`grow_ahead`], at most.
+pub(crate) const GROWTH_BYTES: u64 = 512 << 10;
+
+/// For a thread that is about to keep many small things. glibc extends a thread's heap by just what is asked for, a
+/// system call for each page; after one large request it has the room.
+pub(crate) fn grow_ahead() {
+    std::hint::black_box(Vec::<u8>::with_capacity(2 * GROWTH_BYTES as usize));
+}

@@ -9,6 +9,7 @@ use anyhow::Context;
 use crossbeam_channel::Receiver;
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -134,7 +135,17 @@ pub(crate) fn load_checkpoint(
 
 fn load_file(folder: &Path, file: &CheckpointFile, config: EngineConfig) -> anyhow::Result<Engine> {
     let mut reader = CheckedReader::open(folder, file)?;
-    let engine = Engine::load(config, &mut reader)?;
+    let engine = Engine::load(config, Growing(&mut reader))?;
     reader.verify()?;
     Ok(engine)
+}
+
+/// What is read through it will be kept.
+struct Growing<R>(R);
+
+impl<R: Read> Read for Growing<R> {
+    fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
+        crate::allocator::grow_ahead();
+        self.0.read(out)
+    }
 }

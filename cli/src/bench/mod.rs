@@ -85,9 +85,9 @@ fn watch<T>(
     let mut last = 0;
     let mut last_at = started;
     loop {
-        // The progress line is the only thing this thread does; the load threads time themselves.
+        // How long a number of requests took is known as exactly as this looks.
         let left = args.duration().map(|limit| limit.saturating_sub(started.elapsed()));
-        thread::sleep(left.unwrap_or(Duration::from_secs(1)).min(Duration::from_millis(200)));
+        thread::sleep(left.unwrap_or(Duration::MAX).min(Duration::from_millis(10)));
         if left.is_some_and(|left| left.is_zero()) {
             stop.store(true, Ordering::Relaxed);
             break;

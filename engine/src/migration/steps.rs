@@ -117,10 +117,13 @@ impl Engine {
 
     fn release(&mut self, lost: &Selection) {
         for (db, slot) in lost.tables(&self.space) {
-            let table = self.space.dbs[usize::from(db)].slot(slot).into_iter();
-            let keys = table.flat_map(|keys| keys.entries.iter().map(Keyed::key));
-            let keys: Vec<Box<[u8]>> =
-                keys.filter(|key| lost.contains(db, key)).map(Box::from).collect();
+            let Some(table) = self.space.dbs[usize::from(db)].slot(slot) else { continue };
+            let mut keys: Vec<Box<[u8]>> = Vec::new();
+            table.entries.for_each(|entry| {
+                if lost.contains(db, entry.key()) {
+                    keys.push(entry.key().into());
+                }
+            });
             keys.iter().for_each(|key| self.space.move_out(db, key));
         }
         lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));

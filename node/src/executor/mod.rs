@@ -21,6 +21,7 @@ mod slowlog;
 mod tracking;
 mod trials;
 
+use crate::allocator::{GROWTH_BYTES, grow_ahead};
 use crate::core::hosting;
 use crate::links::Replies;
 use crate::mailbox::Mailbox;
@@ -511,7 +512,12 @@ impl Executor {
     /// Publishes what others read without asking.
     fn publish(&mut self) {
         // Says how long a command may take.
-        self.shared.used_memory.store(self.engine.memory_used() as u64, Ordering::Relaxed);
+        let used = self.engine.memory_used() as u64;
+        if used / GROWTH_BYTES
+            > self.shared.used_memory.swap(used, Ordering::Relaxed) / GROWTH_BYTES
+        {
+            grow_ahead();
+        }
         self.shared.publish_applied(self.applied, &self.engine);
     }
 

@@ -17,13 +17,16 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Server};
 
+/// Each frame is written by itself, and with the default of 16 KiB as two records of TLS.
+const FRAME_BYTES: u32 = 256 * 1024;
+
 /// Who may call the method of this name.
 pub type Policy = fn(&str) -> &'static [Role];
 
 /// Makes channels to processes that have `role`. They connect when first used, within the endpoint's time limit.
 pub fn connector(mtls: &Mtls, role: Role) -> impl Fn(Endpoint) -> Channel + Send + Sync + use<> {
     let dialer = Dialer { mtls: mtls.clone(), role };
-    move |endpoint| endpoint.connect_with_connector_lazy(dialer.clone())
+    move |endpoint| endpoint.max_frame_size(FRAME_BYTES).connect_with_connector_lazy(dialer.clone())
 }
 
 /// Serves until it is dropped. Handlers find the [`Caller`] among the extensions of their requests.
@@ -41,7 +44,7 @@ where
     let (admitted, incoming) = mpsc::channel(1);
     let (guard, incoming) = (Guard { policy, service }, ReceiverStream::new(incoming));
     tokio::select! {
-        served = Server::builder().serve_with_incoming(guard, incoming) => served,
+        served = Server::builder().max_frame_size(FRAME_BYTES).serve_with_incoming(guard, incoming) => served,
         never = admit(listener, mtls, Crowd::new(connections_max), admitted) => match never {},
     }
 }

@@ -26,6 +26,8 @@ const NOTICE: Duration = Duration::from_millis(200);
 /// After a refusal, and while something is in the way. Before a new move, as many times as there were failures.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSES_MAX: u32 = 40;
+/// Slots that are weighed in no time.
+const WEIGHED_MIN: u32 = 64;
 /// The rate is measured over about this long.
 const RATE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -37,6 +39,8 @@ pub struct Mover {
     orders: Orders,
     /// Of the slots that are next.
     weights: Option<Vec<v1::SlotWeight>>,
+    /// Twice the slots of the last move: to weigh more would only hold the source up.
+    worth_weighing: Option<u32>,
     copy: Option<Copy>,
     /// By shard: the last move that it is known to have settled, and under which recovery it did.
     settled: BTreeMap<ShardId, (u64, u64)>,
@@ -139,7 +143,10 @@ impl Mover {
             return self.wait(now, obstacle);
         }
         let Some(part) = part else {
-            let slots = next.first..=next.last.min(next.first + MOVE_SLOTS_MAX - 1);
+            let count = self
+                .worth_weighing
+                .map_or(MOVE_SLOTS_MAX, |count| count.clamp(WEIGHED_MIN, MOVE_SLOTS_MAX));
+            let slots = next.first..=next.last.min(next.first + count - 1);
             self.orders.ask(
                 view,
                 next.from(),
@@ -152,6 +159,7 @@ impl Mover {
         if self.orders.failures == 0 {
             self.progress.trouble.clear();
         }
+        self.worth_weighing = (part.last < next.last).then(|| 2 * part.slot_count());
         Some(ReshardStep::BeginMove(self.copy.insert(Copy::new(view, part)).of))
     }
 
