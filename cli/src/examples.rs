@@ -17,6 +17,7 @@ const EXAMPLES: &[&str] = &[
     "failover 1 --to db2.example",
     "replica restart 1 db2.example",
     "plan set --copies 3 --memory 4gb --dry-run",
+    "resize --memory 8gb",
     "recover sentinels",
     "events --last 50",
     "parameters set maxmemory=4gb force-tls=yes",

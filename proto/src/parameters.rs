@@ -212,7 +212,7 @@ settings! {
     /// When the persistence mode `rdb` takes checkpoints.
     rdb_save_points: SavePoints = operator("rdb-save-points", Kind::SavePoints, "900 1 300 10 60 10000");
     /// Bytes per second at which an automatic rebalance moves slots; 0: there is none.
-    rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "0");
+    rebalance_rate: u64 = operator("rebalance-rate", Memory(0, BYTES_MAX), "20971520");
     /// The hour (UTC) from which on an automatic rebalance may begin.
     rebalance_from_hour: u64 = operator("rebalance-from-hour", Integer(0, 23), "0");
     /// For how many hours from then on.

@@ -52,6 +52,7 @@ pub(crate) enum OperatorCommand {
     Replica(replica::ReplicaCommand),
     /// Show or change how many copies the shards have, how much memory, and when writes reach the disk.
     Plan(plan::PlanArgs),
+    Resize(plan::ResizeArgs),
     /// Add or remove shards, or move slots, while clients work; watch and steer that.
     #[command(subcommand)]
     Shard(shard::ShardCommand),
@@ -124,6 +125,7 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Status(args) => status::run(args, cluster).await,
             OperatorCommand::Failover(args) => failover::run(args, cluster).await,
             OperatorCommand::Plan(args) => plan::run(args, cluster).await,
+            OperatorCommand::Resize(args) => plan::resize(args, cluster).await,
             OperatorCommand::Shard(command) => shard::run(command, cluster).await,
             OperatorCommand::Rebalance(args) => shard::rebalance(args, cluster).await,
             OperatorCommand::Recover(args) => recover::run(args, cluster).await,

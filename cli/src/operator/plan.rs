@@ -89,6 +89,17 @@ struct SetArgs {
     dry_run: bool,
 }
 
+/// Change how much memory the data may take, if the nodes can bear it.
+#[derive(clap::Args)]
+pub(crate) struct ResizeArgs {
+    /// What all shards together may have: bytes, or `4gb`.
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    memory: u64,
+    /// Only say what would happen, and what is in the way.
+    #[arg(long)]
+    dry_run: bool,
+}
+
 /// A node syncs its log before it goes by a stricter mode.
 const MODE_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -104,13 +115,22 @@ fn mode(text: &str) -> Result<PersistenceMode, String> {
 }
 
 pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
     let Some(PlanCommand::Set(args)) = &args.command else {
-        let status = access.status().await?;
+        let status = cluster.access()?.status().await?;
         let spec = status.topology.as_ref().and_then(|topology| topology.spec.clone());
         show(cluster, &status, &spec.context("the cluster is not founded yet")?);
         return Ok(());
     };
+    set(args, cluster).await
+}
+
+pub(super) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let what = What { name: None, copies: None, memory: Some(args.memory), persistence: None };
+    set(&SetArgs { what, dry_run: args.dry_run }, cluster).await
+}
+
+async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let access = cluster.access()?;
     let What { name, copies, memory, persistence } = args.what;
     let copies = copies.or_else(|| name.map(Name::copies));
     let wanted = SetPlanRequest {

@@ -111,12 +111,14 @@ fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
             .is_some_and(|due| due.order == Some(Order::Rebalance(true)))
     };
     let mut view = cluster(2);
-    set(&mut view, "rebalance-rate", MIB);
     assert!(!is_due(&view, 0));
     status_mut(&mut view, 1).used_memory = 1_000 * MIB;
     set(&mut view, "rebalance-from-hour", 23);
     set(&mut view, "rebalance-hours", 2);
     assert_eq!([22, 23, 0, 1].map(|hour| is_due(&view, hour)), [false, true, true, false]);
+    let mut off = view.clone();
+    set(&mut off, "rebalance-rate", 0);
+    assert!(!is_due(&off, 0));
     view.nodes.remove(&NodeId(3));
     assert!(!is_due(&view, 0));
 }
