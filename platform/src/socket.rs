@@ -12,8 +12,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncRead, Interest, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::unix::pipe;
@@ -129,7 +128,7 @@ pub(crate) enum Writer {
 
 pub(crate) struct LocalWriter {
     socket: UnixStream,
-    waiting: Mutex<Option<AsyncFd<UnixStream>>>,
+    waiting: Mutex<Option<pipe::Sender>>,
 }
 
 pub(crate) type Halves = (Reader, Writer);
@@ -214,7 +213,7 @@ impl LocalWriter {
     }
 
     fn wait_for_room(&self) -> io::Result<()> {
-        let waiting = AsyncFd::with_interest(self.socket.try_clone()?, Interest::WRITABLE)?;
+        let waiting = pipe::Sender::from_owned_fd_unchecked(self.socket.try_clone()?.into())?;
         *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = Some(waiting);
         Ok(())
     }
@@ -222,7 +221,7 @@ impl LocalWriter {
     fn poll_room(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(socket) = &*waiting {
-            ready!(socket.poll_write_ready(cx))?.retain_ready();
+            ready!(socket.poll_write_ready(cx))?;
             *waiting = None;
         }
         Poll::Ready(Ok(()))
