@@ -22,7 +22,8 @@ impl Plan {
     /// An operator who is never content with where the slots are.
     pub fn reshard(seed: u64) -> Self {
         let mut plan = match seed % 8 {
-            0..=2 => Self::new(seed),
+            2 => Self::moves(seed),
+            0 | 1 => Self::new(seed),
             3..=5 => Self::rush(seed),
             6 => Self::messages(seed / 8),
             _ => Self::blackout(seed / 8),
@@ -33,7 +34,7 @@ impl Plan {
         plan.length = ms(5_000 + rng.below(4_000));
         plan.loading = (ms(0), ms(5));
         plan.ambush_percent = Some([0, 3, 10, 25][rng.below(4) as usize]);
-        if rng.chance(50) {
+        if rng.chance(50) && plan.patience_s.is_none() {
             plan.faults.clear();
         }
         if seed % 8 == 5 {
