@@ -61,7 +61,7 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     fn memory(&self) -> usize {
-        self.command.len() * 2 + 512
+        self.command.len() * 2 + 256 + self.request.keys.len() * 256
     }
 }
 
@@ -78,6 +78,8 @@ pub(crate) struct Waiters {
     memory: usize,
     /// Keys that changed during the current record and that somebody waits for, without repeats.
     ready: VecDeque<(u16, Box<[u8]>)>,
+    /// The same, to be looked up.
+    is_ready: BTreeSet<(u16, Box<[u8]>)>,
 }
 
 impl Waiters {
@@ -146,6 +148,7 @@ impl Waiters {
         self.memory -= waiter.memory();
         if self.waiters.is_empty() {
             self.ready.clear();
+            self.is_ready.clear();
         }
         Some(waiter)
     }
@@ -194,7 +197,7 @@ impl Waiters {
     /// Notes that a key changed.
     pub(crate) fn key_changed(&mut self, db: u16, key: &[u8]) {
         let place = (db, Box::from(key));
-        if self.by_key.contains_key(&place) && !self.ready.contains(&place) {
+        if self.by_key.contains_key(&place) && self.is_ready.insert(place.clone()) {
             self.ready.push_back(place);
         }
     }
@@ -229,7 +232,9 @@ impl Waiters {
     }
 
     pub(crate) fn take_ready(&mut self) -> Option<(u16, Box<[u8]>)> {
-        self.ready.pop_front()
+        self.ready.pop_front().inspect(|place| {
+            self.is_ready.remove(place);
+        })
     }
 
     /// Who waits for a key, in order.

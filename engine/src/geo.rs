@@ -74,7 +74,7 @@ impl Point {
         }
         let u = sin((to - from) / 2.0);
         let a = u * u + cos(from) * cos(to) * v * v;
-        2.0 * EARTH_RADIUS_M * asin(a.sqrt())
+        2.0 * EARTH_RADIUS_M * asin(a.sqrt().min(1.0))
     }
 
     /// The standard geohash: 11 characters of base 32. Its latitudes reach to the poles, so the bits

@@ -17,9 +17,13 @@
 //! | 2 | slots move between shards (`migration`); a write that overtakes the first of its lane is a gap |
 //! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM`; what the patterns of `SORT` fetch has a bound |
 //! | 2 | `MEMORY USAGE` of short strings and numbers is less; `RESTORE … JOIN`; naming a key again and again has a bound; links carry moments (`Request::After`) |
+//! | 3 | a stream without groups is trimmed as one that never had any; what a library registers has a bound |
+//!
+//! What gave a state that no checkpoint could hold, or held a process for minutes, is mended for all levels: nobody could
+//! go on from there.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 2;
+pub const LEVEL: u16 = 3;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -246,3 +246,35 @@ fn a_last_id_is_never_set_behind_what_was_there() {
     client.run("XADD s 6-1 f v");
     assert_eq!(client.run("XSETID s 6-0"), format!("{behind} the target stream top item\r\n"));
 }
+
+#[test]
+fn an_id_may_go_back_behind_deleted_entries() {
+    let mut client = Client::new();
+    for command in [
+        "XADD s 1 a b",
+        "XADD s 5 a b",
+        "XDEL s 5",
+        "XSETID s 5 MAXDELETEDID 1",
+        "XSETID s 2",
+        "XADD s 3 a b",
+    ] {
+        assert!(!client.run(command).starts_with('-'), "{command}");
+    }
+    client.restart();
+    assert_eq!(client.run("XDEL s 3 1"), ":2\r\n");
+}
+
+#[test]
+fn groups_that_are_gone_play_no_part_in_trimming() {
+    for restarts in [false, true] {
+        let mut client = Client::new();
+        for command in ["XADD s 1 a b", "XADD s 2 a b", "XGROUP CREATE s g 0", "XGROUP DESTROY s g"]
+        {
+            client.run(command);
+        }
+        if restarts {
+            client.restart();
+        }
+        assert_eq!(client.run("XTRIM s MAXLEN ~ 1 ACKED"), ":0\r\n");
+    }
+}

@@ -5,6 +5,7 @@ mod common;
 mod examples;
 mod hash_fields;
 mod hyperloglog;
+mod odd_payloads;
 mod redis_files;
 mod scripts;
 mod stream_memory;

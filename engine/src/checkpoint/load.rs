@@ -138,7 +138,8 @@ impl<R: Read> Loader<R> {
                 opcode::AUX => self.auxiliary()?,
                 opcode::FUNCTION_2 => {
                     let code = self.input.string()?;
-                    let loaded = self.engine.space.scripting.load_library(code, false);
+                    let loaded =
+                        self.engine.space.scripting.load_library(code, false, crate::level::FIRST);
                     loaded.map_err(LoadError::Library)?;
                 }
                 opcode::FUNCTION_PRE_GA => {
@@ -244,6 +245,7 @@ impl<R: Read> Loader<R> {
         self.engine = Engine::new(cfg);
         self.engine.time_ms = head.time_ms;
         self.engine.space.clock_ahead_ms = head.clock_ahead_ms;
+        self.input.is_own = true;
         self.input.clock_ahead_ms = head.clock_ahead_ms;
         self.engine.space.level = head.level;
         self.engine.space.growth.taken = head.growth;

@@ -22,7 +22,7 @@ const SECTIONS_VERSION: u64 = 1;
 
 /// First section of a checkpoint: version, cluster time, hash seed, number of databases, how far the clock is
 /// ahead of that time, the behaviour level, the limits of encodings, and how much commands may have added.
-pub(super) const HEAD: &[u8] = b"holdfast-checkpoint";
+pub(crate) const HEAD: &[u8] = b"holdfast-checkpoint";
 /// Counters of WATCH that are not zero: count, then per counter its index and value.
 pub(super) const WATCH: &[u8] = b"holdfast-watch";
 /// Retired workers: count of ranges, then first and last of each.
@@ -231,7 +231,9 @@ impl<'a> Section<'a> {
 
     /// Takes content that was checked otherwise.
     pub(crate) fn of(content: &'a [u8]) -> Self {
-        Self(Decoder::new(Slice(content)))
+        let mut input = Decoder::new(Slice(content));
+        input.is_own = true;
+        Self(input)
     }
 
     pub(super) fn head(mut self) -> Result<Head, LoadError> {

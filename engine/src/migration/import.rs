@@ -119,7 +119,8 @@ impl Engine {
     fn replace_libraries(&mut self, codes: &[Box<[u8]>]) {
         self.space.scripting.libraries = Libraries::default();
         for code in codes {
-            if let Err(error) = self.space.scripting.load_library(code, false) {
+            if let Err(error) = self.space.scripting.load_library(code, false, crate::level::FIRST)
+            {
                 tracing::error!(error, "a library of another shard cannot be loaded");
             }
         }

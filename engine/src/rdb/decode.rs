@@ -115,13 +115,21 @@ pub(crate) struct Decoder<S> {
     pub(crate) source: S,
     /// How far the clock is ahead of the shard's time: files hold moments of the clock.
     pub(crate) clock_ahead_ms: i64,
+    /// What is read was written by an engine: a section, or a node around a long element, may be longer than any value.
+    pub(crate) is_own: bool,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
 }
 
 impl<S: Source> Decoder<S> {
     pub(crate) fn new(source: S) -> Self {
-        Self { source, clock_ahead_ms: 0, scratch: Vec::new(), digits: itoa::Buffer::new() }
+        Self {
+            source,
+            clock_ahead_ms: 0,
+            is_own: false,
+            scratch: Vec::new(),
+            digits: itoa::Buffer::new(),
+        }
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, Error> {
@@ -149,6 +157,7 @@ impl<S: Source> Decoder<S> {
     /// A string, in whatever form. Valid until the next call.
     pub(crate) fn string(&mut self) -> Result<&[u8], Error> {
         match self.head()? {
+            Head::Length(len) if self.is_own => self.source.take(len as usize),
             Head::Length(len) => {
                 let len = string_len(len)?;
                 self.source.take(len)

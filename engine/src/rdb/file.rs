@@ -141,7 +141,7 @@ impl<R: Read> FileReader<R> {
     fn skip_hint(&mut self, opcode: u8) -> Result<bool, Error> {
         match opcode {
             opcode::AUX => {
-                self.input.string()?;
+                self.input.is_own |= self.input.string()? == crate::checkpoint::sections::HEAD;
                 self.input.string()?;
             }
             opcode::FREQ => drop(self.input.byte()?),

@@ -397,7 +397,10 @@ fn add_scored(
 fn score_of(element: Item<'_>) -> Result<f64, Error> {
     match element {
         Item::Int(value) => Ok(value as f64),
-        Item::Bytes(text) => parse_double(text),
+        // Whatever a packed set would have taken.
+        Item::Bytes(text) => {
+            parse_double(text).or_else(|error| crate::num::parse_f64(text).ok_or(error))
+        }
     }
 }
 

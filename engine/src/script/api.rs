@@ -227,6 +227,7 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
     })?;
     let meta = lua.create_table()?;
     meta.set("__index", missing)?;
+    meter::protect(lua, &meta)?;
     redis.set_metatable(Some(meta))?;
     Ok(redis)
 }
@@ -267,6 +268,11 @@ fn register_function(shared: &Shared, args: &MultiValue) -> mlua::Result<()> {
         ));
     }
     let mut host = shared.host();
+    if let Some(room) = &mut host.registering_room {
+        *room = room.checked_sub(about.len_bytes()).ok_or_else(|| {
+            reply_error("The names and descriptions of the library's functions are too long")
+        })?;
+    }
     let Some(registered) = &mut host.registering else {
         let text = "redis.register_function can only be called on FUNCTION LOAD command";
         return Err(reply_error(text));

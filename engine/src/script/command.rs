@@ -203,7 +203,9 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                 }
                 replace = true;
             }
-            let name = ctx.keys.space().scripting.load_library(code, replace).map_err(error)?;
+            let level = ctx.keys.level();
+            let name =
+                ctx.keys.space().scripting.load_library(code, replace, level).map_err(error)?;
             ctx.reply.bulk(&name);
         }
         (b"DELETE", [name]) => {
@@ -323,6 +325,7 @@ fn restore_functions(ctx: &mut Ctx<'_>, payload: &[u8], policy: &[u8]) -> Comman
             ));
         }
     };
+    let level = ctx.keys.level();
     let codes = library::parse_dump(payload).map_err(error)?;
     let scripting = &mut ctx.keys.space().scripting;
     let before = scripting.libraries.clone();
@@ -330,7 +333,7 @@ fn restore_functions(ctx: &mut Ctx<'_>, payload: &[u8], policy: &[u8]) -> Comman
         scripting.libraries = Libraries::default();
     }
     for code in codes {
-        if let Err(text) = scripting.load_library(&code, replace) {
+        if let Err(text) = scripting.load_library(&code, replace, level) {
             scripting.libraries = before;
             // Here Redis names the library without quotes.
             return Err(error(text.replace('\'', "")));

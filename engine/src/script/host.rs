@@ -81,6 +81,8 @@ pub(super) struct Host {
     busy: Option<Arc<BusyScript>>,
     /// What a library has registered so far; `None` unless one loads.
     pub(super) registering: Option<Vec<Registered>>,
+    /// Bytes that it may still register; `None`: any number.
+    pub(super) registering_room: Option<usize>,
     /// A read saw a key that is due: the result is void.
     pub(super) saw_due: bool,
     /// Elements that the last command put in order or copied.
@@ -113,6 +115,7 @@ impl Default for Host {
             changes: false,
             busy: None,
             registering: None,
+            registering_room: None,
             saw_due: false,
             charged: 0,
             failure: None,

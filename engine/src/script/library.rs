@@ -27,12 +27,28 @@ pub(crate) struct Library {
     pub(crate) functions: Vec<Function>,
 }
 
+impl Function {
+    /// Of its texts.
+    pub(super) fn len_bytes(&self) -> usize {
+        self.name.len() + self.description.as_ref().map_or(0, Vec::len)
+    }
+}
+
+impl Library {
+    fn memory(&self) -> usize {
+        self.code.len()
+            + 256
+            + self.functions.iter().map(|function| function.len_bytes() + 256).sum::<usize>()
+    }
+}
+
 /// All libraries of the shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     libraries: BTreeMap<Vec<u8>, Library>,
     /// Function names in lower case (FCALL finds them in any) to their libraries.
-    owners: BTreeMap<Vec<u8>, Vec<u8>>,
+    owners: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    memory: usize,
 }
 
 impl Libraries {
@@ -54,7 +70,7 @@ impl Libraries {
 
     /// A function and the library that it is in.
     pub(crate) fn function(&self, name: &[u8]) -> Option<(&Library, &Function)> {
-        let library = self.libraries.get(self.owners.get(&name.to_ascii_lowercase())?)?;
+        let library = self.libraries.get(&self.owners.get(&name.to_ascii_lowercase())?[..])?;
         let named = |function: &&Function| function.name.eq_ignore_ascii_case(name);
         let function = library.functions.iter().find(named)?;
         Some((library, function))
@@ -74,22 +90,25 @@ impl Libraries {
         }
         for function in &functions {
             let owner = self.owners.get(&function.name.to_ascii_lowercase());
-            if owner.is_some_and(|owner| owner != name) {
+            if owner.is_some_and(|owner| **owner != *name) {
                 return Err(format!("Function {} already exists", text(&function.name)));
             }
         }
         self.remove(name);
+        let owner: Arc<[u8]> = name.into();
         functions.sort_by(|a, b| a.name.cmp(&b.name));
         for function in &functions {
-            self.owners.insert(function.name.to_ascii_lowercase(), name.to_vec());
+            self.owners.insert(function.name.to_ascii_lowercase(), Arc::clone(&owner));
         }
         let library = Library { code: code.into(), sha: sha1::digest(code), functions };
+        self.memory += library.memory();
         self.libraries.insert(name.to_vec(), library);
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
+        self.memory -= library.memory();
         for function in &library.functions {
             self.owners.remove(&function.name.to_ascii_lowercase());
         }
@@ -116,8 +135,7 @@ impl Libraries {
 
     /// Approximate bytes.
     pub(crate) fn memory(&self) -> usize {
-        let libraries = self.libraries.values();
-        libraries.map(|library| library.code.len() + library.functions.len() * 256 + 256).sum()
+        self.memory
     }
 }
 

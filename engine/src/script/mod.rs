@@ -59,6 +59,8 @@ use trial::{FIRST, Turns};
 pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;
 
+/// Of names and descriptions of functions, beyond the length of their library.
+const GENERATED_BYTES_MAX: usize = 64 * 1024;
 /// Part of the budget that loading a library may use: it only registers functions.
 const LOAD_SHARE: u64 = 10;
 
@@ -214,14 +216,20 @@ impl Scripting {
     }
 
     /// Adds a library with this text; the error is the text of the reply. Gives its name.
-    pub(crate) fn load_library(&mut self, code: &[u8], replace: bool) -> Result<Vec<u8>, String> {
+    pub(crate) fn load_library(
+        &mut self,
+        code: &[u8],
+        replace: bool,
+        level: u16,
+    ) -> Result<Vec<u8>, String> {
         let (name, body) = shebang::of_library(code)?;
         if !replace && self.libraries.get(&name).is_some() {
             let name = text::of(&name);
             return Err(format!("Library '{name}' already exists"));
         }
         let mut vm = self.take_vm();
-        let registered = vm.register(self.budget / LOAD_SHARE, &sha1::digest(code), body);
+        let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
+        let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
         self.vm = Some(vm);
         self.libraries.insert(&name, code, registered?, replace)?;
         Ok(name)

@@ -204,6 +204,7 @@ impl Vm {
     pub(super) fn register(
         &mut self,
         budget: u64,
+        room: Option<usize>,
         sha: &Sha,
         code: &[u8],
     ) -> Result<Vec<library::Function>, String> {
@@ -211,7 +212,9 @@ impl Vm {
             .map_err(|text| format!("Error compiling function: {text}"))?;
         super::json::reset(&self.shared.json);
         self.shared.meter.begin(budget, MEMORY_MAX, None, None);
+        self.shared.host().registering_room = room;
         let registered = self.run_library(sha, code);
+        self.shared.host().registering_room = None;
         let failure = self.shared.host().failure.take();
         if self.shared.meter.end().is_some() {
             self.spoiled = true;

@@ -85,7 +85,8 @@ impl Hash {
         fields.dedup();
         let small = count <= limits.hash_max_listpack_entries
             && packed.iter().all(|item| item.text_len() <= limits.hash_max_listpack_value);
-        let valid = packed.len().is_multiple_of(2) && fields.len() == count;
+        let valid =
+            packed.len().is_multiple_of(2) && fields.len() == count && packed.is_canonical();
         (valid && small).then_some(Self(Repr::Packed(packed)))
     }
 

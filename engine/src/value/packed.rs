@@ -261,6 +261,11 @@ impl Packed {
         self.set_count(count);
     }
 
+    /// Whether no integer stands there as text, where [`Packed::find`] would miss it.
+    pub(crate) fn is_canonical(&self) -> bool {
+        self.iter().all(|item| item == item.canonical())
+    }
+
     /// The first position from `from` on, in steps of `stride` elements, whose element is `item`
     /// (as [`Item::of`] gives it).
     pub(crate) fn find(&self, from: usize, item: Item<'_>, stride: usize) -> Option<usize> {

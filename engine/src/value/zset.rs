@@ -106,7 +106,7 @@ impl ZSet {
         members.sort_unstable();
         let count = members.len();
         members.dedup();
-        (members.len() == count).then_some(Self(Repr::Packed(packed)))
+        (members.len() == count && packed.is_canonical()).then_some(Self(Repr::Packed(packed)))
     }
 
     /// The packed pairs of a small sorted set.

@@ -162,3 +162,25 @@ fn payloads_go_both_ways() {
         assert_eq!(reply, redis.call(&[b"FUNCTION", b"RESTORE", theirs, policy]));
     }
 }
+
+#[test]
+fn a_function_cannot_change_how_later_libraries_load() {
+    let mut ours = Logged::new();
+    let code = b"#!lua name=a\nlocal r=redis redis.register_function('f',function() getmetatable(r).__index=nil end)";
+    assert!(!ours.call(&[b"FUNCTION", b"LOAD", code]).is_error());
+    assert!(ours.run("FCALL f 0").is_error());
+}
+
+#[test]
+fn a_short_library_cannot_register_megabytes() {
+    for (count, is_refused) in [(3, false), (100, true)] {
+        let code = format!(
+            "#!lua name=a\nlocal s=('x'):rep(10000) for i=1,{count} do \
+             redis.register_function{{function_name='f'..i,callback=function() end,description=s}} end"
+        );
+        assert_eq!(
+            Logged::new().call(&[b"FUNCTION", b"LOAD", code.as_bytes()]).is_error(),
+            is_refused
+        );
+    }
+}

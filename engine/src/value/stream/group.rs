@@ -312,7 +312,9 @@ impl Group {
                 // A file may claim any count; the last number is the one that says "not known".
                 self.entries_read = count.checked_add(1).filter(|&count| count != u64::MAX);
             }
-            _ if log.entries_added > 0 => self.entries_read = log.count_until(id),
+            _ if log.entries_added > 0 => {
+                self.entries_read = log.count_until(id).filter(|&count| count != u64::MAX)
+            }
             _ => {}
         }
         self.last_id = id;

@@ -111,6 +111,7 @@ impl Log {
 
     /// Appends an entry of alternating fields and values, with an id from [`Log::next_id`].
     pub(crate) fn append(&mut self, id: StreamId, pairs: &[&[u8]], limits: &EncodingLimits) {
+        self.forget_deleted_from(id);
         let bytes = pairs.iter().map(|text| text.len()).sum();
         match self.nodes.back_mut().filter(|node| !node.is_full_for(bytes, limits)) {
             Some(node) => {
@@ -133,6 +134,19 @@ impl Log {
         self.last_id = id;
         if self.len == 1 {
             self.first_id = id;
+        }
+    }
+
+    /// `XSETID` may have gone back behind deleted entries, and ids must ascend.
+    fn forget_deleted_from(&mut self, id: StreamId) {
+        while let Some(mut node) =
+            self.nodes.pop_back_if(|node| node.head().deleted > 0 && node.last() >= id)
+        {
+            self.nodes_memory -= node.memory();
+            if node.cut_from(id) {
+                self.nodes_memory += node.memory();
+                self.nodes.push_back(node);
+            }
         }
     }
 

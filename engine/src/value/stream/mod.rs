@@ -76,9 +76,10 @@ impl Stream {
     }
 
     /// Deletes entries from the front; returns how many.
-    pub(crate) fn trim(&mut self, trim: Trim, references: References) -> u64 {
+    pub(crate) fn trim(&mut self, trim: Trim, references: References, level: u16) -> u64 {
         let Self { log, groups, .. } = self;
-        match (references, groups) {
+        // A checkpoint does not say whether there once were groups.
+        match (references, groups.as_mut().filter(|groups| level < 3 || groups.len() > 0)) {
             (References::Keep, _) | (_, None) => log.trim(trim),
             (References::Delete, Some(groups)) => log.trim_some(trim, |id| {
                 groups.forget(id);

@@ -172,13 +172,23 @@ impl Node {
                 flagged.push((entry.at, entry.flags));
             }
         }
-        // All flags are one byte, so positions stay.
-        for &(at, flags) in &flagged {
+        // From the end: in a node from outside, flags may be longer than what takes their place.
+        for &(at, flags) in flagged.iter().rev() {
             self.packed.replace_int(at, flags | DELETED);
         }
         let removed = flagged.len() as u64;
         self.set_counts(head.live - removed, head.deleted + removed);
         removed
+    }
+
+    /// Removes the entries from `id` on, all of which are deleted. Whether any other is left.
+    pub(crate) fn cut_from(&mut self, id: StreamId) -> bool {
+        let head = self.head();
+        let late = self.entries_back().take_while(|entry| entry.id >= id);
+        let Some((count, at)) = (1..).zip(late.map(|entry| entry.at)).last() else { return true };
+        self.packed.split_off(at);
+        self.set_counts(head.live, head.deleted - count);
+        at > head.entries_at
     }
 
     fn set_counts(&mut self, live: u64, deleted: u64) {
