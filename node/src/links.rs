@@ -8,7 +8,7 @@ use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
-use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, Response, put_moment};
+use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, Response, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -326,7 +326,13 @@ pub(crate) fn begin_answer(out: &mut Vec<u8>, tag: u64) -> usize {
     start
 }
 
-pub(crate) fn finish_answer(out: &mut [u8], start: usize, status: AnswerStatus) {
+pub(crate) fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerStatus) {
+    if out.len() - start - 4 > FRAME_LEN_MAX {
+        // It would break the link, and be asked for again.
+        out.truncate(start + ANSWER_PREFIX_LEN);
+        out.extend_from_slice(b"-ERR the reply is too long\r\n");
+        status = AnswerStatus::Reply;
+    }
     let len = out.len() - start - 4;
     out[start..start + 4].copy_from_slice(&(len as u32).to_le_bytes());
     out[start + ANSWER_PREFIX_LEN - 1] = status as u8;

@@ -103,9 +103,10 @@ impl Subscribers {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let direct = table.names[topic as usize].get(channel).into_iter().flatten();
         let patterns = &table.names[Topic::Pattern as usize];
+        let mut matcher = glob::Matcher::new(channel);
         let patterns = patterns
             .iter()
-            .filter(|(pattern, _)| !sharded && glob::matches(pattern, channel))
+            .filter(|(pattern, _)| !sharded && matcher.matches(pattern))
             .flat_map(|(_, receivers)| receivers);
         for &(worker, clients) in direct.chain(patterns) {
             match out.iter_mut().find(|(known, _)| *known == worker) {
@@ -156,7 +157,7 @@ impl Subscribers {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         lock(&self.table).names[topic as usize]
             .keys()
-            .filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name)))
+            .filter(|name| pattern.is_none_or(|pattern| glob::Matcher::new(name).matches(pattern)))
             .cloned()
             .collect()
     }

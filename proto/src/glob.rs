@@ -1,47 +1,70 @@
 //! Glob patterns of KEYS, SCAN and PSUBSCRIBE, as Redis's `stringmatchlen` reads them.
 
-/// Whether `text` matches: `*`, `?`, `[abc]`, `[^a]`, `[a-z]` and `\` to quote.
+/// Steps that a [`Matcher`] may take in vain, besides some for each byte of its text: a tenth of a second.
+const STEPS_MAX: usize = 32 << 20;
+const STEPS_PER_BYTE: usize = 8;
+
+/// Whether `text` matches: `*`, `?`, `[abc]`, `[^a]`, `[a-z]` and `\` to quote. May take the product of the lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut pattern, mut text) = (pattern, text);
-    // Where to go on when a mismatch lets the last star take one more byte. Only the last star ever
-    // needs to be reconsidered, so the time is bounded by the product of the lengths.
-    let mut retry: Option<(&[u8], &[u8])> = None;
-    loop {
-        let step = match pattern.split_first() {
-            Some((b'*', rest)) => {
-                retry = Some((rest, text));
-                pattern = rest;
+    Matcher { text, steps_left: usize::MAX }.matches(pattern)
+}
+
+/// Tries any number of patterns on one text within bounded time, for threads that serve everybody. When that is used
+/// up, only patterns match that need no search, such as `prefix*`.
+pub struct Matcher<'a> {
+    text: &'a [u8],
+    steps_left: usize,
+}
+
+impl<'a> Matcher<'a> {
+    pub fn new(text: &'a [u8]) -> Self {
+        Self { text, steps_left: STEPS_MAX + STEPS_PER_BYTE * text.len() }
+    }
+
+    /// See [`matches`].
+    pub fn matches(&mut self, mut pattern: &[u8]) -> bool {
+        let mut text = self.text;
+        // Where to go on when a mismatch lets the last star take one more byte. Only the last star ever
+        // needs to be reconsidered.
+        let mut retry: Option<(&[u8], &[u8])> = None;
+        loop {
+            let (fits, rest) = match (pattern, text) {
+                ([], []) | ([b'*'], _) => return true,
+                ([b'*', rest @ ..], _) => {
+                    (retry, pattern) = (Some((rest, text)), rest);
+                    continue;
+                }
+                (_, []) => return false,
+                (_, [byte, ..]) => match_one(pattern, *byte),
+            };
+            if fits {
+                (pattern, text) = (rest, &text[1..]);
                 continue;
             }
-            None if text.is_empty() => return true,
-            None => None,
-            Some(_) if text.is_empty() => None,
-            Some(_) => match_one(pattern, text[0]),
-        };
-        if let Some(rest) = step {
-            (pattern, text) = (rest, &text[1..]);
-            continue;
+            let Some((after_star, [_, from @ ..])) = retry else { return false };
+            self.steps_left = self.steps_left.saturating_sub(after_star.len() - rest.len());
+            if self.steps_left == 0 {
+                return false;
+            }
+            retry = Some((after_star, from));
+            (pattern, text) = (after_star, from);
         }
-        let Some((after_star, from)) = retry else { return false };
-        let Some((_, from)) = from.split_first() else { return false };
-        retry = Some((after_star, from));
-        (pattern, text) = (after_star, from);
     }
 }
 
-/// Matches one byte with the first element of the pattern; the rest of the pattern if it fits.
-fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+/// Matches one byte with the first element of the pattern: whether it fits, and the rest of the pattern.
+fn match_one(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
-        [b'?', rest @ ..] => Some(rest),
+        [b'?', rest @ ..] => (true, rest),
         [b'[', rest @ ..] => match_class(rest, byte),
-        [b'\\', quoted, rest @ ..] => (*quoted == byte).then_some(rest),
-        [literal, rest @ ..] => (*literal == byte).then_some(rest),
-        [] => None,
+        [b'\\', quoted, rest @ ..] => (*quoted == byte, rest),
+        [literal, rest @ ..] => (*literal == byte, rest),
+        [] => (false, pattern),
     }
 }
 
 /// A class after its `[`. An unclosed class ends with the pattern.
-fn match_class(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_class(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match pattern {
         [b'^', rest @ ..] => (true, rest),
         _ => (false, pattern),
@@ -68,12 +91,12 @@ fn match_class(pattern: &[u8], byte: u8) -> Option<&[u8]> {
             }
         }
     }
-    (found != negated).then_some(rest)
+    (found != negated, rest)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::matches;
+    use super::*;
 
     #[test]
     fn patterns_of_redis() {
@@ -99,6 +122,15 @@ mod tests {
         ] {
             assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
         }
+    }
+
+    #[test]
+    fn a_matcher_gives_a_long_search_up() {
+        let text = "a".repeat(100_000) + "b";
+        let mut matcher = Matcher::new(text.as_bytes());
+        assert!(matcher.matches(b"*ab"));
+        assert!(!matcher.matches(format!("*[{}]b", "a".repeat(1000)).as_bytes()));
+        assert!(matcher.matches(b"aa*"));
     }
 
     #[test]

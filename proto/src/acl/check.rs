@@ -141,16 +141,19 @@ impl Selector {
     }
 
     fn has_key(&self, key: &[u8], reads: bool, writes: bool) -> bool {
+        let mut key = glob::Matcher::new(key);
         self.keys.iter().any(|known| {
-            (known.read || !reads) && (known.write || !writes) && glob::matches(&known.pattern, key)
+            (known.read || !reads) && (known.write || !writes) && key.matches(&known.pattern)
         })
     }
 
     fn has_channel(&self, channel: &[u8], literally: bool) -> bool {
+        let mut matcher = glob::Matcher::new(channel);
         self.all_channels
-            || self.channels.iter().any(|known| {
-                if literally { known == channel } else { glob::matches(known, channel) }
-            })
+            || self
+                .channels
+                .iter()
+                .any(|known| if literally { known == channel } else { matcher.matches(known) })
     }
 }
 

@@ -144,8 +144,13 @@ fn memory_or_percent(value: &str) -> Result<String, BadValue> {
 }
 
 fn percentiles(value: &str) -> Result<String, BadValue> {
+    /// Each `INFO` works them out for every command.
+    const PERCENTILES_MAX: usize = 32;
     let mut words = Vec::new();
     for word in value.split_ascii_whitespace() {
+        if words.len() == PERCENTILES_MAX {
+            return refuse("too many latency-tracking-info-percentiles parameters");
+        }
         match word.parse::<f64>() {
             Ok(number) if (0.0..=100.0).contains(&number) => words.push(number.to_string()),
             Ok(_) => {

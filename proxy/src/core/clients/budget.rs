@@ -104,6 +104,15 @@ impl Clients {
             self.budget.held + weight - std::mem::replace(&mut client.weight, weight);
     }
 
+    /// A client was given what it has not asked for, as thousands of others may be within the same turn.
+    pub(crate) fn pushed(&mut self, index: ClientIndex, backlog: usize) {
+        self.heed_backlog(index, backlog);
+        self.mark(index);
+        if self.budget.is_scarce() {
+            self.shed();
+        }
+    }
+
     /// Cuts clients off, the one that holds most first, until what is left is bearable.
     pub(crate) fn shed(&mut self) {
         while let Some(index) = self.surplus() {

@@ -256,7 +256,10 @@ impl WorkerCore {
 
     fn is_paused_for(&self, index: ClientIndex, resolved: &Resolved, request: &RawRequest) -> bool {
         let Some((until_us, writes_only)) = self.clients.pause else { return false };
-        if self.now_us >= until_us || resolved.spec.name.starts_with("client") {
+        // Whoever is to end the pause may have to connect first.
+        let name = resolved.spec.name;
+        if self.now_us >= until_us || name.starts_with("client") || matches!(name, "auth" | "hello")
+        {
             return false;
         }
         let transaction = || self.clients.get(index)?.transaction.as_deref();

@@ -113,11 +113,12 @@ impl WorkerCore {
     fn tell_monitors(&mut self, line: &[u8]) {
         for at in 0..self.monitors.clients.len() {
             let (index, generation) = self.monitors.clients[at];
-            if let Some(client) = self.clients.of_generation(index, generation) {
+            if let Some(client) =
+                self.clients.of_generation(index, generation).filter(|client| !client.cut)
+            {
                 client.output.extend_from_slice(line);
                 let unread = client.output.len();
-                self.clients.heed_backlog(index, unread);
-                self.clients.mark(index);
+                self.clients.pushed(index, unread);
             }
         }
     }

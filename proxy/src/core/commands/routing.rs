@@ -27,6 +27,9 @@ pub(crate) enum Route {
     Invalid,
 }
 
+/// With its headers a longer one would break the link that all clients share.
+const BODY_BYTES_MAX: usize = holdfast_proto::frame::FRAME_LEN_MAX - 1024;
+
 impl WorkerCore {
     /// A data command: to the shard of its keys, or Redis's error.
     pub(crate) fn route_data(
@@ -196,6 +199,10 @@ impl WorkerCore {
         body: Bytes,
         extra_flags: u8,
     ) -> Option<(u32, Handle)> {
+        if body.len() > BODY_BYTES_MAX {
+            self.reject(index, command, "ERR the command is too long");
+            return None;
+        }
         if self.is_overdue(index, shard) {
             self.reject(index, command, respond::SHARD_DOWN);
             return None;

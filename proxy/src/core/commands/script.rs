@@ -274,6 +274,8 @@ impl WorkerCore {
             return;
         }
         match body {
+            // The shard answers, be it that it has no such script.
+            Some(body) if body.len() > BODIES_BYTES_MAX => self.scripts.note_place(shard, sha),
             Some(body) => self.scripts.remember(sha, body),
             None if last => self.scripts.note_place(shard, sha),
             None => return,

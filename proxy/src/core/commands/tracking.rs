@@ -33,6 +33,11 @@ const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 const KEYS_MAX: usize = 1_000_000;
 /// Bytes of these keys; beyond it the same.
 const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Readers of all these keys; likewise.
+const READERS_MAX: usize = 16 * KEYS_MAX;
+/// Prefixes of one client, and their bytes. Every change of a key is compared with each.
+const PREFIXES_MAX: usize = 1024;
+const PREFIXES_BYTES_MAX: usize = 64 * 1024;
 
 /// Which reads are remembered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,9 +101,13 @@ impl TrackingTable {
         if readers.is_empty() {
             self.bytes += len;
         }
-        if !readers.contains(&reader) {
-            readers.push(reader);
-            self.items += 1;
+        // One of another generation has left.
+        match readers.iter_mut().find(|known| known.0 == reader.0) {
+            Some(known) => *known = reader,
+            None => {
+                readers.push(reader);
+                self.items += 1;
+            }
         }
     }
 
@@ -114,7 +123,8 @@ impl TrackingTable {
 
     /// Makes room when there are too many keys.
     fn take_surplus(&mut self) -> Option<(Bytes, Readers)> {
-        if self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX {
+        if self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX && self.items <= READERS_MAX
+        {
             return None;
         }
         let (key, readers) = self.keys.pop_first()?;
@@ -312,7 +322,9 @@ impl WorkerCore {
         writer: Option<Asker>,
     ) {
         let mut out = BytesMut::new();
-        let Some(client) = self.clients.get_mut(target) else { return };
+        let Some(client) = self.clients.get_mut(target).filter(|client| !client.cut) else {
+            return;
+        };
         if client.resp3 {
             encode::push(&mut out, 2, true);
             encode::bulk(&mut out, b"invalidate");
@@ -329,11 +341,11 @@ impl WorkerCore {
             encode::array(&mut out, keys.len());
             keys.iter().for_each(|key| encode::bulk(&mut out, key));
         }
-        match writer.filter(|asker| asker.client == target) {
+        let backlog = match writer.filter(|asker| asker.client == target) {
             Some(asker) => client.push_after(asker.reply, &out),
             None => client.push(&out),
         };
-        self.clients.mark(target);
+        self.clients.pushed(target, backlog);
     }
 
     /// RESET, CLIENT TRACKING OFF, or the client is gone.
@@ -521,6 +533,12 @@ impl WorkerCore {
 }
 
 fn check_prefixes(old: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), String> {
+    let bytes: usize = old.iter().chain(new).map(Bytes::len).sum();
+    if old.len() + new.len() > PREFIXES_MAX || bytes > PREFIXES_BYTES_MAX {
+        return Err(format!(
+            "ERR a client has at most {PREFIXES_MAX} prefixes, of {PREFIXES_BYTES_MAX} bytes"
+        ));
+    }
     let overlap = |a: &Bytes, b: &Bytes| a.starts_with(b) || b.starts_with(a);
     let text = |a: &Bytes, what: &str, b: &Bytes| {
         let (a, b) = (String::from_utf8_lossy(a), String::from_utf8_lossy(b));

@@ -48,6 +48,8 @@ pub(crate) struct Transaction {
     db: Option<u16>,
     /// Nodes have been asked for the queued commands that they answer.
     asked: bool,
+    /// How many of these are not answered yet.
+    unanswered: usize,
 }
 
 /// One queued command.
@@ -224,7 +226,7 @@ impl WorkerCore {
         let queued = queued.detached();
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = &mut client.transaction else { return };
-        transaction.bytes += queued.len_bytes();
+        transaction.bytes += queued.len_bytes(&client.account);
         if transaction.bytes > TRANSACTION_BYTES_MAX {
             transaction.queue.clear();
             return self.reject(index, resolved.index, "ERR the transaction is too large");
@@ -302,6 +304,7 @@ impl WorkerCore {
             Some((position, request.clone(), *question))
         });
         let asks: Vec<(u32, RawRequest, Question)> = asks.collect();
+        transaction.unanswered = asks.len();
         for (position, request, question) in &asks {
             let position = *position;
             match question {
@@ -346,7 +349,8 @@ impl WorkerCore {
         let generation = client.generation;
         let Some(transaction) = &mut client.transaction else { return };
         if let Some(Queued::Node(.., answer)) = transaction.queue.get_mut(position as usize) {
-            *answer = Some(Bytes::copy_from_slice(payload));
+            let former = answer.replace(Bytes::copy_from_slice(payload));
+            transaction.unanswered -= usize::from(former.is_none());
         }
         if !transaction.waits_for_nodes() {
             self.clients.unstall(vec![(index, generation)]);
@@ -514,6 +518,9 @@ impl WorkerCore {
     fn go_on_with_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
         while let Some(part) = rest.parts.pop_front() {
             match part {
+                Part::Local(..) if rest.out.len() > TRANSACTION_BYTES_MAX => {
+                    encode::error(&mut rest.out, "ERR not executed: the reply is too long")
+                }
                 Part::Local(run, request) => self.run_into(index, run, &request, &mut rest.out),
                 Part::Known(answer) => rest.out.extend_from_slice(&answer),
                 Part::Shard => {
@@ -654,7 +661,7 @@ impl Transaction {
     }
 
     fn waits_for_nodes(&self) -> bool {
-        self.queue.iter().any(|queued| matches!(queued, Queued::Node(.., None)))
+        self.unanswered > 0
     }
 
     /// The database that a queued SELECT chooses.
@@ -705,8 +712,18 @@ impl Queued {
         std::str::from_utf8(self.request().arg(1)).ok()?.parse().ok()
     }
 
-    fn len_bytes(&self) -> usize {
-        self.request().raw.len()
+    /// What it takes until EXEC is answered.
+    fn len_bytes(&self, account: &Account) -> usize {
+        /// For an answer of the nodes, which are all asked at once.
+        const ANSWER_BYTES: usize = 64 * 1024;
+        match self {
+            Self::Shard(request) if !account.unrestricted && is_script(request) => {
+                account.script_body(request).len()
+            }
+            Self::Node(request, ..) => request.raw.len() + ANSWER_BYTES,
+            Self::Shard(request) => request.raw.len(),
+            _ => self.request().raw.len() + size_of::<Self>(),
+        }
     }
 }
 

@@ -148,6 +148,9 @@ pub(crate) struct RefusalLog {
     next_id: u64,
 }
 
+/// A refusal is grouped with one of so many last ones, as in Redis.
+const LOG_GROUPING_ENTRIES: usize = 10;
+
 impl RefusalLog {
     fn add(&mut self, refusal: Refusal, max: usize) {
         let same = |known: &Refusal| {
@@ -157,19 +160,24 @@ impl RefusalLog {
                 && known.user == refusal.user
                 && refusal.created_us.saturating_sub(known.updated_us) < LOG_GROUPING_US
         };
-        let refusal =
-            match self.entries.iter().position(same).and_then(|at| self.entries.remove(at)) {
-                Some(known) => Refusal {
-                    count: known.count + 1,
-                    updated_us: refusal.created_us,
-                    client: refusal.client,
-                    ..known
-                },
-                None => {
-                    self.next_id += 1;
-                    Refusal { id: self.next_id - 1, ..refusal }
-                }
-            };
+        let refusal = match self
+            .entries
+            .iter()
+            .take(LOG_GROUPING_ENTRIES)
+            .position(same)
+            .and_then(|at| self.entries.remove(at))
+        {
+            Some(known) => Refusal {
+                count: known.count + 1,
+                updated_us: refusal.created_us,
+                client: refusal.client,
+                ..known
+            },
+            None => {
+                self.next_id += 1;
+                Refusal { id: self.next_id - 1, ..refusal }
+            }
+        };
         self.entries.push_front(refusal);
         self.entries.truncate(max);
     }

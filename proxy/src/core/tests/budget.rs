@@ -127,3 +127,28 @@ fn the_client_that_holds_most_goes_when_all_hold_too_much() {
     assert_eq!(gone.iter().position(|gone| *gone), Some(8), "{gone:?}");
     assert!(!gone[9]);
 }
+
+#[test]
+fn short_requests_cannot_ask_for_gigabytes_or_minutes() {
+    let prefixes: String = (10_000..12_000).map(|number| format!(" PREFIX {number}")).collect();
+    for (commands, error) in [
+        (format!("CLIENT SETNAME {}", "n".repeat(2 * KIB)), "cannot be longer"),
+        (format!("COMMAND DOCS{}", " get".repeat(2000)), "more names"),
+        (format!("CLIENT TRACKING ON BCAST{prefixes}"), "at most 1024 prefixes"),
+        (format!("MULTI{}", "\nPUBSUB NUMPAT".repeat(5000)), "too large"),
+    ] {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, &commands);
+        assert!(world.told(client).contains(error), "{error}");
+    }
+}
+
+#[test]
+fn a_pause_can_be_ended_over_a_new_connection() {
+    let mut world = World::with(topology(1, "secret"));
+    let (first, second) = (world.client(), world.client());
+    world.send(first, "AUTH secret\nCLIENT PAUSE 9000000000 ALL");
+    world.send(second, "AUTH secret");
+    assert_eq!(world.told(second), "+OK\r\n");
+}

@@ -282,3 +282,14 @@ fn a_long_script_that_may_end_primaries_is_not_sent_to_a_third() {
     let filler = world.received_one(2);
     assert_eq!((filler.text().as_str(), filler.seq()), ("PING", script.seq()));
 }
+
+#[test]
+fn a_script_that_is_too_long_to_keep_is_looked_for_once() {
+    let (mut world, body) = (World::new(1), "-".repeat(9 << 20));
+    let name = holdfast_proto::sha1::to_hex(&holdfast_proto::sha1::digest(body.as_bytes()));
+    let client = world.client();
+    world.send(client, &format!("EVALSHA {name} 0"));
+    let asked = world.received_one(0);
+    world.reply(0, &asked, &format!("${}\r\n{body}\r\n", body.len()));
+    assert_eq!(world.received_one(0).text(), format!("EVALSHA {name} 0"));
+}

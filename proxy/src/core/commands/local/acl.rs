@@ -13,6 +13,7 @@ use holdfast_proto::parameters::NewUsersChannels;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 use holdfast_proto::v1::UserChange;
+use std::collections::BTreeSet;
 
 pub(super) fn acl(
     core: &mut WorkerCore,
@@ -141,12 +142,12 @@ fn delete_users(
     out: &mut BytesMut,
 ) {
     let mut changes: Vec<UserChange> = Vec::new();
-    for name in request.iter().skip(2) {
+    for name in request.iter().skip(2).collect::<BTreeSet<_>>() {
         let name = text::of(name).into_owned();
         if name == DEFAULT_USER {
             return encode::error(out, "ERR The 'default' user cannot be removed");
         }
-        if core.users.get(&name).is_some() && changes.iter().all(|known| known.name != name) {
+        if core.users.get(&name).is_some() {
             let expected = core.users.stored_rules(&name).to_owned();
             changes.push(UserChange { name, expected, rules: String::new() });
         }

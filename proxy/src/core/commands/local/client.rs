@@ -1,6 +1,6 @@
 //! The CLIENT family. It speaks for the clients of this worker.
 
-use super::connection::{BAD_NAME, help, is_valid_label, unknown_subcommand};
+use super::connection::{check_label, help, unknown_subcommand};
 use super::{is_word, number};
 use crate::core::clients::{Client, ReplyMode};
 use crate::core::commands::tracking;
@@ -12,6 +12,7 @@ use holdfast_proto::frame::UnblockReason;
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 pub(super) fn client(
@@ -62,8 +63,8 @@ fn get_name(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
 }
 
 fn set_name(core: &mut WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
-    if !is_valid_label(name) {
-        return encode::error(out, BAD_NAME);
+    if let Err(text) = check_label("Client names", name) {
+        return encode::error(out, &text);
     }
     if let Some(client) = core.clients.get_mut(index) {
         client.labels_mut().name = name.to_vec();
@@ -73,10 +74,7 @@ fn set_name(core: &mut WorkerCore, index: ClientIndex, name: &[u8], out: &mut By
 
 fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let (attribute, value) = (request.arg(2), request.arg(3));
-    if !is_valid_label(value) {
-        let attribute = text::of(attribute);
-        let text =
-            format!("ERR {attribute} cannot contain spaces, newlines or special characters.");
+    if let Err(text) = check_label(&text::of(attribute), value) {
         return encode::error(out, &text);
     }
     let Some(client) = core.clients.get_mut(index) else { return };
@@ -107,12 +105,12 @@ fn list(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut B
                 }
             }
         } else if is_word(request.arg(2), "id") && request.len() > 3 {
-            let mut ids = Vec::new();
+            let mut ids = BTreeSet::new();
             for arg in request.iter().skip(3) {
                 let Some(id) = number(arg) else {
                     return encode::error(out, "ERR Invalid client ID");
                 };
-                ids.push(id);
+                ids.insert(id);
             }
             wanted = Some(ids);
         } else {

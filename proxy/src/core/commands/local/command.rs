@@ -24,6 +24,9 @@ pub(super) fn command(
     }
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"count" => encode::integer(out, all(edition).count() as i64),
+        b"info" | b"docs" if request.len() - 2 > NAMES_MAX => {
+            encode::error(out, "ERR more names than there are commands")
+        }
         b"info" if request.len() == 2 => info_of_all(edition, resp3, out),
         b"info" => {
             let mut text = Vec::new();
@@ -41,6 +44,9 @@ pub(super) fn command(
         _ => unknown_subcommand("command", request, out),
     }
 }
+
+/// A name may stand for ten kilobytes of the reply.
+const NAMES_MAX: usize = 1024;
 
 /// A command or, as `container|subcommand`, a subcommand.
 fn find(edition: Edition, name: &[u8]) -> Option<&'static CommandSpec> {

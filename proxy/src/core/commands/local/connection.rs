@@ -82,8 +82,8 @@ pub(super) fn hello(
             login = Some((request.arg(at + 1), request.arg(at + 2)));
             at += 3;
         } else if is_word(request.arg(at), "setname") && left >= 1 {
-            if !is_valid_label(request.arg(at + 1)) {
-                return encode::error(out, BAD_NAME);
+            if let Err(text) = check_label("Client names", request.arg(at + 1)) {
+                return encode::error(out, &text);
             }
             name = Some(request.arg(at + 1));
             at += 2;
@@ -127,12 +127,18 @@ pub(super) fn hello(
     encode::array(out, 0);
 }
 
-pub(super) const BAD_NAME: &str =
-    "ERR Client names cannot contain spaces, newlines or special characters.";
+/// Of a client's name, and its library's. Logs keep copies.
+const LABEL_BYTES_MAX: usize = 1024;
 
-/// Names are shown in CLIENT LIST, which is text: no blanks or control characters.
-pub(super) fn is_valid_label(label: &[u8]) -> bool {
-    label.iter().all(|&c| (b'!'..=b'~').contains(&c))
+/// Names are shown in CLIENT LIST, which is text: no blanks or control characters. The error begins with `what`.
+pub(super) fn check_label(what: &str, label: &[u8]) -> Result<(), String> {
+    if label.len() > LABEL_BYTES_MAX {
+        return Err(format!("ERR {what} cannot be longer than {LABEL_BYTES_MAX} bytes."));
+    }
+    if !label.iter().all(u8::is_ascii_graphic) {
+        return Err(format!("ERR {what} cannot contain spaces, newlines or special characters."));
+    }
+    Ok(())
 }
 
 pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, out: &mut BytesMut) {

@@ -73,7 +73,7 @@ impl Subscriptions {
 pub(crate) struct PubSub {
     topics: [BTreeMap<Bytes, Subscribers>; Topic::ALL.len()],
     /// Names whose number of clients changed since the last registration.
-    changed: Vec<(Topic, Bytes)>,
+    changed: VecDeque<(Topic, Bytes)>,
     /// Of the last registration sent.
     number: u64,
     /// Up to here all nodes have taken note; at most `number`.
@@ -143,7 +143,7 @@ impl PubSub {
     pub(crate) fn new(publisher: u64) -> Self {
         Self {
             topics: Default::default(),
-            changed: Vec::new(),
+            changed: VecDeque::new(),
             number: 0,
             confirmed: 0,
             unconfirmed_since_us: None,
@@ -172,7 +172,7 @@ impl PubSub {
         let subscribers = self.topics[topic as usize].entry(name.clone()).or_default();
         if !subscribers.changed {
             subscribers.changed = true;
-            self.changed.push((topic, name.clone()));
+            self.changed.push_back((topic, name.clone()));
         }
         subscribers
     }
@@ -209,10 +209,12 @@ impl PubSub {
         self.note_change(topic, name).clients.remove(&client);
     }
 
-    /// Entries for all that changed; names without clients are forgotten.
+    /// Entries for some that changed; names without clients are forgotten.
     fn take_changes(&mut self) -> BytesMut {
         let mut entries = BytesMut::new();
-        for (topic, name) in std::mem::take(&mut self.changed) {
+        while entries.len() < REGISTER_BYTES
+            && let Some((topic, name)) = self.changed.pop_front()
+        {
             let topics = &mut self.topics[topic as usize];
             let Some(subscribers) = topics.get_mut(&name) else { continue };
             subscribers.changed = false;
@@ -515,7 +517,11 @@ impl WorkerCore {
         if self.pubsub.changed.is_empty() {
             return;
         }
-        let entries = self.pubsub.take_changes().freeze();
+        let mut entries = self.pubsub.take_changes().freeze();
+        while !self.pubsub.changed.is_empty() {
+            self.upstream.write_to_all(&Frame::Register { number: self.pubsub.number, entries });
+            entries = self.pubsub.take_changes().freeze();
+        }
         self.pubsub.number += 1;
         self.pubsub.unconfirmed_since_us.get_or_insert(self.now_us);
         let frame = Frame::Register { number: self.pubsub.number, entries };
@@ -647,11 +653,9 @@ impl WorkerCore {
         self.push_to(&targets, publisher, |out, resp3| encode_message(out, &message, resp3));
         if !message.sharded {
             let patterns = &self.pubsub.topics[Topic::Pattern as usize];
-            let matching: Vec<Bytes> = patterns
-                .keys()
-                .filter(|pattern| glob::matches(pattern, message.channel))
-                .cloned()
-                .collect();
+            let mut channel = glob::Matcher::new(message.channel);
+            let matching: Vec<Bytes> =
+                patterns.keys().filter(|pattern| channel.matches(pattern)).cloned().collect();
             for pattern in matching {
                 self.pubsub.collect(registered, Topic::Pattern, &pattern, &mut targets);
                 self.push_to(&targets, publisher, |out, resp3| {
@@ -695,8 +699,7 @@ impl WorkerCore {
                 (None, None) => client.push(bytes),
             };
             self.stats.messages_delivered += 1;
-            self.clients.heed_backlog(index, backlog);
-            self.clients.mark(index);
+            self.clients.pushed(index, backlog);
         }
     }
 }
