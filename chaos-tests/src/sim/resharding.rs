@@ -147,8 +147,11 @@ impl World {
         let length = ms(self.rng.below(1_500));
         let proc = if self.rng.chance(60) { Proc::Node(node) } else { Proc::Sentinel(sentinel) };
         let proxy = Proc::Proxy(self.rng.below(self.plan.proxies as u64) as usize);
-        let loses_replica =
-            self.plan.faults.iter().any(|(_, f)| f.costs_a_replica(self.plan.synced));
+        // What only a lost machine had, and one without power, is for an operator to give up.
+        let costs = |fault: &Fault| {
+            fault.costs_a_replica(self.plan.synced) || matches!(fault, Fault::MachineLost { .. })
+        };
+        let loses_replica = self.plan.faults.iter().any(|(_, fault)| costs(fault));
         match self.rng.below(if self.plan.synced { 9 } else { 13 }) {
             0 => self.soon(delay, Fault::Pause { proc, length }),
             1 => self.soon(delay, Fault::Isolate { proc, cut: Cut::Full, length }),

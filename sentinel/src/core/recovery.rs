@@ -180,10 +180,19 @@ impl<'a> Group<'a> {
         !self.last.left_out.contains(raft_id) || !(outdated || self.has_begun())
     }
 
+    /// One of two copies that is to go on alone has the other's vote, though its group still counts that one.
+    fn without_given_up(&self, mut members: v1::Membership) -> v1::Membership {
+        let is_pair = super::metadata::copies::places(self.shard).count() == 2;
+        if is_pair && members.voters.len() == 2 && members.voters_outgoing.is_empty() {
+            members.voters.retain(|id| self.shard.replicas.iter().any(|r| r.raft_id == *id));
+        }
+        members
+    }
+
     fn recover(&self, patient: bool) -> Option<Step> {
         let fit = || self.present().filter(|status| self.is_fit(status));
         let best = fit().filter(|status| votes(status)).max_by_key(|status| end(status))?;
-        let members = best.membership.as_ref()?;
+        let members = &self.without_given_up(best.membership.clone()?);
         let is_there = |raft_id: RaftId| fit().any(|status| status.raft_id() == raft_id);
         let elect = is_majority(members, |raft_id| self.may_vote(raft_id))
             && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
@@ -265,6 +274,16 @@ mod tests {
         assert_eq!(recoveries.plan(ms(0), &three_nodes()), []);
         assert_eq!(recoveries.plan(ms(0), &cut(45, 48)), [recover(&[11, 12, 13], 48)]);
         assert_eq!(recoveries.plan(ms(0), &cut(35, 30)), [recover(&[11, 12, 13], 40)]);
+    }
+
+    #[test]
+    fn a_copy_that_was_to_go_on_alone_recovers_alone() {
+        let mut view = cut(45, 48);
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        (replicas[1].raft_id, replicas[1].role) = (14, v1::ReplicaRole::Learner.into());
+        status_mut(&mut view, 1).membership.as_mut().unwrap().voters = vec![11, 12];
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
     }
 
     #[test]

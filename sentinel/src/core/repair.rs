@@ -178,6 +178,9 @@ mod tests {
         (status.raft_id, status.applied_index) = (14, 0);
         assert_eq!(plan(&view), [], "it is empty");
         status_mut(&mut view, 2).applied_index = 40;
+        status_mut(&mut view, 2).held = true;
+        assert_eq!(plan(&view), [], "it has lost power");
+        status_mut(&mut view, 2).held = false;
         assert_eq!(plan(&view), [change(&[], &[14], &[12])]);
 
         membership(&mut view, &[11, 14, 13], &[]);

@@ -262,7 +262,10 @@ impl ClusterView {
         let status = self.status(replica.node(), shard.id(), replica.raft_id());
         status.filter(|_| self.is_live(replica.node())).zip(leader).is_some_and(
             |(status, leader)| {
-                status.applied_index > 0
+                // Who missed a recovery hears the primary no more, however long its log is.
+                !status.held
+                    && status.recovery == leader.recovery
+                    && status.applied_index > 0
                     && status.applied_index + LAG_ENTRIES_MAX >= leader.commit_index
             },
         )

@@ -167,7 +167,9 @@ impl Metadata {
         let all = shard.replicas.iter().map(|replica| replica.raft_id);
         let left_out: Vec<u64> = all.filter(|raft_id| !takes_part(raft_id)).collect();
         let taking_part = shard.replicas.len() - left_out.len();
-        if taking_part <= places(shard).count() / 2 || taking_part < command.participants.len() {
+        // Places of learners do not count: one of two copies may have gone on alone.
+        let voters = places(shard).filter(|replica| replica.role() == ReplicaRole::Voter).count();
+        if taking_part <= voters / 2 || taking_part < command.participants.len() {
             let text = format!("{:?} are no majority of the replicas", command.participants);
             return Err(Rejection::Invalid(text));
         }
