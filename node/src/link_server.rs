@@ -22,8 +22,8 @@ use holdfast_platform::socket::{Acceptor, Socket};
 use holdfast_platform::tcp::make_room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
-    AnswerStatus, FrameError, LINK_VERSION, OUT_OF_ROOM, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
-    RecordHeader, RequestRef, Response, flags, whole_frames_len,
+    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, OUT_OF_ROOM, RECORD_FLAGS_AT,
+    RECORD_HEADER_LEN, RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use std::sync::Arc;
@@ -71,8 +71,8 @@ async fn run_link(node: Arc<NodeShared>, stream: Socket, stranger: Stranger) -> 
     let hello = stranger.during(read_hello(&node, &mut read, &mut buffer));
     let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
     drop(stranger);
-    let worker = match hello.context("others came while it was silent")? {
-        Ok(worker) => worker,
+    let (worker, version) = match hello.context("others came while it was silent")? {
+        Ok(hello) => hello,
         Err(error) => {
             let mut refusal = BytesMut::new();
             let reason = Bytes::from(error.to_string());
@@ -81,7 +81,7 @@ async fn run_link(node: Arc<NodeShared>, stream: Socket, stranger: Stranger) -> 
             return Err(error);
         }
     };
-    let link = welcome(&node, worker);
+    let link = welcome(&node, worker, version);
     tracing::debug!(%worker, "link opened");
     let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), write));
     let mut reader = Reader::new(&node, &link, worker);
@@ -94,8 +94,11 @@ async fn run_link(node: Arc<NodeShared>, stream: Socket, stranger: Stranger) -> 
 }
 
 /// Opens the link of a worker and says which shards are served here.
-pub(crate) fn welcome(node: &NodeShared, worker: WorkerId) -> Arc<Link> {
+pub(crate) fn welcome(node: &NodeShared, worker: WorkerId, version: u16) -> Arc<Link> {
     let link = node.links.open(worker);
+    if version > LINK_VERSION_MIN {
+        link.want_slow();
+    }
     link.push_response(&Response::HelloOk { node: node.node });
     link.push_response(&Response::Follows { version: node.links.followed_version() });
     for handle in node.shards.all() {
@@ -114,7 +117,7 @@ async fn read_hello(
     node: &NodeShared,
     read: &mut ReadHalf,
     buffer: &mut BytesMut,
-) -> anyhow::Result<WorkerId> {
+) -> anyhow::Result<(WorkerId, u16)> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
         // A hello is 59 bytes; anything long is another protocol.
         let len = u32::from_le_bytes(*len) as usize;
@@ -125,19 +128,25 @@ async fn read_hello(
     take_hello(node, buffer)
 }
 
-/// Checks the first frame, which is whole, and takes it off.
-pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Result<WorkerId> {
+/// Checks the first frame, which is whole, and takes it off. Says who greets, and in which version.
+pub(crate) fn take_hello(
+    node: &NodeShared,
+    buffer: &mut BytesMut,
+) -> anyhow::Result<(WorkerId, u16)> {
     let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
     anyhow::ensure!(whole > 0, "the first frame is not a hello");
     let (request, len) = RequestRef::decode(buffer)?;
     let RequestRef::Hello { version, cluster_id, secret, worker } = request else {
         anyhow::bail!("the first frame is not a hello");
     };
-    anyhow::ensure!(version == LINK_VERSION, "link version {version} is not {LINK_VERSION}");
+    anyhow::ensure!(
+        (LINK_VERSION_MIN..=LINK_VERSION).contains(&version),
+        "link version {version} is not {LINK_VERSION}"
+    );
     anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
     anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
     let _ = buffer.split_to(len);
-    Ok(worker)
+    Ok((worker, version))
 }
 
 async fn write_link(link: Arc<Link>, write: WriteHalf) {

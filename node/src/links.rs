@@ -56,6 +56,7 @@ pub(crate) struct Link {
     backlog: AtomicUsize,
     closed: AtomicBool,
     wants_moments: AtomicBool,
+    wants_slow: AtomicBool,
     changed: Notify,
 }
 
@@ -68,6 +69,7 @@ impl Link {
             backlog: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
+            wants_slow: AtomicBool::new(false),
             changed: Notify::new(),
         })
     }
@@ -115,6 +117,11 @@ impl Link {
     /// Its worker is told [`Response::Moment`]s from now on.
     pub(crate) fn want_moments(&self) {
         self.wants_moments.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::Slow`].
+    pub(crate) fn want_slow(&self) {
+        self.wants_slow.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -294,6 +301,11 @@ impl Replies {
             put_moment(moment_ms, &mut out.frames);
         }
         Some(&mut out.frames)
+    }
+
+    /// See [`Link::want_slow`].
+    pub(crate) fn wants_slow(&mut self, worker: WorkerId) -> bool {
+        self.gathered(worker).is_some_and(|out| out.link.wants_slow.load(Ordering::Relaxed))
     }
 
     /// Bytes that wait to be written to a worker.

@@ -776,8 +776,9 @@ impl SimNode {
             if whole_frames_len(&connection.input)? == 0 {
                 return Ok(());
             }
-            connection.worker = take_hello(&self.shared, &mut connection.input)?;
-            connection.link = Some(welcome(&self.shared, connection.worker));
+            let (worker, version) = take_hello(&self.shared, &mut connection.input)?;
+            connection.worker = worker;
+            connection.link = Some(welcome(&self.shared, worker, version));
         }
         let link = connection.link.as_ref().context("just opened")?;
         let mut reader = Reader::new(&self.shared, link, connection.worker);

@@ -23,8 +23,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// may exceed 512 MiB of arguments here; the rest is room for headers.
 pub const FRAME_LEN_MAX: usize = 512 * 1024 * 1024 + 64 * 1024;
 
-/// Version of the link protocol and of the record layout; both sides must match.
+/// Version of the link protocol and of the record layout.
 pub const LINK_VERSION: u16 = 4;
+/// The oldest that nodes take, which are upgraded before proxies. It knows no [`Response::Slow`].
+pub const LINK_VERSION_MIN: u16 = 3;
 
 /// A read as the proxy sends it; never logged, freely repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -346,6 +346,7 @@ impl Executor {
     pub(super) fn ask_for_slow_clients(&mut self) {
         for (worker, tag, entry) in self.slowlog.take_unnamed() {
             if self.primary
+                && self.replies.wants_slow(worker)
                 && let Some(out) = self.replies.output(worker)
             {
                 push_slow(out, tag, entry);
