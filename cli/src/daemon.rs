@@ -5,6 +5,9 @@ use holdfast_platform::config_file::ConfigFile as _;
 use std::path::PathBuf;
 use tracing_subscriber::EnvFilter;
 
+#[global_allocator]
+static ALLOCATOR: holdfast_node::Allocator = holdfast_node::Allocator::new();
+
 /// What each process is started with.
 #[derive(clap::Args)]
 pub(crate) struct DaemonArgs {
@@ -34,7 +37,7 @@ impl DaemonArgs {
                 .context("follow the parent process")?;
         }
         raise_file_limit();
-        holdfast_node::tune_allocator();
+        holdfast_node::tune_allocator(&ALLOCATOR).context("start the allocator's thread")?;
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
         let builder =

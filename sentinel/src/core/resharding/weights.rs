@@ -17,8 +17,8 @@ use crate::core::view::ClusterView;
 
 /// Of one move, unless it is a single slot. Its keys are installed, and dropped, in one go: some milliseconds.
 pub(super) const MOVE_SLOTS_MAX: u32 = 1024;
-const MOVE_KEYS_MAX: u64 = 8192;
-const MOVE_BYTES_MAX: u64 = 8 << 20;
+const MOVE_KEYS_MAX: u64 = 4096;
+const MOVE_BYTES_MAX: u64 = 4 << 20;
 
 /// Counted for each slot besides its bytes, 64 MiB for all: with little data shards get equal numbers of slots.
 const SLOT_BYTES: u64 = 4096;

@@ -1,6 +1,10 @@
 //! Gives memory back to the system after a burst of writes. glibc keeps what the buffers and cached entries of the
 //! burst took, which can be more than the data.
 
+mod blocks;
+
+pub use blocks::Allocator;
+
 use crate::shared::NodeShared;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,13 +48,18 @@ fn trim() {
 /// For every kind of process, before it has threads. By default glibc follows the largest block that was ever freed,
 /// and from then on keeps up to 64 MiB for each thread, which no trimming gives back.
 #[allow(unsafe_code)]
-pub fn tune_allocator() {
+pub fn tune_allocator(allocator: &'static Allocator) -> std::io::Result<()> {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and only sets numbers under the allocator's lock.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
         libc::mallopt(libc::M_TRIM_THRESHOLD, 2 << 20);
     }
+    let release = || loop {
+        std::thread::sleep(holdfast_platform::clock::until_next(PERIOD));
+        allocator.release();
+    };
+    std::thread::Builder::new().name("allocator".to_owned()).spawn::<_, ()>(release).map(drop)
 }
 
 /// Data grow by so much between two calls of [`grow_ahead`], at most.
@@ -59,5 +68,6 @@ pub(crate) const GROWTH_BYTES: u64 = 512 << 10;
 /// For a thread that is about to keep many small things. glibc extends a thread's heap by just what is asked for, a
 /// system call for each page; after one large request it has the room.
 pub(crate) fn grow_ahead() {
-    std::hint::black_box(Vec::<u8>::with_capacity(2 * GROWTH_BYTES as usize));
+    // Not bytes: `Allocator` would keep those.
+    std::hint::black_box(Vec::<u64>::with_capacity(2 * GROWTH_BYTES as usize / 8));
 }
