@@ -239,6 +239,16 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
+    fn a_string_of_an_engine_may_be_longer_than_any_value() {
+        // Never touched, so it takes no memory.
+        let mut bytes = vec![0; 5 + STRING_LEN_MAX + 1];
+        bytes[..5].copy_from_slice(&[0x80, 0x20, 0, 0, 1]);
+        assert!(Decoder::new(Slice(&bytes)).string().is_err());
+        let mut own = crate::checkpoint::sections::Section::of(&bytes);
+        assert_eq!(own.0.string().unwrap().len(), STRING_LEN_MAX + 1);
+    }
+
+    #[test]
     fn lengths_take_their_narrowest_form() {
         for (value, width) in [
             (0, 1),

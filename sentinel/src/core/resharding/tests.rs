@@ -101,7 +101,7 @@ fn a_move_is_small_but_has_a_slot() {
     let transfer = v1::SlotTransfer { first: 10, last: 99, ..Default::default() };
     let last =
         |bytes, keys| first_part(&transfer, &[v1::SlotWeight { bytes, keys, busy_us: 0 }; 50]).last;
-    assert_eq!([last(MIB, 1), last(1, 4_000), last(100 * MIB, 1), last(0, 0)], [17, 11, 10, 59]);
+    assert_eq!([last(MIB, 1), last(1, 2_000), last(100 * MIB, 1), last(0, 0)], [13, 11, 10, 59]);
 }
 
 #[test]

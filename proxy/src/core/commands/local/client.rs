@@ -91,14 +91,14 @@ fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out
 
 /// CLIENT LIST [TYPE type | ID id …]
 fn list(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
-    let mut wanted: Option<Vec<u64>> = None;
+    let mut wanted: Option<BTreeSet<u64>> = None;
     let mut subscribers = None;
     if request.len() > 2 {
         if is_word(request.arg(2), "type") && request.len() == 4 {
             match request.arg(3).to_ascii_lowercase().as_slice() {
                 b"normal" => subscribers = Some(false),
                 b"pubsub" => subscribers = Some(true),
-                b"master" | b"replica" | b"slave" => wanted = Some(Vec::new()),
+                b"master" | b"replica" | b"slave" => wanted = Some(BTreeSet::new()),
                 other => {
                     let kind = text::of(other);
                     return encode::error(out, &format!("ERR Unknown client type '{kind}'"));
