@@ -134,3 +134,26 @@ async fn processes_tell_systemd_and_meet_at_local_sockets() {
     let sockets = std::fs::read_to_string("/proc/net/unix").unwrap();
     assert!(sockets.matches(&own).count() > 6, "only the listeners are there: {sockets}");
 }
+
+#[tokio::test]
+async fn every_copy_frees_what_was_flushed() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &crate::clusters::options(1, 3)).await.unwrap();
+    let holds_it = |node| {
+        let statm =
+            std::fs::read_to_string(format!("/proc/{}/statm", cluster.pid(node).unwrap())).unwrap();
+        statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * rustix::param::page_size()
+            > 150_000_000
+    };
+    let mut client = cluster.connect().await.unwrap();
+    // The result of BITOP is written, whereas zeros may take no memory.
+    client.call(&["SETRANGE", "k", "160000000", "x"]).await.unwrap();
+    for (command, expected) in [(&["BITOP", "NOT", "k", "k"][..], true), (&["FLUSHALL"], false)] {
+        client.call(command).await.unwrap();
+        let began = std::time::Instant::now();
+        while ["node-1", "node-2", "node-3"].map(holds_it) != [expected; 3] {
+            assert!(began.elapsed() < Duration::from_secs(60), "after {command:?}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}

@@ -253,8 +253,17 @@ impl Engine {
         budget: usize,
         due: &mut Vec<(u16, Slot, Vec<u8>)>,
     ) -> bool {
-        self.space.collect_garbage(GARBAGE_SLOTS);
         self.expiry_cycle.run(&mut self.space, now_ms, budget, due)
+    }
+
+    /// Frees a part of what was flushed. Every replica must call it while it [`Engine::has_garbage`].
+    pub fn collect_garbage(&mut self) {
+        self.space.collect_garbage(GARBAGE_SLOTS);
+    }
+
+    /// Whether flushed data still take memory.
+    pub fn has_garbage(&self) -> bool {
+        self.space.has_garbage()
     }
 
     /// About `limit` fields of hashes that are due, for the primary to propose ExpireFields records. Those that

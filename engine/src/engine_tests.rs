@@ -496,6 +496,18 @@ fn due_keys_are_found_once() {
 }
 
 #[test]
+fn the_search_for_expired_keys_goes_on_when_its_slot_was_emptied() {
+    let mut client = Client::new();
+    (0..100).for_each(|key| drop(client.run(&format!("SET {{b}}{key} v PX 5000"))));
+    client.run("SET a v PX 5000");
+    let (later, mut found) = (client.time_ms + 9000, Vec::new());
+    assert!(client.engine.due_expired(later, 10, &mut found));
+    (0..100).for_each(|key| drop(client.run(&format!("DEL {{b}}{key}"))));
+    assert!(!client.engine.due_expired(later, 10, &mut found));
+    assert_eq!(found.last().unwrap().2, b"a");
+}
+
+#[test]
 fn a_read_refuses_writes() {
     let mut client = Client::new();
     assert_eq!(client.read(0, "SET k 1").0, ReadOutcome::NotReadOnly);

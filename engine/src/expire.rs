@@ -12,6 +12,9 @@ use holdfast_proto::slot::Slot;
 /// lost with a change of the primary.
 const RETRY_MS: u64 = 1000;
 
+/// A slot whose visit was interrupted is visited again by then: keys may have come where the search had been.
+const RESCAN_MS: u64 = 60_000;
+
 /// Where the search is.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryCycle {
@@ -38,6 +41,7 @@ impl ExpiryCycle {
                     (self.slot, self.cursor, self.earliest) = (slot, 0, None);
                 }
                 if left == 0 {
+                    self.earliest = self.earliest.map(|at| at.min(now_ms + RESCAN_MS));
                     return true;
                 }
                 left = left.saturating_sub(self.step(space, now_ms, due));
@@ -70,6 +74,8 @@ impl ExpiryCycle {
                     earliest = earliest.min(at);
                 }
             });
+        } else {
+            self.cursor = 0;
         }
         self.earliest = Some(earliest);
         if self.cursor == 0 {

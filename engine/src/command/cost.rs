@@ -77,8 +77,7 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
 
 fn of_key(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
     match keys.peek_live(key).map_or(ValueRef::Int(0), |entry| entry.value()) {
-        ValueRef::Int(_) => 0,
-        ValueRef::Str(bytes) => (bytes.len() as u64 * rate.kib) >> 10,
+        ValueRef::Int(_) | ValueRef::Str(_) => (string_len(keys, key) * rate.kib) >> 10,
         ValueRef::Stream(stream) => stream.log.len() * rate.element,
         value => value.aggregate_len().unwrap_or(0) as u64 * rate.element,
     }
@@ -105,7 +104,12 @@ pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[
 }
 
 fn string_len(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
+    let level = keys.level();
     match keys.peek_live(key).map(|entry| entry.value()) {
+        // Another replica may keep it as text.
+        Some(ValueRef::Int(number)) if level >= 3 => {
+            itoa::Buffer::new().format(number).len() as u64
+        }
         Some(ValueRef::Str(bytes)) => bytes.len() as u64,
         _ => 0,
     }

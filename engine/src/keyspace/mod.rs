@@ -447,8 +447,17 @@ impl Keyspace {
         let data = std::mem::take(&mut self.dbs[usize::from(db)]);
         match &mut self.checkpoint {
             Some(checkpoint) => checkpoint.detach(db, data),
-            None => self.garbage.push(data),
+            None if data.keys > 0 => self.garbage.push(data),
+            None => {}
         }
+        // Whoever fills and flushes faster than this is collected pays for it.
+        if self.garbage.len() > self.dbs.len() {
+            self.garbage.remove(0);
+        }
+    }
+
+    pub(crate) fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
     }
 
     /// Frees up to `slots` slots of flushed databases.

@@ -11,28 +11,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// So much log makes it worth while.
+/// So much log, or deleted data, makes it worth while.
 const BURST_BYTES: u64 = 16 << 20;
 /// Less in a period is the shards' own records. Only then: the allocator is locked while it is trimmed.
 const QUIET_BYTES: u64 = 4096;
 
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>) {
-    let (mut trimmed_at, mut before) = (0, (0, 0));
+    let (mut trimmed_at, mut used_max, mut before) = (0, 0, (0, 0, 0));
     loop {
         tokio::time::sleep(PERIOD).await;
-        let (mut written, mut reads) = (0, 0);
+        let (mut written, mut reads, mut used) = (0, 0, 0);
         for handle in node.shards.all() {
             written += handle.shared.counters.log_bytes.load(Ordering::Relaxed);
+            used += handle.shared.used_memory.load(Ordering::Relaxed);
             reads += handle.shared.counters.reads.load(Ordering::Relaxed);
         }
         // Monitoring reads now and then.
         let is_quiet = written.abs_diff(before.0) < QUIET_BYTES && reads.abs_diff(before.1) < 100;
-        if is_quiet && written.abs_diff(trimmed_at) >= BURST_BYTES {
-            trimmed_at = written;
+        used_max = used.max(used_max);
+        // As of the last look: what was flushed takes a moment to be freed.
+        let freed = used_max - used.max(before.2).min(used_max);
+        if is_quiet && freed.max(written.abs_diff(trimmed_at)) >= BURST_BYTES {
+            (trimmed_at, used_max) = (written, used.max(before.2));
             tokio::task::spawn_blocking(trim);
         }
-        before = (written, reads);
+        before = (written, reads, used);
     }
 }
 

@@ -66,6 +66,9 @@ pub(crate) const DUTY_PERIOD: Duration = Duration::from_millis(100);
 /// The same without anything that could fall due.
 const IDLE_DUTY_PERIOD: Duration = Duration::from_secs(1);
 
+/// Between two parts of flushed data that an idle executor frees.
+const GARBAGE_PAUSE: Duration = Duration::from_millis(1);
+
 /// What an executor starts with.
 pub(crate) struct Start {
     pub(crate) node: Arc<NodeShared>,
@@ -191,6 +194,7 @@ impl Executor {
         self.keep_within_memory();
         self.step_checkpoint();
         self.replies.flush();
+        self.engine.collect_garbage();
         self.try_script();
     }
 
@@ -207,7 +211,9 @@ impl Executor {
             return now;
         }
         let next_duty = self.holds.deadline().map_or(next_duty, |end| end.min(next_duty));
-        if let Some(wait) = self.checkpoint.wait() {
+        if let Some(wait) =
+            self.checkpoint.wait().or(self.engine.has_garbage().then_some(GARBAGE_PAUSE))
+        {
             return next_duty.min(now + wait);
         }
         if self.reads.wait_for_room() {

@@ -116,7 +116,7 @@ impl Aggregate for Stream {
         // None and an empty list are the same: a checkpoint does not keep the latter.
         let groups = self.groups().filter(|groups| groups.len() > 0);
         let groups = groups.map_or(0, |groups| allocated(size_of::<Groups>()) + groups.memory());
-        let producers = self.producers.as_ref().map_or(0, |producers| producers.memory());
+        let producers = self.producers().map_or(0, Producers::memory);
         self.log.memory() + groups + producers
     }
 
