@@ -155,9 +155,10 @@ impl Subscribers {
     /// PUBSUB CHANNELS and SHARDCHANNELS.
     pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
-        lock(&self.table).names[topic as usize]
+        let (table, mut matcher) = (lock(&self.table), glob::Matcher::new(b""));
+        table.names[topic as usize]
             .keys()
-            .filter(|name| pattern.is_none_or(|pattern| glob::Matcher::new(name).matches(pattern)))
+            .filter(|name| pattern.is_none_or(|pattern| matcher.turn_to(name).matches(pattern)))
             .cloned()
             .collect()
     }

@@ -3,6 +3,8 @@
 /// Steps that a [`Matcher`] may take in vain, besides some for each byte of its text: a tenth of a second.
 const STEPS_MAX: usize = 32 << 20;
 const STEPS_PER_BYTE: usize = 8;
+/// For each pattern, whatever others have taken: enough for any ordinary name.
+const STEPS_MIN: usize = 1024;
 
 /// Whether `text` matches: `*`, `?`, `[abc]`, `[^a]`, `[a-z]` and `\` to quote. May take the product of the lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
@@ -10,7 +12,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Tries any number of patterns on one text within bounded time, for threads that serve everybody. When that is used
-/// up, only patterns match that need no search, such as `prefix*`.
+/// up, only patterns match that need little search.
 pub struct Matcher<'a> {
     text: &'a [u8],
     steps_left: usize,
@@ -21,9 +23,16 @@ impl<'a> Matcher<'a> {
         Self { text, steps_left: STEPS_MAX + STEPS_PER_BYTE * text.len() }
     }
 
+    /// Goes on to another text, with the time that is left.
+    pub fn turn_to(&mut self, text: &'a [u8]) -> &mut Self {
+        (self.text, self.steps_left) = (text, self.steps_left + STEPS_PER_BYTE * text.len());
+        self
+    }
+
     /// See [`matches`].
     pub fn matches(&mut self, mut pattern: &[u8]) -> bool {
         let mut text = self.text;
+        self.steps_left = self.steps_left.max(STEPS_MIN);
         // Where to go on when a mismatch lets the last star take one more byte. Only the last star ever
         // needs to be reconsidered.
         let mut retry: Option<(&[u8], &[u8])> = None;
@@ -131,6 +140,7 @@ mod tests {
         assert!(matcher.matches(b"*ab"));
         assert!(!matcher.matches(format!("*[{}]b", "a".repeat(1000)).as_bytes()));
         assert!(matcher.matches(b"aa*"));
+        assert!(matcher.turn_to(b"news.today.x").matches(b"news.*.x"));
     }
 
     #[test]

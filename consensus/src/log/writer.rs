@@ -43,7 +43,7 @@ pub enum SyncPolicy {
     /// Given to the operating system, which is told to sync every second: survives the death of
     /// the process, not of the machine.
     EverySecond,
-    /// Given to the operating system, which syncs when it likes.
+    /// Given to the operating system, which syncs when it likes, or when megabytes have gathered.
     Os,
 }
 
