@@ -4,6 +4,7 @@ use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{NodeDuty, StatusReply};
+use holdfast_sentinel::core::metadata::copies::places;
 use holdfast_sentinel::reports::{jobs, names};
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ pub(crate) enum NodeCommand {
     Remove {
         /// By host, address or number.
         node: String,
+        /// Also if it has the only copy of a shard: what is not in the backups is lost.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -44,10 +48,18 @@ const LOOK_PAUSE: Duration = Duration::from_millis(300);
 pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         NodeCommand::Drain(args) => drain(args, cluster).await,
-        NodeCommand::Remove { node } => {
+        NodeCommand::Remove { node, force } => {
             let access = cluster.access()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
+            let only =
+                topology.shards.iter().find(|shard| places(shard).all(|copy| copy.node == id));
+            if let Some(shard) = only.filter(|_| !force) {
+                bail!(
+                    "{node} has the only copy of shard {}: start it, or give that up with --force",
+                    shard.id
+                );
+            }
             access.client().remove_node(id).await?;
             if cluster.json {
                 say!("{}", serde_json::json!({ "node": id, "removed": true }));

@@ -375,6 +375,12 @@ impl Round<'_> {
         if is_away || self.is_gone(NodeId(node)) || self.duty(NodeId(node)) == NodeDuty::Drained {
             return self.let_go(shard, reserve, "its node is away");
         }
+        let status = self.view.status(reserve.node(), shard.id(), reserve.raft_id());
+        if places(shard).all(|r| self.is_gone(r.node()))
+            && status.is_some_and(|status| status.membership.is_some() && status.last_index == 0)
+        {
+            return self.let_go(shard, reserve, "nothing is left to copy");
+        }
         let caught_up = self.view.has_caught_up(shard, reserve);
         if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
             return Next::Wait(format!("a copy is made on node {node:#}"));

@@ -66,9 +66,10 @@ impl Recoveries {
         };
         let idle =
             |status: &&v1::ReplicaStatus| status.held || group.is_late(status) || still(status);
-        // Who leaves anyway is not replaced.
-        let idle = group.present().filter(|status| !group.leaves(status.raft_id())).find(idle);
+        // Who leaves anyway is not replaced, but its vote may be missed.
         let serving = group.is_served();
+        let idle =
+            group.present().filter(|status| !serving || !group.leaves(status.raft_id())).find(idle);
         if idle.is_none() && (serving || !group.present().any(|status| status.recovering)) {
             self.since.remove(&shard.id());
             return None;
@@ -229,7 +230,7 @@ fn votes(status: &v1::ReplicaStatus) -> bool {
 }
 
 /// Of both sets in a joint state.
-fn is_majority(members: &v1::Membership, is_in: impl Fn(RaftId) -> bool) -> bool {
+pub(super) fn is_majority(members: &v1::Membership, is_in: impl Fn(RaftId) -> bool) -> bool {
     let majority = |voters: &[u64]| {
         voters.is_empty()
             || voters.iter().filter(|id| is_in(RaftId(**id))).count() > voters.len() / 2
@@ -284,6 +285,17 @@ mod tests {
         (replicas[1].raft_id, replicas[1].role) = (14, v1::ReplicaRole::Learner.into());
         status_mut(&mut view, 1).membership.as_mut().unwrap().voters = vec![11, 12];
         assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
+    }
+
+    #[test]
+    fn a_leaving_copy_without_power_is_recovered_while_its_vote_is_needed() {
+        let mut view = cut(45, 48);
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[0].role = v1::ReplicaRole::Leaving.into();
+        let staying = status_mut(&mut view, 2);
+        (staying.held, staying.membership.as_mut().unwrap().voters) = (false, vec![11, 12]);
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 48)]);
     }
 
     #[test]

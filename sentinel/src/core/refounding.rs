@@ -2,6 +2,7 @@
 //! from that. Everything that can heal by itself, or by starting a node, must not end here: it loses what only
 //! the others had.
 
+use super::recovery::is_majority;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -34,14 +35,23 @@ pub fn examine(
     let voter = |replica: &&v1::ReplicaInfo| replica.role() == v1::ReplicaRole::Voter;
     let left: Vec<NodeId> =
         shard.replicas.iter().filter(|r| voter(r) && !gone(r)).map(|r| r.node()).collect();
+    // A copy that was to leave may still count.
+    let members = copies.first().and_then(|best| {
+        view.status(NodeId(best.node), shard.id(), RaftId(best.raft_id))?.membership.as_ref()
+    });
+    let is_left = |id| shard.replicas.iter().any(|r| r.raft_id() == id && !gone(&r));
+    let may_elect =
+        left.len() >= quorum(shard) && members.is_none_or(|members| is_majority(members, is_left));
     let gone = shard
         .replicas
         .iter()
         .map(|r| r.node)
         .filter(|node| !left.contains(&NodeId(*node)))
         .collect();
-    let (undecided_index, mut refusal) =
-        (undecided_index(view, shard.id()), refusal(view, shard, &left, copies.is_empty()));
+    let (undecided_index, mut refusal) = (
+        undecided_index(view, shard.id()),
+        refusal(view, shard, may_elect.then_some(&left[..]), copies.is_empty()),
+    );
     if undecided_index > 0 {
         refusal = format!("shard {} stands still before log entry {undecided_index}", shard.id);
     }
@@ -104,13 +114,18 @@ pub fn is_done(shard: &v1::ShardInfo, from: RaftId) -> bool {
     from != RaftId(0) && origins.into_iter().any(|origin| origin.raft_id == from.0)
 }
 
-/// Empty if the shard may be founded anew.
-fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[NodeId], none: bool) -> String {
-    let (id, needed) = (shard.id, quorum(shard));
+/// Empty if the shard may be founded anew. `majority`: the nodes that are left, if they are one.
+fn refusal(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    majority: Option<&[NodeId]>,
+    none: bool,
+) -> String {
+    let id = shard.id;
     if view.serving(ShardId(id)).is_some() {
         return format!("shard {id} serves");
     }
-    if left.len() >= needed {
+    if let Some(left) = majority {
         let down: Vec<String> = left
             .iter()
             .filter(|node| !view.is_live(**node))
@@ -123,6 +138,11 @@ fn refusal(view: &ClusterView, shard: &v1::ShardInfo, left: &[NodeId], none: boo
             "a majority of shard {id} may come back: start node {}. If its disk is gone for good, say so \
              with `holdfast node remove`",
             down.join(" and ")
+        );
+    }
+    if none && places(shard).count() == 1 {
+        return format!(
+            "no copy of shard {id} can be reached. It goes on, from its backups or empty, on a node whose configuration names a store ([backup])"
         );
     }
     if none { format!("no copy of shard {id} can be reached") } else { String::new() }
