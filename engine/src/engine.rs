@@ -76,9 +76,8 @@ pub struct Stats {
     pub libraries_bytes: u64,
 }
 
-/// Slots of flushed databases that each search for due keys frees: a whole database is gone after
-/// some hundred searches, or as many records as it had slots.
-const GARBAGE_SLOTS: usize = 64;
+/// Slots of flushed databases that are freed at a time: a thousandth of the keys.
+const GARBAGE_SLOTS: usize = 16;
 
 pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 

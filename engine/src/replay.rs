@@ -119,6 +119,7 @@ impl Replay {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
             }
             self.outcomes.clear();
+            self.engine.collect_garbage();
             let moves = self.engine.has_frozen_slots() || self.engine.slots_epoch() != slots_epoch;
             if moves && !self.alone {
                 return Err(ReplayError::Resharded { index });

@@ -6,7 +6,7 @@ use holdfast_platform::room::{self, Room};
 use holdfast_proto::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ fn description_path(folder: &Path, index: LogIndex) -> PathBuf {
 const LOOK_EVERY_BYTES: u64 = 4 << 20;
 
 /// A sync of the log waits behind one of a checkpoint, so that is done in parts.
-const SYNC_EVERY_BYTES: u64 = 2 << 20;
+const SYNC_EVERY_BYTES: u64 = 4 << 20;
 
 /// A checkpoint being written; without [`Writer::finish`] nothing remains of it. It is given up when it does
 /// not fit on the disk: the log needs the rest. A failed sync ends the process.
@@ -87,6 +87,7 @@ impl Writer {
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.len_bytes % SYNC_EVERY_BYTES + bytes.len() as u64 >= SYNC_EVERY_BYTES {
             self.file.sync();
+            durable::uncache(&self.file, self.len_bytes);
         }
         self.len_bytes += bytes.len() as u64;
         self.crc.update(bytes);
@@ -243,6 +244,10 @@ impl Read for CheckedReader {
             return if whole { Ok(0) } else { Err(damaged) };
         }
         self.crc.update(&out[..got]);
+        if self.left % SYNC_EVERY_BYTES < got as u64 {
+            let position = self.file.stream_position()?;
+            durable::uncache(self.file.get_ref(), position);
+        }
         self.left = self.left.saturating_sub(got as u64);
         Ok(got)
     }

@@ -8,6 +8,8 @@
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::num::NonZeroU64;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -71,6 +73,19 @@ impl DurableFile {
         if let Err(error) = synced {
             fail(&format!("sync {}", self.path.display()), error);
         }
+    }
+}
+
+/// Has the system forget the synced pages among the first `len` bytes of a large file that is passed through once, as
+/// Redis does with its own. They would take as much memory as the data, and to get that makes other threads wait.
+pub fn uncache(file: impl AsFd, len: u64) {
+    // Only speed depends on it.
+    let _ = rustix::fs::fadvise(file, 0, NonZeroU64::new(len), rustix::fs::Advice::DontNeed);
+}
+
+impl AsFd for DurableFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 }
 

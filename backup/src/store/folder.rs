@@ -2,7 +2,7 @@
 
 use super::{Failure, Object};
 use bytes::Bytes;
-use holdfast_platform::room;
+use holdfast_platform::{durable, room};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -163,8 +163,10 @@ impl Upload {
         };
         let file = blocking(move || {
             file.write_all(&bytes)?;
-            if file.stream_position()? % SYNC_EVERY_BYTES < bytes.len() as u64 {
+            let len = file.stream_position()?;
+            if len % SYNC_EVERY_BYTES < bytes.len() as u64 {
                 file.sync_data()?;
+                durable::uncache(&file, len);
             }
             Ok(file)
         })
