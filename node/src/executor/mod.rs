@@ -212,7 +212,7 @@ impl Executor {
         }
         let next_duty = self.holds.deadline().map_or(next_duty, |end| end.min(next_duty));
         if let Some(wait) =
-            self.checkpoint.wait().or(self.engine.has_garbage().then_some(GARBAGE_PAUSE))
+            self.checkpoint.wait().or_else(|| self.engine.has_garbage().then_some(GARBAGE_PAUSE))
         {
             return next_duty.min(now + wait);
         }
