@@ -135,13 +135,20 @@ fn short_requests_cannot_ask_for_gigabytes_or_minutes() {
         (format!("CLIENT SETNAME {}", "n".repeat(2 * KIB)), "cannot be longer"),
         (format!("COMMAND DOCS{}", " get".repeat(2000)), "more names"),
         (format!("CLIENT TRACKING ON BCAST{prefixes}"), "at most 1024 prefixes"),
-        (format!("MULTI{}", "\nPUBSUB NUMPAT".repeat(5000)), "too large"),
     ] {
         let mut world = World::new(1);
         let client = world.client();
         world.send(client, &commands);
         assert!(world.told(client).contains(error), "{error}");
     }
+}
+
+#[test]
+fn questions_in_a_transaction_count_with_their_answers() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("MULTI{}", "\nPUBSUB NUMPAT".repeat(5000)));
+    assert!(world.core.client_output(client).is_none(), "it is cut off");
 }
 
 #[test]
