@@ -283,6 +283,13 @@ fn random_fields(hash: LiveHash<'_>, len: usize, picks: Picks, rng: &mut Rng) ->
         Picks::Distinct(count) => {
             super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
         }
+        // The same picks, without a look at all fields for each.
+        Picks::Repeated(count)
+            if count >= len && hash.stored().is_some_and(|hash| hash.len() == len) =>
+        {
+            let all = candidates(hash);
+            repeated(count, || all.choose(rng).to_vec())
+        }
         Picks::Repeated(count) => repeated(count, || draw.one(rng)),
     }
 }

@@ -221,6 +221,11 @@ fn random_members(set: &Set, picks: Picks, rng: &mut Rng, by_content: bool) -> V
         Picks::Distinct(count) => {
             distinct(count, set.len(), rng, |rng| set.random(rng), || set.candidates())
         }
+        // The same picks, without a look at all members for each.
+        Picks::Repeated(count) if count >= set.len() => {
+            let all = set.candidates();
+            repeated(count, || all.choose(rng).to_vec())
+        }
         Picks::Repeated(count) => repeated(count, || set.random(rng)),
     }
 }

@@ -1,6 +1,7 @@
 //! The `cjson` library: JSON as lua-cjson 2.1.0 writes and reads it, its limits and texts included.
 
 use super::api::{bad_argument, integer_arg, string_arg, type_name};
+use super::meter::Meter;
 use super::number;
 use super::vm::{Shared, error_at_caller};
 use mlua::{Lua, MultiValue, Table, Value};
@@ -201,7 +202,9 @@ fn encode(
         return Err(bad_argument(lua, 1, "encode", "expected 1 argument"));
     }
     let mut encoder = Encoder { lua, shared, config, out: Vec::new() };
-    encoder.value(&args[0], 0)?;
+    if let Err(error) = encoder.value(&args[0], 0) {
+        return shared.charge_later(encoder.out.len() as u64 / 8).and(Err(error));
+    }
     shared.meter.charge(encoder.out.len() as u64 / 8)?;
     lua.create_string(encoder.out)
 }
@@ -385,7 +388,8 @@ fn decode(lua: &Lua, shared: &Shared, config: Config, args: &MultiValue) -> mlua
         return Err(error_at_caller(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
     shared.meter.charge(input.len() as u64)?;
-    let mut decoder = Decoder { lua, config, input: &input, at: 0, depth: 0 };
+    let mut decoder =
+        Decoder { lua, meter: shared.later_meter(), config, input: &input, at: 0, depth: 0 };
     let token = decoder.next();
     let value = decoder.value(token)?;
     let token = decoder.next();
@@ -436,6 +440,7 @@ impl Kind {
 }
 
 struct Decoder<'a> {
+    meter: Option<&'a Meter>,
     lua: &'a Lua,
     config: Config,
     input: &'a [u8],
@@ -596,6 +601,10 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, token: Token) -> mlua::Result<Value> {
+        // What it has made so far may be all that a script may hold.
+        if let Some(meter) = self.meter {
+            meter.charge(0)?;
+        }
         Ok(match token.kind {
             Kind::String(text) => Value::String(self.lua.create_string(text)?),
             Kind::Number(number) => Value::Number(number),

@@ -1,6 +1,7 @@
 //! The `cmsgpack` library: MessagePack as lua-cmsgpack 0.4.0 writes and reads it.
 
 use super::api::{integer_arg, string_arg};
+use super::meter::Meter;
 use super::vm::{Shared, error_at_caller};
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -56,7 +57,9 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Str
     }
     let mut packer = Packer { lua, shared, out: Vec::new() };
     for value in args {
-        packer.value(value, 0)?;
+        if let Err(error) = packer.value(value, 0) {
+            return shared.charge_later(packer.out.len() as u64 / 8).and(Err(error));
+        }
     }
     shared.meter.charge(packer.out.len() as u64 / 8)?;
     lua.create_string(packer.out)
@@ -224,7 +227,7 @@ fn unpack(
     // A limit of 0 is none, as no limit is 0.
     let all = limit.is_none() || limit == Some(0) && offset == 0;
     let limit = if all { i64::MAX } else { limit.unwrap_or(i64::MAX) };
-    let mut unpacker = Unpacker { lua, rest };
+    let mut unpacker = Unpacker { lua, meter: shared.later_meter(), rest };
     let mut results = Vec::new();
     while !unpacker.rest.is_empty() && (results.len() as i64) < limit {
         if results.len() >= RESULTS_MAX {
@@ -241,6 +244,7 @@ fn unpack(
 }
 
 struct Unpacker<'a> {
+    meter: Option<&'a Meter>,
     lua: &'a Lua,
     rest: &'a [u8],
 }
@@ -267,6 +271,10 @@ impl<'a> Unpacker<'a> {
         if depth > UNPACK_DEPTH_MAX {
             let text = "stack overflow (in function mp_decode_to_lua_array)";
             return Err(error_at_caller(self.lua, text));
+        }
+        // What it has made so far may be all that a script may hold.
+        if let Some(meter) = self.meter {
+            meter.charge(0)?;
         }
         let code = self.bytes(1)?[0];
         Ok(match code {

@@ -11,6 +11,8 @@ const INTEGER_MAX: usize = 32;
 const NATIVE_ALIGN: usize = 8;
 /// Values that one unpack gives, as many as fit onto Lua's stack of C functions.
 const RESULTS_MAX: usize = 7_900;
+/// Of one pack: what a script may hold.
+const OUTPUT_MAX: usize = 128 << 20;
 /// Input or output bytes that cost one instruction.
 const BYTES_PER_INSTRUCTION: u64 = 8;
 
@@ -20,7 +22,8 @@ pub(super) fn library(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     library.set("pack", lua.create_function(move |lua, args| pack(lua, &charged, &args))?)?;
     let charged = shared.clone();
     library.set("unpack", lua.create_function(move |lua, args| unpack(lua, &charged, &args))?)?;
-    library.set("size", lua.create_function(size)?)?;
+    let charged = shared.clone();
+    library.set("size", lua.create_function(move |lua, args| size(lua, &charged, &args))?)?;
     Ok(library)
 }
 
@@ -122,6 +125,7 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Str
     let args = &args;
     let text = string_arg(lua, args, 1, "pack")?;
     let text = text.as_bytes();
+    shared.charge_later(text.len() as u64)?;
     let mut format = Format::new(lua, "pack", &text);
     let mut out = Vec::new();
     let mut position = 2;
@@ -164,6 +168,9 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Str
                 let Some(part) = string.get(..size) else {
                     return Err(bad_argument(lua, position, "pack", "string too short"));
                 };
+                if out.len() + size > OUTPUT_MAX && shared.later_meter().is_some() {
+                    return Err(error_at_caller(lua, "the result is too long"));
+                }
                 out.extend_from_slice(part);
                 if option == b's' {
                     out.push(0);
@@ -191,6 +198,7 @@ fn unpack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<MultiVa
     }
     let too_short = || bad_argument(lua, 2, "unpack", "data string too short");
     let mut at = usize::try_from(start - 1).map_err(|_| too_short())?;
+    shared.charge_later(text.len() as u64)?;
     let mut format = Format::new(lua, "unpack", &text);
     let mut results: Vec<Value> = Vec::new();
     while let Some((option, size)) = format.next()? {
@@ -236,6 +244,7 @@ fn unpack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<MultiVa
             }
             b's' => {
                 let Some(len) = memchr::memchr(0, &data[at..]) else {
+                    shared.charge_later((data.len() - at) as u64 / BYTES_PER_INSTRUCTION)?;
                     return Err(error_at_caller(lua, "unfinished string in data"));
                 };
                 shared.meter.charge(len as u64 / BYTES_PER_INSTRUCTION)?;
@@ -265,9 +274,10 @@ fn integer(field: &[u8], big_endian: bool, signed: bool) -> f64 {
     (if value & mask != 0 { value | mask } else { value }) as i64 as f64
 }
 
-fn size(lua: &Lua, args: MultiValue) -> mlua::Result<f64> {
-    let text = string_arg(lua, &args, 1, "size")?;
+fn size(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<f64> {
+    let text = string_arg(lua, args, 1, "size")?;
     let text = text.as_bytes();
+    shared.charge_later(text.len() as u64)?;
     let mut format = Format::new(lua, "size", &text);
     let mut position = 0usize;
     while let Some((option, size)) = format.next()? {

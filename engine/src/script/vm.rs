@@ -98,6 +98,16 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// The meter, for work that scripts pay for from behaviour level 3 on.
+    pub(super) fn later_meter(&self) -> Option<&Meter> {
+        self.host().space.as_ref().is_some_and(|space| space.level >= 3).then_some(&*self.meter)
+    }
+
+    /// Charges [`Shared::later_meter`].
+    pub(super) fn charge_later(&self, cost: u64) -> mlua::Result<()> {
+        Ok(self.later_meter().map_or(Ok(()), |meter| meter.charge(cost))?)
+    }
+
     pub(super) fn host(&self) -> MutexGuard<'_, Host> {
         self.host.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }

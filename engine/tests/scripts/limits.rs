@@ -166,6 +166,7 @@ fn try_to_use_too_much() {
         ("local t, s = {}, ('x'):rep(1e6) for i = 1, 1e9 do t[i] = s .. i end", "may hold"),
         ("return #cjson.decode('[' .. ('[],'):rep(4e6) .. '1]')", "ERR Script stopped"),
         ("return #{('x'):rep(1e7):gsub('x', {})}", "ERR Script stopped"),
+        ("local s = ('x'):rep(5e7) struct.pack('c0c0c0', s, s, s)", "too long"),
         ("local function f() return 1 + f() end f()", "stack overflow"),
         ("return cjson.decode(('['):rep(100000))", "too many nested"),
         ("cjson.decode_max_depth(1e6) return cjson.decode(('['):rep(100000))", "too many nested"),
