@@ -108,18 +108,22 @@ fn month(backup: &Manifest) -> u64 {
 /// By shard, the last entry of the archived log that no moment of the last days needs. Nothing before there are
 /// backups of more days than are kept: the log leads to moments before the first one too.
 pub fn needless_log(backups: &[Manifest], keep: &Keep) -> BTreeMap<u32, u64> {
-    let days: BTreeSet<u64> = backups.iter().map(day).collect();
-    let kept = usize::try_from(keep.days).unwrap_or(usize::MAX).max(1);
-    let Some(first) = days.iter().rev().nth(kept - 1).filter(|_| days.len() > kept) else {
+    let Some(first) = first_kept_day(backups, keep) else {
         return BTreeMap::new();
     };
     let mut needless = BTreeMap::new();
-    let recent = backups.iter().filter(|backup| day(backup) >= *first);
+    let recent = backups.iter().filter(|backup| day(backup) >= first);
     for part in recent.flat_map(|backup| &backup.shards) {
         let index = needless.entry(part.shard).or_insert(part.index);
         *index = part.index.min(*index);
     }
     needless
+}
+
+fn first_kept_day(backups: &[Manifest], keep: &Keep) -> Option<u64> {
+    let days: BTreeSet<u64> = backups.iter().map(day).collect();
+    let kept = usize::try_from(keep.days).unwrap_or(usize::MAX).max(1);
+    days.iter().rev().nth(kept - 1).copied().filter(|_| days.len() > kept)
 }
 
 /// What was removed.
@@ -164,23 +168,30 @@ pub async fn prune(
             return Ok(removed);
         }
     }
-    for (shard, index) in needless_log(&finished, keep) {
-        removed.bytes += prune_log(store, cluster_id, shard, index).await?;
+    let needless = needless_log(&finished, keep);
+    for shard in store.log_shards(cluster_id).await? {
+        // A shard that is in no recent backup is new, or was removed.
+        let is_needless = |piece: &Piece| match needless.get(&shard) {
+            Some(index) => piece.last <= *index,
+            None => first_kept_day(&finished, keep)
+                .is_some_and(|first| piece.from_ms.max(piece.until_ms) / DAY_MS < first),
+        };
+        removed.bytes += prune_log(store, cluster_id, shard, is_needless).await?;
     }
     Ok(removed)
 }
 
-/// Removes the archived log of a shard up to an entry. Returns how many bytes that freed.
+/// Removes pieces of the archived log of a shard. Returns how many bytes that freed.
 async fn prune_log(
     store: &Store,
     cluster_id: &str,
     shard: u32,
-    index: u64,
+    is_needless: impl Fn(&Piece) -> bool,
 ) -> Result<u64, BackupError> {
     let folder = archive::folder(cluster_id, shard);
     let mut freed = 0;
     for object in store.objects(&folder).await? {
-        if Piece::parse(&object.name).is_some_and(|piece| piece.last <= index) {
+        if Piece::parse(&object.name).is_some_and(|piece| is_needless(&piece)) {
             store.delete(&format!("{folder}/{}", object.name)).await?;
             freed += object.bytes;
         }

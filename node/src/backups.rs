@@ -31,8 +31,8 @@ use tonic::Status;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// A primary without reads has no lease; it gets one within a few ticks.
-const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader without a majority has given up by then.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What this node stores, and where.
 pub(crate) struct Backups {
@@ -182,21 +182,14 @@ async fn prune(
     }
 }
 
-/// Which entry a primary has applied. Every write that was acknowledged before the question is in that state, and
-/// the clock's time then.
+/// An entry up to which the log has every write that was acknowledged before the question, and the clock's time then.
+/// By a round: a primary whose hand-over failed has no lease for the rest of its term.
 pub(crate) async fn served_index(handle: &ShardHandle) -> Option<(LogIndex, u64)> {
-    let deadline = clock::monotonic() + LEASE_TIMEOUT;
-    while handle.shared.is_leader() && clock::monotonic() < deadline {
-        // As a read does: the lease is kept while there are some.
-        handle.shared.reads_came.store(true, Ordering::Relaxed);
-        let shared = &handle.shared;
-        let unix_ms = shared.now_ms().saturating_add_signed(shared.clock_ahead_ms());
-        if shared.lease_holds(clock::monotonic()) {
-            return Some((shared.applied_index(), unix_ms));
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    None
+    let shared = Some(&handle.shared).filter(|shared| shared.is_serving())?;
+    let unix_ms = shared.now_ms().saturating_add_signed(shared.clock_ahead_ms());
+    let (answer, confirmed) = oneshot::channel();
+    handle.executor.send(ToExecutor::Confirm(answer));
+    Some((tokio::time::timeout(ROUND_TIMEOUT, confirmed).await.ok()?.ok()?, unix_ms))
 }
 
 /// One shard's way into the store.

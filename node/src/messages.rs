@@ -122,6 +122,8 @@ pub(crate) enum ToExecutor {
     Restore(LogIndex),
     /// Cluster-wide settings (Redis parameter names).
     Settings(Arc<v1::ClusterSpec>),
+    /// Answered with the index of a ReadIndex round, if that succeeds.
+    Confirm(oneshot::Sender<LogIndex>),
     /// Digest and the index that it belongs to.
     Digest(oneshot::Sender<(Vec<u8>, LogIndex)>),
     Stop,

@@ -33,7 +33,9 @@ pub(crate) async fn pull(
         index: index.0,
         term: term.0,
     };
-    let mut chunks = CheckpointSourceClient::new(channel).pull(request).await?.into_inner();
+    let mut source = CheckpointSourceClient::new(channel);
+    let chunks = tokio::time::timeout(CHUNK_TIMEOUT, source.pull(request)).await;
+    let mut chunks = chunks.context("the source does not answer")??.into_inner();
     let mut writer = Writer::create(folder, "pulled")?;
     let mut total = None;
     loop {

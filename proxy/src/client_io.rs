@@ -31,6 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 128;
 /// How long closing a connection may take; a tenth of it if the client is silent.
 const LINGER: Duration = Duration::from_secs(1);
+/// Linux refuses more.
+const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 /// First byte of a TLS connection: a record of type "handshake".
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// Reads in a row before other tasks get their turn.
@@ -92,7 +94,7 @@ async fn greet(
 fn prepare(stream: &TcpStream, keepalive: Option<Duration>) {
     // Failures here mean that the client is gone already; reading will tell.
     let _ = stream.set_nodelay(true);
-    if let Some(idle) = keepalive {
+    if let Some(idle) = keepalive.map(|idle| idle.min(KEEPALIVE_MAX)) {
         // The interval of Redis (`anetKeepAlive`): three probes in the time of one wait.
         let interval = (idle / 3).max(Duration::from_secs(1));
         let keepalive = socket2::TcpKeepalive::new().with_time(idle).with_interval(interval);

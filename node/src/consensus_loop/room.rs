@@ -47,6 +47,7 @@ impl Group {
         }
         let own = self.handle.shared.raft_id;
         let mut voters = self.replica.progress();
+        self.disks.short.retain(|id| voters.iter().any(|peer| peer.raft_id == *id));
         voters.retain(|peer| peer.voter);
         let majority = voters.len() / 2 + 1;
         let short = &self.disks.short;

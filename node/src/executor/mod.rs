@@ -276,6 +276,7 @@ impl Executor {
             ToExecutor::LongScript(record) => self.take_long_script(record),
             ToExecutor::MoveSlots(step, asker) => self.take_move_step(&step, asker),
             ToExecutor::ReadPoint { token, index } => self.take_read_point(token, index),
+            ToExecutor::Confirm(answer) => self.confirm(answer),
             ToExecutor::RoleChanged => self.take_role(),
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
             ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),

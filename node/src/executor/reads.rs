@@ -18,9 +18,10 @@ use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::snapshot_read::Question;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// A parked read that nothing releases for this long is answered Busy: the proxy sends it again.
 /// The write that it depends on was then refused or lost.
@@ -41,6 +42,8 @@ pub(crate) struct Reads {
     next_token: u64,
     /// For the answer of a round, by token (ascending).
     rounds: VecDeque<(u64, Vec<Parked>)>,
+    /// Who only wants to know the index of a round, by token.
+    askers: BTreeMap<u64, oneshot::Sender<LogIndex>>,
     /// One has taken long in this turn.
     pub(super) long_turn: bool,
     /// For an index to be applied, for a write of their client, or for the cluster time.
@@ -186,7 +189,19 @@ impl Executor {
         self.node.consensus.send(ToConsensus::ReadIndex { shard: self.shared.shard, token });
     }
 
+    pub(super) fn confirm(&mut self, answer: oneshot::Sender<LogIndex>) {
+        self.reads.next_token += 1;
+        let token = self.reads.next_token;
+        self.reads.askers.retain(|_, asker| !asker.is_closed());
+        self.reads.askers.insert(token, answer);
+        self.node.consensus.send(ToConsensus::ReadIndex { shard: self.shared.shard, token });
+    }
+
     pub(super) fn take_read_point(&mut self, token: u64, index: LogIndex) {
+        if let Some(asker) = self.reads.askers.remove(&token) {
+            // It may have given up.
+            let _ = asker.send(index);
+        }
         let Some(at) = self.reads.rounds.iter().position(|(t, _)| *t == token) else { return };
         let Some((_, reads)) = self.reads.rounds.remove(at) else { return };
         let condition = Condition::Applied(index);

@@ -429,6 +429,19 @@ fn a_blocked_command_survives_a_failover() {
 }
 
 #[test]
+fn a_blocking_command_that_is_given_up_waits_no_more() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "BLPOP q 0");
+    world.received_one(0);
+    world.disconnect(0);
+    world.pass(11_000, &[1, 2]);
+    assert!(world.told(client).starts_with("-OUTCOMEUNKNOWN"));
+    world.primary_is(1, 1, 2);
+    assert_eq!(world.received(1).last().unwrap().header().op, RecordOp::Unblock);
+}
+
+#[test]
 fn a_blocked_client_that_leaves_is_taken_off_the_queue() {
     let mut world = World::new(1);
     let client = world.client();

@@ -6,8 +6,11 @@ use super::{Draft, Upstream};
 use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_proto::command;
 use holdfast_proto::frame::{RecordOp, UnblockReason};
+use holdfast_proto::resp::parse_array;
 use holdfast_proto::slot::Slot;
+use smallvec::SmallVec;
 
 impl Upstream {
     /// The shard keeps the request and will answer later.
@@ -29,6 +32,18 @@ impl Upstream {
     pub(super) fn release_kept_reply(&mut self, request: &Request) {
         if request.worker == self.lanes.worker {
             self.submit_unblock(request.shard, request.slot, request.seq, UnblockReason::Gone);
+        }
+    }
+
+    /// It may have blocked without this worker's hearing of it, and would take an element for nobody.
+    pub(super) fn unblock_given_up(&mut self, request: &Request) {
+        let mut args = SmallVec::<[&[u8]; 8]>::new();
+        let spec =
+            parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+        if request.kind == Kind::Write(RecordOp::Command)
+            && spec.is_some_and(|spec| spec.is_blocking())
+        {
+            self.release_kept_reply(request);
         }
     }
 

@@ -245,7 +245,9 @@ impl Upstream {
             self.requests.skip(index);
             self.complete(index)
         } else {
-            self.replace_by_filler(index)
+            let ended = self.replace_by_filler(index);
+            self.unblock_given_up(&ended);
+            ended
         };
         self.events.push(Event::GivenUp(Box::new(ended), text));
     }

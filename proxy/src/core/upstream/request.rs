@@ -23,7 +23,7 @@ pub(crate) const NONE: RequestIndex = RequestIndex::from_raw_unchecked(u32::MAX)
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Handle {
     pub(crate) index: RequestIndex,
-    birth: u32,
+    birth: u64,
 }
 
 impl Handle {
@@ -143,7 +143,7 @@ pub(crate) struct Request {
 struct Entry {
     request: Option<Request>,
     /// Value of `generation` when the entry was taken.
-    birth: u32,
+    birth: u64,
     /// Grows with each sending and each reuse; part of the tag, so that an answer to an older
     /// sending is told from one to the present sending.
     generation: u32,
@@ -210,7 +210,7 @@ impl Requests {
         let entry = &mut self.entries[index];
         self.free = entry.shard_links.next;
         entry.generation = entry.generation.wrapping_add(1);
-        entry.birth = entry.generation;
+        entry.birth += 1;
         entry.shard_links = UNLINKED;
         entry.lane_links = UNLINKED;
         entry.request = Some(request);
