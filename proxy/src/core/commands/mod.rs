@@ -148,8 +148,9 @@ impl WorkerCore {
     }
 
     fn run(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
-        let goes_alone =
-            self.topology.resharding.is_some() && moves::goes_alone(&resolved, &request);
+        let goes_alone = self.topology.resharding.is_some()
+            && (moves::goes_alone(&resolved, &request)
+                || self.reads_behind_write(index, &resolved));
         self.run_handler(index, resolved, request);
         if goes_alone {
             self.stall_for_last_reply(index);

@@ -4,6 +4,7 @@
 //! again; so that nothing overtakes it then, its client sends nothing behind it during a resharding.
 
 use super::local::{Handler, handler_of};
+use super::pubsub::PushCommand;
 use super::routing::Route;
 use super::scatter::{ReplyPlace, Spread};
 use super::script::spread_of_cache;
@@ -123,6 +124,18 @@ impl WorkerCore {
         client.watch_broken |= moved.is_some();
         self.place_transaction_again(index);
         None
+    }
+
+    /// Such a read or message is held up when the slot of that write moves, and those sent after the write's reply
+    /// are not.
+    pub(super) fn reads_behind_write(&self, index: ClientIndex, resolved: &Resolved) -> bool {
+        let reads = match resolved.handler {
+            Handler::Data => !resolved.spec.is_logged(),
+            Handler::Push(PushCommand::Publish { .. }) => true,
+            _ => false,
+        };
+        let mut writes = self.clients.get(index).into_iter().flat_map(|client| &client.last_writes);
+        reads && writes.any(|write| self.upstream.is_open(write.request))
     }
 
     pub(super) fn stall_for_last_reply(&mut self, index: ClientIndex) {

@@ -75,6 +75,25 @@ fn a_write_whose_keys_have_parted_is_split_and_not_overtaken() {
 }
 
 #[test]
+fn what_waits_for_a_moving_write_is_not_overtaken() {
+    for (name, first, second) in [("PUBLISH", "one", "two"), ("HGET", "a", "b")] {
+        let (mut world, client, [stays, moves]) = resharding();
+        world.send(client, &format!("INCR {moves}\n{name} {stays} {first}"));
+        let sent = world.received(0);
+        world.reply(0, &sent[0], ":1\r\n");
+        world.answer(0, sent[1].tag(), AnswerStatus::Moving, &[]);
+        world.send(client, &format!("{name} {stays} {second}"));
+        assert!(world.received(0).is_empty());
+        world.pass(2, &[0, 1]);
+        for reply in [":2\r\n", ":3\r\n"] {
+            let sent = world.received_one(0);
+            world.reply(0, &sent, reply);
+        }
+        assert_eq!(world.told(client), ":1\r\n:2\r\n:3\r\n");
+    }
+}
+
+#[test]
 fn it_is_not_split_if_it_was_executed_before() {
     let (mut world, client, [stays, moves]) = resharding();
     world.send(client, &format!("DEL {moves} {stays}"));
