@@ -67,6 +67,12 @@ impl Point {
 
     /// Metres along the great circle (haversine).
     pub(crate) fn distance(self, other: Self) -> f64 {
+        let distance = self.haversine(other);
+        if distance.is_nan() { std::f64::consts::PI * EARTH_RADIUS_M } else { distance }
+    }
+
+    /// Rounding can make it NaN for antipodes.
+    fn haversine(self, other: Self) -> f64 {
         let v = sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         if v == 0.0 {
@@ -74,7 +80,7 @@ impl Point {
         }
         let u = sin((to - from) / 2.0);
         let a = u * u + cos(from) * cos(to) * v * v;
-        2.0 * EARTH_RADIUS_M * asin(a.sqrt().min(1.0))
+        2.0 * EARTH_RADIUS_M * asin(a.sqrt())
     }
 
     /// The standard geohash: 11 characters of base 32. Its latitudes reach to the poles, so the bits
@@ -97,7 +103,7 @@ impl Shape {
     pub(crate) fn distance_inside(self, center: Point, point: Point) -> Option<f64> {
         match self {
             Self::Circle { radius } => {
-                let distance = center.distance(point);
+                let distance = center.haversine(point);
                 (distance <= radius).then_some(distance)
             }
             Self::Box { width, height } => {

@@ -18,8 +18,9 @@
 //! | 2 | `XNACK` leaves entries without a consumer, and `RESTORE` takes such streams; `MAXCOUNT` and `MAXSIZE`; `BLMOVEM`; what the patterns of `SORT` fetch has a bound |
 //! | 2 | `MEMORY USAGE` of short strings and numbers is less; `RESTORE … JOIN`; naming a key again and again has a bound; links carry moments (`Request::After`) |
 //! | 3 | a stream without groups is trimmed as one that never had any; what a library registers has a bound; numbers cost scripts what their text does; formats of `struct`, encodings that fail and what decoders make are paid for |
+//! | 3 | the sentinels recover a copy that had gone on alone |
 //!
-//! What gave a state that no checkpoint could hold, or held a process for minutes, may be mended for all levels:
+//! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build.
 
 /// The highest level that this build knows.

@@ -48,6 +48,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
+pub use holdfast_engine::LEVEL;
 pub use holdfast_platform::room::Room;
 
 /// Sets the clocks that every node sees until the next call: monotonic, wall in microseconds.

@@ -666,7 +666,7 @@ impl World {
             level: if self.plan.ambush_percent.is_none() && self.plan.seed % 8 == 7 {
                 1
             } else {
-                holdfast_proto::migration::LEVEL.into()
+                holdfast_node::sim::LEVEL.into()
             },
             ..Default::default()
         };

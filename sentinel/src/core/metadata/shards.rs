@@ -162,13 +162,16 @@ impl Metadata {
         let topology = self.topology_mut()?;
         let spec = topology.spec.as_ref();
         let mode = spec.map_or(v1::PersistenceMode::Unspecified, |spec| spec.persistence());
+        // One of two copies may have gone on alone. What earlier builds rejected stays in their logs, and rejected.
+        let learners_count = topology.level < 3;
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         let takes_part = |raft_id: &u64| command.participants.contains(raft_id);
         let all = shard.replicas.iter().map(|replica| replica.raft_id);
         let left_out: Vec<u64> = all.filter(|raft_id| !takes_part(raft_id)).collect();
         let taking_part = shard.replicas.len() - left_out.len();
-        // Places of learners do not count: one of two copies may have gone on alone.
-        let voters = places(shard).filter(|replica| replica.role() == ReplicaRole::Voter).count();
+        let voters = places(shard)
+            .filter(|replica| learners_count || replica.role() == ReplicaRole::Voter)
+            .count();
         if taking_part <= voters / 2 || taking_part < command.participants.len() {
             let text = format!("{:?} are no majority of the replicas", command.participants);
             return Err(Rejection::Invalid(text));

@@ -290,6 +290,20 @@ fn a_restart_ends_what_was_said_of_it() {
 }
 
 #[test]
+fn a_lone_voter_recovers_from_level_3_on() {
+    let mut state = cluster();
+    let replicas = &mut state.topology_mut().unwrap().shards[0].replicas;
+    replicas.truncate(2);
+    replicas[1].role = v1::ReplicaRole::Learner.into();
+    let alone =
+        RecoverShard { shard: 1, expected_epoch: 1, participants: vec![1], ..Default::default() };
+    for level in [2, 3] {
+        state.topology_mut().unwrap().level = level;
+        assert_eq!(apply(&mut state, Command::RecoverShard(alone.clone())).is_ok(), level == 3);
+    }
+}
+
+#[test]
 fn a_recovery_needs_a_majority_and_names_who_is_left_out() {
     let mut state = cluster();
     let recover = |expected_epoch, participants: &[u64], begun| {
