@@ -25,6 +25,10 @@ const SLICES_QUEUED_MAX: usize = 16;
 /// A checkpoint is due when the entries applied since the last one have this many bytes, or as many
 /// as the data: replay at a restart is then about as long as the load.
 const LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// Or when applying them has taken this long, and a second more for so many bytes of data: a short script can take as
+/// long as a million writes.
+const REPLAY_MAX: Duration = Duration::from_secs(10);
+const DATA_BYTES_PER_S: u64 = 50 << 20;
 /// The log of one replica takes no more than this part of the disk until a checkpoint is due.
 const LOG_DISK_PART: u64 = 16;
 /// After a failure.
@@ -56,6 +60,8 @@ pub(super) struct CheckpointJob {
     retry_at: Option<Instant>,
     changes: u64,
     log_bytes: u64,
+    /// What applying the entries since the last one has taken.
+    pub(super) replay: Duration,
     save_points: Option<SavePoints>,
 }
 
@@ -81,6 +87,7 @@ impl CheckpointJob {
             retry_at: pause.map(|pause| clock::instant() + pause),
             changes: 0,
             log_bytes: 0,
+            replay: Duration::ZERO,
             save_points: None,
         }
     }
@@ -121,7 +128,11 @@ impl CheckpointJob {
     /// A checkpoint from elsewhere took the place of the state.
     pub(super) fn restored(&mut self, index: LogIndex) {
         self.last_index = index;
-        (self.changes, self.log_bytes) = (0, 0);
+        self.count_anew();
+    }
+
+    fn count_anew(&mut self) {
+        (self.changes, self.log_bytes, self.replay) = (0, 0, Duration::ZERO);
     }
 
     /// Ends a checkpoint under way; its file disappears with the writer.
@@ -153,7 +164,8 @@ impl CheckpointJob {
             return false;
         }
         let log_bytes_max = room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART);
-        if self.wanted || self.log_bytes >= log_bytes_max {
+        let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
+        if self.wanted || self.log_bytes >= log_bytes_max || self.replay >= replay_max {
             return true;
         }
         let since = clock::since(self.last_end).as_secs();
@@ -197,7 +209,7 @@ impl Executor {
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
                 self.engine.checkpoint_begin();
-                (self.checkpoint.changes, self.checkpoint.log_bytes) = (0, 0);
+                self.checkpoint.count_anew();
                 self.checkpoint.state = State::Running { slices, index };
             }
             Err(error) => self.end_checkpoint(Err(error.to_string())),
@@ -250,5 +262,21 @@ impl Executor {
                 self.checkpoint.retry_at = Some(clock::instant() + RETRY_AFTER);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_log_that_is_slow_to_replay_makes_one_due() {
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0);
+        let room = Room::imagined(1 << 40, 0);
+        job.replay = REPLAY_MAX;
+        assert!(job.is_due(1 << 20, &room));
+        assert!(!job.is_due(1 << 30, &room));
+        job.restored(LogIndex(1));
+        assert!(!job.is_due(1 << 20, &room));
     }
 }

@@ -300,6 +300,7 @@ impl Executor {
         if self.lost {
             return;
         }
+        let begun = clock::instant();
         let mut entries = self.take_up(entries).into_iter();
         while let Some(entry) = entries.next() {
             if entry.index <= self.applied {
@@ -318,6 +319,7 @@ impl Executor {
             }
             self.applied = entry.index;
         }
+        self.checkpoint.replay += clock::since(begun);
         self.publish();
         // Who has made room may use it as soon as the answer is there.
         self.note_memory();
