@@ -19,11 +19,16 @@ pub(super) struct SlotUsage {
     by_slot: Vec<Usage>,
     /// The sentinels do until then.
     measured_until: Option<Instant>,
+    /// Clients do.
+    shown: bool,
 }
 
 impl SlotUsage {
-    /// Follows `cluster-slot-stats-enabled` and the time. Switching it off forgets the counts.
+    /// Follows `cluster-slot-stats-enabled` and the time. Switching it on forgets what was counted for the sentinels.
     pub(super) fn enable(&mut self, now: Instant, on: bool) {
+        if !std::mem::replace(&mut self.shown, on) && on {
+            self.by_slot.clear();
+        }
         let on = on || self.measured_until.is_some_and(|until| now < until);
         self.by_slot.resize(if on { usize::from(SLOT_COUNT) } else { 0 }, Usage::default());
         self.by_slot.shrink_to_fit();
@@ -32,7 +37,7 @@ impl SlotUsage {
     /// Counts for a while, whatever the setting.
     pub(super) fn measure(&mut self, now: Instant) {
         self.measured_until = Some(now + MEASURED_FOR);
-        self.enable(now, true);
+        self.enable(now, self.shown);
     }
 
     #[inline]
@@ -67,5 +72,21 @@ impl SlotUsage {
         used.map(|(slot, usage)| {
             [slot, usage.busy.as_micros() as u64, usage.bytes_in, usage.bytes_out]
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_see_what_came_after_they_asked() {
+        let (mut usage, now) = (SlotUsage::default(), holdfast_platform::clock::instant());
+        usage.measure(now);
+        usage.reply(Slot::of_key(b"bar"), 1);
+        usage.enable(now, true);
+        usage.reply(Slot::of_key(b"foo"), 2);
+        usage.measure(now);
+        assert_eq!(usage.rows().collect::<Vec<_>>(), [[12182, 0, 0, 2]]);
     }
 }
