@@ -10,6 +10,7 @@ mod imports;
 mod internal_tls;
 mod losses;
 mod outages;
+mod plans;
 mod power;
 mod push;
 mod resharding;

@@ -48,6 +48,8 @@ pub(crate) struct ShardShared {
     /// By the consensus thread of a primary: from [`holdfast_platform::clock::monotonic`] to the shard's time, µs.
     time_distance_us: AtomicI64,
     pub(crate) keys: AtomicU64,
+    /// No database from this one on has keys; `u64::MAX` until the executor has looked.
+    pub(crate) databases_used: AtomicU64,
     pub(crate) used_memory: AtomicU64,
     pub(crate) checkpoint_index: AtomicU64,
     /// By the host: the last checkpoint that the log records.
@@ -150,6 +152,7 @@ impl ShardShared {
             level: AtomicU16::new(0),
             time_distance_us: AtomicI64::new(0),
             keys: AtomicU64::new(0),
+            databases_used: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             checkpoint_recorded: AtomicU64::new(0),
@@ -311,6 +314,7 @@ impl ShardShared {
         status.undecided_index = self.undecided.load(Ordering::Relaxed);
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
         status.keys = self.keys.load(Ordering::Relaxed);
+        status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();
         status.used_memory = self.used_memory.load(Ordering::Relaxed);
         status.log_bytes = self.counters.log_bytes.load(Ordering::Relaxed);
         let (index, digest) = *lock(&self.audit);

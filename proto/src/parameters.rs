@@ -190,6 +190,8 @@ settings! {
         cluster("list-max-listpack-size", Integer(-INT_MAX - 1, INT_MAX), "-2"),
         "list-max-ziplist-size",
     );
+    /// Databases that clients may use; 0: all that the cluster was founded with.
+    max_databases: u32 = operator("max-databases", Integer(0, 1024), "0");
     /// Clients of each proxy; if it is not set, by its configuration file.
     maxclients: Option<usize> = cluster("maxclients", Integer(1, u32::MAX as i64), "10000");
     /// Bytes of all shards' data; 0: no limit.
@@ -252,6 +254,16 @@ settings! {
         known_as(packed_entries("zset-max-listpack-entries", "128"), "zset-max-ziplist-entries");
     zset_max_listpack_value: usize =
         known_as(packed_value("zset-max-listpack-value", "64"), "zset-max-ziplist-value");
+}
+
+impl ClusterSpec {
+    /// How many of the databases clients may use.
+    pub fn databases_for_clients(&self, settings: &ClusterSettings) -> u32 {
+        match settings.max_databases {
+            0 => self.databases,
+            limit => limit.min(self.databases),
+        }
+    }
 }
 
 /// The user's password; never stored among the settings.

@@ -62,21 +62,24 @@ const resume = (cluster, node) => ask({
 });
 
 function Plan({ cluster }) {
-  const { replicas, maxmemory, persistence } = cluster.status.spec;
+  const { plan, replicas, maxmemory, databases, backup_days: days, persistence } = cluster.status.spec;
+  const backups = days === null ? 'no scheduled backups' : days ? `backups of ${days} ${days === 1 ? 'day' : 'days'}` : 'only the latest backup';
   const choices = (...values) => [...new Set(values)].map((value) => [value, value]);
   const change = () => ask({
     title: 'Change the plan',
     fields: [
+      { name: 'name', label: 'Plan', options: [['', 'by the fields below'], ...choices('hobbyist', 'startup', 'business', 'premium')], help: 'A name decides copies and backups, and what is left empty.' },
       { name: 'copies', label: 'Copies of each shard', value: replicas, options: choices(1, 2, 3, 5, replicas) },
-      { name: 'memory', label: 'Memory for data, MiB', type: 'number', required: false, help: 'Empty: as it is.' },
+      { name: 'memory', label: 'Memory for data, MiB', type: 'number', required: false, help: 'Empty: as the plan has it, or as it is.' },
+      { name: 'count', label: 'Databases', type: 'number', required: false, help: 'Empty: likewise.' },
       { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
     ],
     action: 'Preview',
-    run: ({ copies, memory, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { copies: Number(copies), memory_bytes: memory * 2 ** 20, persistence }),
+    run: ({ name, copies, memory, count, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { name, copies: name ? 0 : Number(copies), databases: Number(count), memory_bytes: memory * 2 ** 20, persistence }),
   });
   return html`
     <${Section} title="Plan" aside=${may(cluster.me, 'cluster-admin') && html`<button onClick=${change}>Change plan …</button>`}>
-      <p>${replicas} ${replicas === 1 ? 'copy' : 'copies'} of each shard, ${maxmemory ? bytes(maxmemory) : 'no limit'} for data, persistence ${persistence}.</p>
+      <p>${plan ? `${plan}: ` : ''}${replicas} ${replicas === 1 ? 'copy' : 'copies'} of each shard, ${maxmemory ? bytes(maxmemory) : 'no limit'} for data, ${databases} databases, ${backups}, persistence ${persistence}.</p>
     <//>`;
 }
 

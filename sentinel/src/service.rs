@@ -25,11 +25,12 @@ use crate::core::group::{ProposeError, Published};
 use crate::core::metadata::backups::{BackupChange, BackupStep, BeginBackup};
 use crate::core::metadata::command::{
     AmendFailover, ChangeUsers, RecordEvent, RegisterNode, RegisterProxy, RemoveNode, SetDuty,
-    SetPlan, SetSettings,
+    SetSettings,
 };
 use crate::core::metadata::resharding::ReshardStep;
 use crate::core::metadata::{Command, Outcome, Rejection};
 use crate::core::observer::Input;
+use crate::core::plans::Wanted;
 use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::resharding::plan;
@@ -464,16 +465,18 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let reply = checks::plan(self.sentinel.observer().view(), &request);
+        let (reply, topology) = {
+            let observer = self.sentinel.observer();
+            (checks::plan(observer.view(), &request), Arc::clone(&observer.view().topology))
+        };
         if !reply.obstacles.is_empty() || request.dry_run {
             return Ok(Response::new(reply));
         }
-        let v1::SetPlanRequest { copies, persistence, memory_bytes, author, .. } = request;
-        let command = Command::SetPlan(SetPlan { copies, persistence });
-        self.propose_for(author.clone(), command).await?;
-        if memory_bytes > 0 {
-            let settings = BTreeMap::from([("maxmemory".to_owned(), memory_bytes.to_string())]);
-            self.propose_for(author, Command::SetSettings(SetSettings { settings })).await?;
+        let wanted = Wanted::of(&topology, &request).map_err(Status::invalid_argument)?;
+        // With what the last order has changed, which the view may not have yet.
+        let spec = self.sentinel.group.published().topology.spec.clone().unwrap_or_default();
+        for command in wanted.commands(&spec) {
+            self.propose_for(request.author.clone(), command).await?;
         }
         Ok(Response::new(reply))
     }

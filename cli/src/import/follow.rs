@@ -14,6 +14,7 @@ use crate::operator::present_spec;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use holdfast_proto::placement::{Placement, SETTING};
+use holdfast_sentinel::core::plans::settings_of;
 use indicatif::{MultiProgress, ProgressBar};
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
             source,
             target,
             placement: Placement::parse(rules).map_err(anyhow::Error::msg)?,
-            databases: u16::try_from(spec.databases)?,
+            databases: u16::try_from(spec.databases_for_clients(&settings_of(&spec)))?,
             folder: folder.path().join(state.stream.0.to_string()),
             options: args.options.clone(),
         };

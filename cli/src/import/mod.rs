@@ -31,6 +31,7 @@ use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use caller::Caller;
 use file::Options;
+use holdfast_sentinel::core::plans::settings_of;
 use indicatif::{HumanBytes, HumanCount};
 use state::{Phase, State};
 use std::path::PathBuf;
@@ -106,11 +107,11 @@ async fn load_files(
 ) -> anyhow::Result<()> {
     let found = file::check(files, options).await?;
     let spec = present_spec(cluster).await?;
+    let databases = spec.databases_for_clients(&settings_of(&spec));
     ensure!(
-        found.databases <= spec.databases,
-        "there are keys in database {}, this cluster has only {}",
-        found.databases - 1,
-        spec.databases
+        found.databases <= databases,
+        "there are keys in database {}, this cluster has only {databases}",
+        found.databases - 1
     );
     let target = Arc::new(Target::of(cluster).await?);
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();

@@ -4,9 +4,10 @@ use super::node::print;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_proto::parameters::{ClusterSettings, Kind};
+use holdfast_proto::parameters::Kind;
 use holdfast_proto::v1::{ClusterSpec, NodeHealth, PersistenceMode, SetPlanRequest, StatusReply};
 use holdfast_sentinel::core::metadata::copies::mode_name;
+use holdfast_sentinel::core::plans::{self, Named};
 use std::time::{Duration, Instant};
 
 #[derive(clap::Args)]
@@ -22,62 +23,25 @@ enum PlanCommand {
     Set(SetArgs),
 }
 
-#[derive(clap::Args)]
+#[derive(Default, clap::Args)]
 #[group(required = true, multiple = true)]
 struct What {
-    /// hobbyist and startup: one copy; business: two, of which either goes on when the other is away; premium:
-    /// three. They keep daily backups for 0, 1, 3 and 13 days.
-    #[arg(conflicts_with = "copies")]
-    name: Option<Name>,
+    /// hobbyist (1 copy, 1 GiB, 5 databases, the latest backup), startup (1 copy, 4 GiB, backups of 1 day), business
+    /// (2 copies, 16 GiB, 3 days) or premium (3 copies, all memory, 13 days). Less memory if the nodes bear no more.
+    #[arg(conflicts_with = "copies", value_parser = Named::find)]
+    name: Option<&'static Named>,
     /// Copies of each shard, on as many nodes: 1, 2, 3 or 5.
     #[arg(long)]
     copies: Option<u32>,
     /// What all shards together may have: bytes, or `4gb`.
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     memory: Option<u64>,
+    /// How many databases clients may use; at most those that the cluster was founded with.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    databases: Option<u32>,
     /// When writes reach the disk: none, rdb, aof-everysec, aof-always.
     #[arg(long, value_name = "MODE", value_parser = mode)]
     persistence: Option<PersistenceMode>,
-}
-
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum Name {
-    Hobbyist,
-    Startup,
-    Business,
-    Premium,
-}
-
-impl Name {
-    /// The settings that give a cluster this plan's backups.
-    fn backups(self, spec: &ClusterSpec) -> Vec<(&'static str, String)> {
-        let days = match self {
-            Self::Hobbyist => {
-                return vec![
-                    ("backup-schedule", String::new()),
-                    ("backup-log-interval", "0".to_owned()),
-                ];
-            }
-            Self::Startup => 1,
-            Self::Business => 3,
-            Self::Premium => 13,
-        };
-        let mut settings = vec![("backup-keep-days", days.to_string())];
-        if spec.settings.get("backup-schedule").is_some_and(String::is_empty) {
-            let default = ClusterSettings::default();
-            settings.push(("backup-schedule", default.backup_schedule.to_string()));
-            settings.push(("backup-log-interval", default.backup_log_interval.to_string()));
-        }
-        settings
-    }
-
-    fn copies(self) -> u32 {
-        match self {
-            Self::Hobbyist | Self::Startup => 1,
-            Self::Business => 2,
-            Self::Premium => 3,
-        }
-    }
 }
 
 #[derive(clap::Args)]
@@ -125,35 +89,27 @@ pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Resul
 }
 
 pub(super) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let what = What { name: None, copies: None, memory: Some(args.memory), persistence: None };
+    let what = What { memory: Some(args.memory), ..What::default() };
     set(&SetArgs { what, dry_run: args.dry_run }, cluster).await
 }
 
 async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
-    let What { name, copies, memory, persistence } = args.what;
-    let copies = copies.or_else(|| name.map(Name::copies));
+    let What { name, copies, memory, databases, persistence } = args.what;
     let wanted = SetPlanRequest {
-        copies: copies.unwrap_or(0),
+        name: name.map_or("", |plan| plan.name).to_owned(),
+        // For sentinels that know no names yet.
+        copies: copies.or_else(|| name.map(|plan| plan.copies)).unwrap_or(0),
         memory_bytes: memory.unwrap_or(0),
+        databases: databases.unwrap_or(0),
         persistence: persistence.map_or(0, Into::into),
         dry_run: args.dry_run,
         ..SetPlanRequest::default()
     };
-    let backups = match name {
-        Some(name) => name.backups(&super::parameters::present(cluster).await?),
-        None => Vec::new(),
-    };
-    let mut reply = access.client().set_plan(wanted).await?;
-    reply.steps.extend(backups.iter().map(|(name, value)| format!("{name} becomes {value:?}")));
+    let reply = access.client().set_plan(wanted).await?;
     print(cluster, &reply.steps, &reply.obstacles);
     if !reply.obstacles.is_empty() {
         bail!("everything stays as it is");
-    }
-    if !args.dry_run && !backups.is_empty() {
-        access
-            .set_settings(backups.into_iter().map(|(name, value)| (name.to_owned(), value)))
-            .await?;
     }
     match persistence.filter(|_| !args.dry_run) {
         Some(mode) => wait_for_mode(&access, mode).await,
@@ -177,25 +133,31 @@ async fn wait_for_mode(access: &ClusterAccess, mode: PersistenceMode) -> anyhow:
 }
 
 fn show(cluster: &ClusterArgs, status: &StatusReply, spec: &ClusterSpec) {
-    let memory = spec.settings.get("maxmemory").map_or("0", String::as_str);
+    let settings = plans::settings_of(spec);
+    let name = Named::of(spec).map(|plan| plan.name);
+    let (databases, days) = (spec.databases_for_clients(&settings), plans::backup_days(&settings));
     if cluster.json {
         let value = serde_json::json!({
+            "name": name,
             "copies": spec.replicas,
             "shards": spec.shards,
-            "databases": spec.databases,
-            "memory_bytes": memory.parse::<u64>().ok(),
+            "databases": databases,
+            "memory_bytes": settings.maxmemory,
+            "backup_days": days,
             "persistence": mode_name(spec.persistence()),
         });
         return say!("{value}");
     }
-    let memory = match memory.parse::<u64>() {
-        Ok(0) | Err(_) => "no limit".to_owned(),
-        Ok(bytes) => format!("{} MiB", bytes >> 20),
+    let memory = match settings.maxmemory {
+        0 => "no limit".to_owned(),
+        bytes => format!("{} MiB", bytes >> 20),
     };
+    say!("plan         {}", name.unwrap_or("its own"));
     say!("copies       {}", spec.replicas);
     say!("memory       {memory}");
     say!("persistence  {}", mode_name(spec.persistence()));
-    say!("databases    {}", spec.databases);
+    say!("databases    {databases} of {}", spec.databases);
+    say!("backups      {}", plans::kept_text(days));
     for shard in status.copies.iter().filter(|shard| !shard.progress.is_empty()) {
         say!(
             "shard {}: {} of {} copies; {}",

@@ -68,6 +68,12 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
             spec.databases
         );
     }
+    let offered = spec.databases_for_clients(&settings);
+    if offered < spec.databases {
+        eprintln!(
+            "holdfast: clients may use {offered} databases; keys of later ones are restored, and seen after `holdfast plan set --databases`"
+        );
+    }
     if !cluster.json {
         say!("restoring {}: from {}; roughly {}", state.name, state.way(), state.duration());
     }

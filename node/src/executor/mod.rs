@@ -535,6 +535,8 @@ impl Executor {
         let shared = &self.shared;
         let keys = databases.clone().map(|db| self.engine.key_count(db)).sum();
         shared.keys.store(keys, Ordering::Relaxed);
+        let last_used = databases.clone().rfind(|db| self.engine.key_count(*db) > 0);
+        shared.databases_used.store(last_used.map_or(0, |db| u64::from(db) + 1), Ordering::Relaxed);
         let expires = databases.map(|db| self.engine.expires_count(db)).sum();
         shared.counters.expires.store(expires, Ordering::Relaxed);
         shared.counters.memory_max.store(self.memory.max_bytes(), Ordering::Relaxed);

@@ -9,6 +9,7 @@ use holdfast_proto::v1::{
 
 use super::memory;
 use super::metadata::copies::{COPIES, places};
+use super::plans::{Wanted, settings_of};
 use super::quorum::Verdict;
 use super::sites::{choose, size, zone, zones};
 use super::view::{ClusterView, quorum};
@@ -97,16 +98,30 @@ fn may_move(
 }
 
 /// The cluster is to be another one.
-pub fn plan(view: &ClusterView, wanted: &SetPlanRequest) -> SetPlanReply {
+pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
     let mut reply = SetPlanReply::default();
     let spec = view.topology.spec.clone().unwrap_or_default();
+    let wanted = match Wanted::of(&view.topology, order) {
+        Ok(wanted) => wanted,
+        Err(obstacle) => return SetPlanReply { obstacles: vec![obstacle], ..reply },
+    };
     if wanted.copies != 0 && wanted.copies != spec.replicas {
         copies(view, spec.replicas, wanted.copies, &mut reply);
     }
+    bear_data(view, &spec, &wanted, &mut reply);
     if wanted.memory_bytes != 0 {
-        limit_data(view, &spec, wanted.memory_bytes, &mut reply);
+        let is_named = order.memory_bytes == 0;
+        limit_data(view, &spec, wanted.memory_bytes, is_named, &mut reply);
     }
-    let (old, new) = (spec.persistence(), wanted.persistence());
+    if wanted.databases != 0 {
+        limit_databases(view, &spec, wanted.databases, &mut reply);
+    }
+    if let Some(named) = wanted.named {
+        let stores = view.topology.nodes.iter().any(|node| node.stores_backups);
+        let none = || "no backups are made until the nodes have a store for them".to_owned();
+        reply.steps.push(if stores { named.backups_text() } else { none() });
+    }
+    let (old, new) = (spec.persistence(), order.persistence());
     if new != PersistenceMode::Unspecified && new != old {
         let step = match new {
             PersistenceMode::AofAlways => {
@@ -115,7 +130,9 @@ pub fn plan(view: &ClusterView, wanted: &SetPlanRequest) -> SetPlanReply {
             PersistenceMode::Rdb => {
                 "a loss of power everywhere costs what came after the last checkpoint"
             }
-            PersistenceMode::None => "a loss of power everywhere costs all data",
+            PersistenceMode::None => {
+                "a loss of power everywhere costs all data; log and checkpoints are files all the same"
+            }
             _ => "a loss of power everywhere costs the last second",
         };
         reply.steps.push(step.to_owned());
@@ -154,14 +171,77 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
     });
 }
 
-/// All shards together may have so many bytes of data.
-fn limit_data(view: &ClusterView, spec: &v1::ClusterSpec, bytes: u64, reply: &mut SetPlanReply) {
-    if let Some(bearable) = memory::limit(&view.topology).filter(|limit| bytes > *limit) {
+/// The nodes have the memory for the limit that is to hold, also with the copies that are to come.
+fn bear_data(
+    view: &ClusterView,
+    spec: &v1::ClusterSpec,
+    wanted: &Wanted,
+    reply: &mut SetPlanReply,
+) {
+    let Some(bearable) = memory::limit_with(&view.topology, wanted.copies) else { return };
+    let (present, mib) = (settings_of(spec).maxmemory, bearable >> 20);
+    // Who has set more than the nodes bear as they are has decided so.
+    let is_borne = memory::limit_with(&view.topology, 0).is_some_and(|now| present <= now);
+    if wanted.memory_bytes > bearable {
         let text = format!(
-            "the nodes can bear {} MiB of data: start larger ones, and drain the smallest",
-            bearable >> 20
+            "the nodes can bear {mib} MiB of data: start larger ones, and drain the smallest"
         );
         reply.obstacles.push(text);
+    } else if wanted.memory_bytes == 0 && is_borne && present > bearable {
+        let text = format!(
+            "with {} copies the nodes can bear {mib} MiB of data, less than maxmemory: add `--memory {mib}mb`, or start more nodes",
+            wanted.copies
+        );
+        reply.obstacles.push(text);
+    }
+}
+
+/// Clients may use so many databases.
+fn limit_databases(
+    view: &ClusterView,
+    spec: &v1::ClusterSpec,
+    count: u32,
+    reply: &mut SetPlanReply,
+) {
+    if count > spec.databases {
+        let text = format!(
+            "the cluster was founded with {} databases: for more, restore a backup into a new one",
+            spec.databases
+        );
+        return reply.obstacles.push(text);
+    }
+    let present = spec.databases_for_clients(&settings_of(spec));
+    for shard in view.topology.shards.iter().filter(|_| count < present) {
+        let primary = view.serving(shard.id()).map(|primary| primary.node);
+        let replica = shard.replicas.iter().find(|replica| Some(replica.node()) == primary);
+        let status = replica.and_then(|r| view.status(r.node(), shard.id(), r.raft_id()));
+        let id = shard.id;
+        reply.obstacles.push(match status.and_then(|status| status.databases_used) {
+            Some(used) if used <= count => continue,
+            Some(used) => format!(
+                "shard {id} has keys in database {}: move or remove them, or add `--databases {used}`",
+                used - 1
+            ),
+            None => format!(
+                "shard {id} does not say which databases have keys: it needs a primary of this build"
+            ),
+        });
+    }
+    if count != present {
+        reply.steps.push(format!("clients may use {count} databases instead of {present}"));
+    }
+}
+
+/// All shards together may have so many bytes of data. `is_named`: by a plan's name, which alone evicts nothing.
+fn limit_data(
+    view: &ClusterView,
+    spec: &v1::ClusterSpec,
+    bytes: u64,
+    is_named: bool,
+    reply: &mut SetPlanReply,
+) {
+    if is_named && bytes != settings_of(spec).maxmemory {
+        reply.steps.push(format!("the data may take {} MiB", bytes >> 20));
     }
     // Each shard has an equal part.
     let shards = &view.topology.shards;
@@ -171,7 +251,12 @@ fn limit_data(view: &ClusterView, spec: &v1::ClusterSpec, bytes: u64, reply: &mu
     }
     let largest = largest >> 20;
     let evicts = spec.settings.get("maxmemory-policy").is_some_and(|name| name != "noeviction");
-    if evicts {
+    if evicts && is_named {
+        let text = format!(
+            "a shard has {largest} MiB, and would evict keys: say with `--memory` how much is to stay"
+        );
+        reply.obstacles.push(text);
+    } else if evicts {
         reply.steps.push(format!("keys are evicted: a shard has {largest} MiB"));
     } else {
         let text = format!("a shard has {largest} MiB already, and would refuse writes");

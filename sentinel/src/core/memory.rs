@@ -27,15 +27,35 @@ pub(super) fn set_default(topology: &v1::Topology) -> Option<Command> {
 }
 
 /// Bytes that all shards together may have; `None`: not known.
-pub(super) fn limit(topology: &v1::Topology) -> Option<u64> {
+fn limit(topology: &v1::Topology) -> Option<u64> {
+    let copies_on = |node: &v1::NodeInfo| {
+        let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
+        replicas.filter(|replica| replica.node == node.id).count() as u64
+    };
+    least(topology, copies_on)
+}
+
+/// The same, now and when each shard has so many copies. Further ones go to the nodes with the fewest.
+pub(super) fn limit_with(topology: &v1::Topology, copies: u32) -> Option<u64> {
+    let serves = |node: &v1::NodeInfo| {
+        !node.heartbeat_addr.is_empty() && node.duty() != v1::NodeDuty::Drained
+    };
+    let nodes = topology.nodes.iter().filter(|node| serves(node)).count().max(1) as u64;
+    let each = (topology.shards.len() as u64 * u64::from(copies)).div_ceil(nodes);
+    let grows = topology.spec.as_ref().is_some_and(|spec| copies > spec.replicas);
+    let then = least(topology, |node| if grows && serves(node) { each } else { 0 });
+    limit(topology).into_iter().chain(then).min().filter(|bytes| *bytes > 0)
+}
+
+/// What the nodes bear with so many copies on each; 0 if one has not said what memory it has.
+fn least(topology: &v1::Topology, copies_on: impl Fn(&v1::NodeInfo) -> u64) -> Option<u64> {
     let mut users: BTreeMap<u64, u64> = BTreeMap::new();
     for node in topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
         *users.entry(node.memory_pool).or_default() += 1;
     }
     let shards = topology.shards.len() as u64;
     let of_node = |node: &v1::NodeInfo| {
-        let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
-        let copies = replicas.filter(|replica| replica.node == node.id).count() as u64;
+        let copies = copies_on(node);
         let share = node.memory_bytes / users.get(&node.memory_pool)?;
         // Each copy is one shard's part of the data.
         (copies > 0).then(|| share * DATA_PERCENT / 100 * shards / copies)

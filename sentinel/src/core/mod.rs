@@ -6,7 +6,7 @@
 //! [`observer`] is what every sentinel does with these, [`leader`] what the leading one does besides:
 //! [`policy`] decides when a shard is failed over and [`election`] does it; [`placement`], [`copies`] with their
 //! [`sites`], [`repair`], [`alone`] for shards of two copies, [`levels`], [`recovery`] from power cuts, [`balance`] and the
-//! [`archive`] of the logs are its slow work; [`backups`] wait for their hour or an operator, [`checks`] and
+//! [`archive`] of the logs are its slow work; [`backups`] wait for their hour or an operator, [`plans`], [`checks`] and
 //! [`refounding`] for him alone. [`resharding`] moves slots. [`history`] is what the dashboard draws.
 //! [`cipher`] keeps passwords off the disk.
 
@@ -34,6 +34,7 @@ mod memory;
 pub mod metadata;
 pub mod observer;
 pub mod placement;
+pub mod plans;
 pub mod policy;
 pub mod quorum;
 pub mod recovery;

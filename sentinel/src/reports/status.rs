@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::condition::{self, Report};
 use super::{certificates, names};
+use crate::core::plans;
 
 /// The whole picture.
 pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Value {
@@ -46,13 +47,15 @@ fn spec(spec: &ClusterSpec) -> Value {
         PersistenceMode::AofEverysec => "aof-everysec",
         PersistenceMode::AofAlways => "aof-always",
     };
-    let maxmemory = spec.settings.get("maxmemory").and_then(|bytes| bytes.parse::<u64>().ok());
+    let settings = plans::settings_of(spec);
     json!({
         "shards": spec.shards,
         "replicas": spec.replicas,
-        "databases": spec.databases,
+        "plan": plans::Named::of(spec).map(|plan| plan.name),
+        "databases": spec.databases_for_clients(&settings),
+        "backup_days": plans::backup_days(&settings),
         "persistence": persistence,
-        "maxmemory": maxmemory.unwrap_or(0),
+        "maxmemory": settings.maxmemory,
     })
 }
 

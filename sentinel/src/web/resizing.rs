@@ -44,7 +44,9 @@ pub(super) async fn set_duty(
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Plan {
+    name: String,
     copies: u32,
+    databases: u32,
     memory_bytes: u64,
     persistence: String,
     dry_run: bool,
@@ -53,7 +55,7 @@ pub(super) struct Plan {
 pub(super) async fn set_plan(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
-    Body(Plan { copies, memory_bytes, persistence, dry_run }): Body<Plan>,
+    Body(Plan { name, copies, databases, memory_bytes, persistence, dry_run }): Body<Plan>,
 ) -> Answer {
     let mode = match persistence.as_str() {
         "" => PersistenceMode::Unspecified,
@@ -64,7 +66,9 @@ pub(super) async fn set_plan(
         _ => return Err(Problem::bad("persistence is none, rdb, aof-everysec or aof-always")),
     };
     let plan = SetPlanRequest {
+        name,
         copies,
+        databases,
         memory_bytes,
         persistence: mode.into(),
         dry_run,

@@ -105,6 +105,12 @@ impl WorkerCore {
         {
             return self.reject(index, resolved.index, &profile::text(resolved.spec.name));
         }
+        if self.settings.max_databases != 0
+            && !client.account.is_internal()
+            && profile::names_database_from(self.settings.max_databases, resolved.spec, &request)
+        {
+            return self.reject(index, resolved.index, respond::DB_OUT_OF_RANGE);
+        }
         if self.refuse_unpermitted(index, resolved, &request) {
             return;
         }

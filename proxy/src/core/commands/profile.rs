@@ -1,6 +1,8 @@
-//! Commands that an operator withholds from clients.
+//! Commands and databases that an operator withholds from clients.
 
-use holdfast_proto::command;
+use super::local::number;
+use holdfast_proto::command::{self, CommandSpec};
+use holdfast_proto::resp::RawRequest;
 
 /// What a managed instance refuses (`command-profile managed`).
 const MANAGED: &[&str] = &[
@@ -36,6 +38,19 @@ pub(crate) fn refused(managed: bool, scripting: bool) -> Vec<bool> {
                 || (!scripting && SCRIPTING.contains(&spec.name))
         })
         .collect()
+}
+
+/// Whether a request, which has its command's arity, names the database `first` or a later one.
+pub(super) fn names_database_from(first: u32, spec: &CommandSpec, request: &RawRequest) -> bool {
+    let is_withheld = |at: usize| number::<u32>(request.arg(at)).is_some_and(|db| db >= first);
+    match spec.name {
+        "select" => is_withheld(1),
+        "move" => is_withheld(2),
+        "swapdb" => is_withheld(1) || is_withheld(2),
+        "copy" => (4..request.len())
+            .any(|at| request.arg(at - 1).eq_ignore_ascii_case(b"db") && is_withheld(at)),
+        _ => false,
+    }
 }
 
 /// The error for a command that is refused.

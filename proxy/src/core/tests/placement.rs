@@ -96,6 +96,33 @@ fn a_profile_withholds_commands() {
 }
 
 #[test]
+fn a_plan_withholds_databases() {
+    let mut world = with_settings(&[("max-databases", "5")]);
+    let client = world.client();
+    world.send(client, "SELECT 5\nMOVE k 5\nSWAPDB 0 15\nCOPY a b REPLACE db 5\nSELECT 4");
+    let refusal = format!("-{}\r\n", crate::core::respond::DB_OUT_OF_RANGE);
+    assert_eq!(world.told(client), refusal.repeat(4) + "+OK\r\n");
+    world.send(client, "MULTI\nSELECT 5\nSET k v\nEXEC\nCONFIG GET databases");
+    let told = world.told(client);
+    assert!(told.contains("-EXECABORT") && told.ends_with("databases\r\n$1\r\n5\r\n"), "{told}");
+    assert!(received(&mut world).iter().all(Vec::is_empty));
+    world.send(client, "MOVE k 3");
+    received_somewhere(&mut world);
+}
+
+#[test]
+fn clients_are_told_the_save_points_that_hold() {
+    let mut topology = topology(1, "");
+    let spec = topology.spec.as_mut().unwrap();
+    spec.persistence = holdfast_proto::v1::PersistenceMode::Rdb.into();
+    spec.settings.insert("rdb-save-points".to_owned(), "7 3".to_owned());
+    let mut world = World::with(topology);
+    let client = world.client();
+    world.send(client, "CONFIG GET save");
+    assert_eq!(world.told(client), "*2\r\n$4\r\nsave\r\n$3\r\n7 3\r\n");
+}
+
+#[test]
 fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
     use holdfast_proto::internal::{CROSS_SLOT_COMMANDS, USER, token};
     let mut world = World::new(1);

@@ -115,9 +115,15 @@ impl WorkerCore {
             "appendonly" => if aof { "yes" } else { "no" }.to_owned(),
             "appendfsync" if persistence == Some(PersistenceMode::AofAlways) => "always".to_owned(),
             "save" if persistence == Some(PersistenceMode::Rdb) => {
-                "900 1 300 10 60 10000".to_owned()
+                let set = self.topology.spec.as_ref().map(|spec| &spec.settings);
+                let points = set.and_then(|set| set.get("rdb-save-points")).map(String::as_str);
+                let default = || parameters::lookup("rdb-save-points").map(|known| known.default);
+                points.or_else(default).unwrap_or_default().to_owned()
             }
-            "databases" => self.databases().to_string(),
+            "databases" => match self.settings.max_databases {
+                0 => self.databases().to_string(),
+                limit => limit.min(self.databases()).to_string(),
+            },
             "maxclients" => self.clients_max().to_string(),
             "port" => self.config.plain_port.to_string(),
             "tls-port" => self.config.tls_port.to_string(),

@@ -1,0 +1,288 @@
+//! Plans with a name, and what an order for a plan comes to. [`super::checks::plan`] says whether it can be.
+//!
+//! No name is recorded: a plan is its copies and its settings, each of which may also be changed alone.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::v1;
+
+use super::memory;
+use super::metadata::command::{Command, SetPlan, SetSettings};
+
+const GIB: u64 = 1 << 30;
+
+/// One rung of the ladder.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Named {
+    pub name: &'static str,
+    pub copies: u32,
+    /// Bytes of data, or what the nodes can bear if that is less.
+    memory_max: u64,
+    /// 0: all that the cluster was founded with.
+    databases: u32,
+    /// 0: only the latest backup, to come back from a disaster.
+    backup_days: u64,
+}
+
+/// All of them, the smallest first.
+pub const NAMED: [Named; 4] = [
+    Named { name: "hobbyist", copies: 1, memory_max: GIB, databases: 5, backup_days: 0 },
+    Named { name: "startup", copies: 1, memory_max: 4 * GIB, databases: 0, backup_days: 1 },
+    Named { name: "business", copies: 2, memory_max: 16 * GIB, databases: 0, backup_days: 3 },
+    Named { name: "premium", copies: 3, memory_max: u64::MAX, databases: 0, backup_days: 13 },
+];
+
+impl Named {
+    /// The error names those that there are.
+    pub fn find(name: &str) -> Result<&'static Self, String> {
+        let found = NAMED.iter().find(|plan| plan.name == name);
+        found.ok_or_else(|| format!("a plan is one of {}", NAMED.map(|plan| plan.name).join(", ")))
+    }
+
+    /// The one whose copies and backups a cluster has.
+    pub fn of(spec: &v1::ClusterSpec) -> Option<&'static Self> {
+        let days = backup_days(&settings_of(spec))?;
+        NAMED.iter().find(|plan| (plan.copies, plan.backup_days) == (spec.replicas, days))
+    }
+
+    /// An hour, and weeks and months to keep, that an operator has chosen stay where the plan allows.
+    fn backups(&self, present: &ClusterSettings) -> Vec<(&'static str, String)> {
+        let usual = ClusterSettings::default();
+        let mut settings = vec![("backup-keep-days", self.backup_days.max(1).to_string())];
+        if backup_days(present).is_none() {
+            settings.push(("backup-schedule", usual.backup_schedule.to_string()));
+        }
+        let more = ["backup-keep-weeks", "backup-keep-months", "backup-log-interval"];
+        if self.backup_days == 0 {
+            settings.extend(more.map(|name| (name, "0".to_owned())));
+        } else if backup_days(present) == Some(0) {
+            let usual =
+                [usual.backup_keep_weeks, usual.backup_keep_months, usual.backup_log_interval];
+            settings.extend(more.into_iter().zip(usual.map(|value| value.to_string())));
+        } else if present.backup_log_interval == 0 {
+            settings.push(("backup-log-interval", usual.backup_log_interval.to_string()));
+        }
+        settings
+    }
+
+    /// What becomes of the backups, for people.
+    pub(super) fn backups_text(&self) -> String {
+        let kept = kept_text(Some(self.backup_days));
+        format!("backups: {kept}; those that nothing keeps are removed after the next one")
+    }
+}
+
+/// What is set in a cluster, as far as this build understands it.
+pub fn settings_of(spec: &v1::ClusterSpec) -> ClusterSettings {
+    let mut settings = ClusterSettings::default();
+    let _ = settings.take(spec);
+    settings
+}
+
+/// Days of which scheduled backups are kept. 0: only the latest, and no log; `None`: none are made.
+pub fn backup_days(settings: &ClusterSettings) -> Option<u64> {
+    settings.backup_schedule.next_due_ms(0)?;
+    let more =
+        [settings.backup_keep_weeks, settings.backup_keep_months, settings.backup_log_interval];
+    Some(if settings.backup_keep_days == 1 && more == [0; 3] {
+        0
+    } else {
+        settings.backup_keep_days
+    })
+}
+
+/// [`backup_days`] for people.
+pub fn kept_text(days: Option<u64>) -> String {
+    match days {
+        None => "none are scheduled".to_owned(),
+        Some(0) => "only the latest is kept, and no log".to_owned(),
+        Some(1) => "kept for 1 day".to_owned(),
+        Some(days) => format!("kept for {days} days"),
+    }
+}
+
+/// An order with all that its name stands for. What is 0 stays as it is.
+#[derive(Debug)]
+pub struct Wanted {
+    pub(super) named: Option<&'static Named>,
+    pub(super) copies: u32,
+    pub(super) memory_bytes: u64,
+    pub(super) databases: u32,
+    persistence: v1::PersistenceMode,
+}
+
+impl Wanted {
+    /// What the order says in so many words goes before its name.
+    pub fn of(topology: &v1::Topology, order: &v1::SetPlanRequest) -> Result<Self, String> {
+        let named = (!order.name.is_empty()).then(|| Named::find(&order.name)).transpose()?;
+        let v1::SetPlanRequest { copies, memory_bytes, databases, .. } = *order;
+        let persistence = order.persistence();
+        let mut wanted = Self { named, copies, memory_bytes, databases, persistence };
+        let Some(plan) = named else { return Ok(wanted) };
+        if ![0, plan.copies].contains(&copies) {
+            return Err(format!("the plan {} has {} copies, not {copies}", plan.name, plan.copies));
+        }
+        wanted.copies = plan.copies;
+        if memory_bytes == 0 {
+            let bearable = memory::limit_with(topology, plan.copies).unwrap_or(u64::MAX);
+            let bytes = plan.memory_max.min(bearable);
+            wanted.memory_bytes = if bytes == u64::MAX { 0 } else { bytes >> 20 << 20 };
+        }
+        if databases == 0 {
+            let founded = topology.spec.as_ref().map_or(0, |spec| spec.databases);
+            wanted.databases =
+                if plan.databases == 0 { founded } else { founded.min(plan.databases) };
+        }
+        Ok(wanted)
+    }
+
+    /// What makes it so. Each may be repeated: an order that was cut short is given again.
+    pub fn commands(&self, spec: &v1::ClusterSpec) -> Vec<Command> {
+        let present = settings_of(spec);
+        let mut settings = self.named.map(|plan| plan.backups(&present)).unwrap_or_default();
+        if self.memory_bytes > 0 {
+            settings.push(("maxmemory", self.memory_bytes.to_string()));
+        }
+        if ![0, spec.databases_for_clients(&present)].contains(&self.databases) {
+            let limit = if self.databases == spec.databases { 0 } else { self.databases };
+            settings.push(("max-databases", limit.to_string()));
+        }
+        let settings: BTreeMap<_, _> =
+            settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let plan = SetPlan { copies: self.copies, persistence: self.persistence.into() };
+        let settings = (!settings.is_empty()).then_some(SetSettings { settings });
+        [Command::SetPlan(plan)].into_iter().chain(settings.map(Command::SetSettings)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::checks;
+    use super::super::metadata::{LogRecord, Metadata};
+    use super::super::view::ClusterView;
+    use super::super::view::testing::*;
+    use super::*;
+
+    /// Three nodes, each of which can bear 30 GiB of data.
+    fn cluster() -> ClusterView {
+        let mut view = three_nodes();
+        let topology = topology_mut(&mut view);
+        topology.spec =
+            Some(v1::ClusterSpec { shards: 1, replicas: 3, databases: 16, ..Default::default() });
+        for (node, pool) in topology.nodes.iter_mut().zip(1..) {
+            (node.memory_bytes, node.memory_pool) = (50 * GIB, pool);
+        }
+        for node in 1..=3 {
+            status_mut(&mut view, node).databases_used = Some(0);
+        }
+        view
+    }
+
+    fn named(name: &str) -> v1::SetPlanRequest {
+        v1::SetPlanRequest { name: name.to_owned(), ..Default::default() }
+    }
+
+    /// What the cluster is afterwards: its plan's name, GiB, databases.
+    fn carry_out(view: &mut ClusterView, order: &v1::SetPlanRequest) -> (&'static str, u64, u32) {
+        let mut metadata = Metadata::default();
+        metadata.set_topology_for_test((*view.topology).clone());
+        let wanted = Wanted::of(&view.topology, order).unwrap();
+        for command in wanted.commands(view.topology.spec.as_ref().unwrap()) {
+            metadata.apply(&LogRecord { command: Some(command), ..Default::default() }).unwrap();
+        }
+        *topology_mut(view) = metadata.topology().unwrap().clone();
+        let spec = view.topology.spec.as_ref().unwrap();
+        let settings = settings_of(spec);
+        let name = Named::of(spec).map_or("", |plan| plan.name);
+        (name, settings.maxmemory / GIB, spec.databases_for_clients(&settings))
+    }
+
+    fn set(view: &mut ClusterView, name: &str, value: &str) {
+        topology_mut(view).spec.as_mut().unwrap().settings.insert(name.into(), value.into());
+    }
+
+    fn settings(view: &ClusterView) -> ClusterSettings {
+        settings_of(view.topology.spec.as_ref().unwrap())
+    }
+
+    #[test]
+    fn a_name_decides_copies_memory_databases_and_backups_down_and_up() {
+        let mut view = cluster();
+        let ladder =
+            [("premium", 30, 16), ("business", 16, 16), ("startup", 4, 16), ("hobbyist", 1, 5)];
+        for rung in ladder.into_iter().chain(ladder.into_iter().rev()) {
+            assert_eq!(carry_out(&mut view, &named(rung.0)), rung);
+        }
+        let usual = ClusterSettings::default();
+        let expected = ClusterSettings { maxmemory: 30 * GIB, backup_keep_days: 13, ..usual };
+        assert_eq!(settings(&view), expected, "nothing of the small plans is left");
+        let larger =
+            v1::SetPlanRequest { memory_bytes: 2 * GIB, databases: 8, ..named("hobbyist") };
+        assert_eq!(carry_out(&mut view, &larger), ("hobbyist", 2, 8));
+    }
+
+    #[test]
+    fn a_plan_has_a_backup_to_come_back_from_and_keeps_an_operators_hour() {
+        let mut view = cluster();
+        set(&mut view, "backup-schedule", "");
+        assert_eq!(carry_out(&mut view, &named("hobbyist")).0, "hobbyist");
+        assert_eq!(settings(&view).backup_schedule.to_string(), "01:00 UTC");
+        set(&mut view, "backup-schedule", "03:30 UTC");
+        set(&mut view, "backup-keep-months", "24");
+        carry_out(&mut view, &named("business"));
+        assert_eq!(settings(&view).backup_schedule.to_string(), "03:30 UTC");
+        assert_eq!(
+            (settings(&view).backup_keep_months, settings(&view).backup_log_interval),
+            (24, 60)
+        );
+    }
+
+    #[test]
+    fn a_plan_that_would_cost_keys_is_refused() {
+        let mut view = cluster();
+        let obstacles = |view: &ClusterView, order| checks::plan(view, &order).obstacles.join("; ");
+        assert_eq!(obstacles(&view, named("hobbyist")), "");
+        assert!(obstacles(&view, named("gold")).contains("hobbyist, startup"));
+        let contrary = v1::SetPlanRequest { copies: 3, ..named("startup") };
+        assert!(obstacles(&view, contrary).contains("not 3"));
+
+        status_mut(&mut view, 1).used_memory = 2 * GIB;
+        assert!(obstacles(&view, named("hobbyist")).contains("refuse writes"));
+        set(&mut view, "maxmemory-policy", "allkeys-lru");
+        assert!(obstacles(&view, named("hobbyist")).contains("--memory"));
+        let evicting = || v1::SetPlanRequest { memory_bytes: GIB, ..named("hobbyist") };
+        assert_eq!(obstacles(&view, evicting()), "");
+
+        status_mut(&mut view, 1).databases_used = Some(6);
+        assert!(obstacles(&view, evicting()).contains("keys in database 5"));
+        status_mut(&mut view, 1).databases_used = None;
+        assert!(obstacles(&view, evicting()).contains("does not say"));
+        let databases = |databases| v1::SetPlanRequest { databases, ..Default::default() };
+        assert_eq!(obstacles(&view, databases(16)), "");
+        assert!(obstacles(&view, databases(17)).contains("founded with 16"));
+    }
+
+    #[test]
+    fn memory_is_what_the_nodes_bear_once_they_have_the_copies() {
+        let mut view = cluster();
+        let topology = topology_mut(&mut view);
+        let whole = topology.shards[0].clone();
+        let alone = |id: u32| v1::ShardInfo {
+            id,
+            replicas: vec![whole.replicas[id as usize - 1]],
+            ..whole.clone()
+        };
+        topology.shards = (1..=3).map(alone).collect();
+        topology.spec.as_mut().unwrap().replicas = 1;
+        let refuses = |view: &ClusterView, copies, memory_bytes| {
+            let order = v1::SetPlanRequest { copies, memory_bytes, ..Default::default() };
+            checks::plan(view, &order).obstacles.iter().any(|text| text.contains("can bear"))
+        };
+        assert!(!refuses(&view, 1, 90 * GIB) && !refuses(&view, 3, 30 * GIB));
+        assert!(refuses(&view, 3, 31 * GIB));
+        set(&mut view, "maxmemory", &(90 * GIB).to_string());
+        assert!(refuses(&view, 3, 0), "the limit that is set would be too much");
+        assert_eq!(carry_out(&mut view, &named("premium")).1, 30);
+    }
+}
