@@ -323,7 +323,10 @@ impl Target for ComposeCluster {
     }
 
     fn can(&self, ability: Ability) -> bool {
-        matches!(ability, Ability::HandOver | Ability::Reshard | Ability::Isolate)
+        matches!(
+            ability,
+            Ability::HandOver | Ability::Reshard | Ability::Isolate | Ability::LoseCopy
+        )
     }
 
     fn kill(&self, name: &str) -> anyhow::Result<()> {
@@ -353,6 +356,14 @@ impl Target for ComposeCluster {
             *image
         };
         self.compose(image, &["up", "-d", "--no-deps", name]).map(drop)
+    }
+
+    fn lose_machine(&self, name: &str) -> anyhow::Result<()> {
+        self.kill(name)?;
+        docker(&["rm", "-f", &self.container(name)?])?;
+        docker(&["volume", "rm", &format!("{}_{name}", self.options.project)])?;
+        let image = self.state().image_of.get(name).copied().unwrap_or(0);
+        self.compose(image, &["up", "--no-start", "--no-deps", name]).map(drop)
     }
 
     fn pause(&self, name: &str) -> anyhow::Result<()> {
@@ -410,6 +421,13 @@ impl Target for ComposeCluster {
 
     fn reshard(&self, shards: u32) -> Option<String> {
         let result = self.ask(move |access| Box::pin(crate::harness::reshard(access, shards)));
+        result.err().map(|error| format!("{error:#}"))
+    }
+
+    fn replan(&self, smaller: bool) -> Option<String> {
+        let mode = self.options.persistence.clone();
+        let result =
+            self.ask(move |access| Box::pin(crate::harness::replan(access, mode, smaller)));
         result.err().map(|error| format!("{error:#}"))
     }
 

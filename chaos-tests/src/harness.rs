@@ -5,7 +5,11 @@ use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::faults;
 use holdfast_proto::v1::reshard_request::Order;
-use holdfast_proto::v1::{NodeHealth, ReplicaRole, ReshardRequest, ShardList, StatusReply};
+use holdfast_proto::v1::{
+    NodeHealth, PersistenceMode, ReplicaRole, ReshardRequest, SetPlanRequest, ShardList,
+    StatusReply,
+};
+use holdfast_sentinel::core::metadata::copies::mode_name;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -316,4 +320,36 @@ pub(crate) async fn reshard(access: ClusterAccess, wanted: u32) -> anyhow::Resul
     let request =
         ReshardRequest { order: Some(order), nonce: topology.version, ..Default::default() };
     bail!("ordered: {:?}", access.client().reshard(request).await?)
+}
+
+/// See [`crate::target::Target::replan`], for a cluster that was founded with three copies and this mode.
+pub(crate) async fn replan(
+    access: ClusterAccess,
+    founded: String,
+    smaller: bool,
+) -> anyhow::Result<()> {
+    use PersistenceMode::{AofAlways, AofEverysec, Rdb};
+    let modes = [PersistenceMode::None, Rdb, AofEverysec, AofAlways];
+    let founded = modes.into_iter().find(|mode| mode_name(*mode) == founded).context("a mode")?;
+    let (copies, mode) = match (smaller, founded) {
+        (false, _) => (3, founded),
+        (true, AofAlways) => (2, AofEverysec),
+        (true, _) => (2, AofAlways),
+    };
+    let status = access.status().await?;
+    let topology =
+        status.topology.filter(|_| status.sentinel_leader != 0).context("no sentinel leads")?;
+    if topology.spec.is_none_or(|spec| (spec.replicas, spec.persistence()) != (copies, mode)) {
+        let order = SetPlanRequest { copies, persistence: mode.into(), ..Default::default() };
+        bail!("ordered: {:?}", access.client().set_plan(order).await?);
+    }
+    for shard in &topology.shards {
+        let all_vote = shard.replicas.iter().all(|replica| replica.role() == ReplicaRole::Voter);
+        anyhow::ensure!(all_vote && shard.replicas.len() == copies as usize, "{:?}", status.copies);
+    }
+    let mut up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
+    match up.find(|node| node.persistence() != mode) {
+        Some(node) => bail!("node {} has another persistence mode", node.node),
+        None => Ok(()),
+    }
 }

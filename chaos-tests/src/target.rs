@@ -117,6 +117,11 @@ pub trait Target: Send + Sync {
         Some("shards cannot be added".to_owned())
     }
 
+    /// Orders two copies and another persistence mode, or else what it was founded with; says why it is not so yet.
+    fn replan(&self, _smaller: bool) -> Option<String> {
+        Some("there are no plans".to_owned())
+    }
+
     /// A planned hand-over.
     fn hand_over(&self, shard: u32) -> anyhow::Result<()>;
 
@@ -141,6 +146,8 @@ pub enum Ability {
     Reshard,
     /// There are more nodes than copies.
     LoseMachine,
+    /// There are three copies, and one that is lost or given up is made anew.
+    LoseCopy,
 }
 
 /// A death that nobody ordered.

@@ -361,6 +361,7 @@ impl Target for LocalCluster {
             Ability::CutLinks | Ability::SlowLinks => self.network.cuts(),
             Ability::Inject | Ability::CutPower | Ability::HandOver | Ability::Reshard => true,
             Ability::LoseMachine => self.shape.nodes > self.shape.replicas as usize,
+            Ability::LoseCopy => self.shape.replicas == 3,
             // A cut from everybody is the same here.
             Ability::Isolate => false,
         }
@@ -457,6 +458,13 @@ impl Target for LocalCluster {
 
     fn reshard(&self, shards: u32) -> Option<String> {
         let result = self.ask(move |access| Box::pin(crate::harness::reshard(access, shards)));
+        result.err().map(|error| format!("{error:#}"))
+    }
+
+    fn replan(&self, smaller: bool) -> Option<String> {
+        let mode = self.shape.persistence.clone();
+        let result =
+            self.ask(move |access| Box::pin(crate::harness::replan(access, mode, smaller)));
         result.err().map(|error| format!("{error:#}"))
     }
 

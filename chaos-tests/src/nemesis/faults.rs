@@ -19,6 +19,8 @@ pub enum FaultKind {
     PowerCut,
     /// A node's machine and disk are gone for good: another node gets its copies.
     MachineLost,
+    /// A node dies, and comes back at its address with an empty disk.
+    DiskLost,
     /// SIGSTOP of a node, then SIGCONT.
     Pause,
     /// A node is cut off from others, both ways.
@@ -57,6 +59,8 @@ pub enum FaultKind {
     HandOver,
     /// A shard is added and removed again, while the other lanes go on.
     Reshard,
+    /// The plan becomes one of two copies and another persistence mode, then what it was.
+    Replan,
     /// Most nodes die at once. Not part of the mix.
     Majority,
     /// All sentinels die, then a node. Not part of the mix, but no excuse for an error either: the
@@ -83,7 +87,7 @@ const CLOCK_RATE_PPM_MAX: u64 = 20_000;
 
 impl FaultKind {
     /// All that a run may do without taking more than a minority.
-    pub const MIX: [Self; 29] = [
+    pub const MIX: [Self; 31] = [
         Self::Kill,
         Self::PowerCut,
         Self::MachineLost,
@@ -113,6 +117,8 @@ impl FaultKind {
         Self::ProxyCut,
         Self::Starve,
         Self::Reshard,
+        Self::DiskLost,
+        Self::Replan,
     ];
 
     pub(super) fn lane(self) -> &'static str {
@@ -138,6 +144,7 @@ impl FaultKind {
             Self::Reshard => target.can(Ability::Reshard),
             Self::PowerCut => target.can(Ability::CutPower),
             Self::MachineLost => target.can(Ability::LoseMachine),
+            Self::DiskLost | Self::Replan => target.can(Ability::LoseCopy),
             Self::Slow | Self::Lossy => target.can(Ability::SlowLinks),
             Self::ReplicaRestart | Self::HandOver => target.can(Ability::HandOver),
             kind => !kind.is_injected() || target.can(Ability::Inject),
@@ -206,6 +213,20 @@ impl Lane {
                 target.lose_machine(&name)?;
                 let missed = self.shared.wait_until_none(|| target.misses(&name));
                 ensure!(missed.is_none(), "{}", missed.unwrap_or_default());
+            }
+            FaultKind::DiskLost => {
+                let name = self.pick_node()?;
+                episode.targets.push(name.clone());
+                target.lose_machine(&name)?;
+                self.shared.wait(lasts);
+            }
+            FaultKind::Replan => {
+                let down = self.shared.wait_until_none(|| target.replan(true));
+                self.shared.wait(lasts);
+                let up = self.shared.wait_until_none(|| target.replan(false));
+                if let Some(missing) = down.or(up) {
+                    anyhow::bail!("not as planned: {missing}");
+                }
             }
             FaultKind::Pause | FaultKind::SentinelPause | FaultKind::ProxyPause => {
                 let name = self.victim(kind)?;
