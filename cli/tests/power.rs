@@ -98,6 +98,21 @@ async fn with_every_write_synced_a_power_cut_costs_nothing() {
 }
 
 #[tokio::test]
+async fn a_stricter_mode_holds_when_its_order_ends_also_for_earlier_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = options("none");
+    let cluster = boot(folder.path(), &options, "0").await;
+    let before = write(&cluster, "before", Duration::from_millis(300)).await.len();
+    crate::resharding::order(&cluster, "plan set --persistence aof-always").await;
+    let after = write(&cluster, "after", Duration::from_millis(100)).await.len();
+    cluster.kill_all();
+    let cluster = boot(folder.path(), &options, "1").await;
+    for (name, count) in [("before", before), ("after", after)] {
+        assert!(found(&cluster, name, count).await.into_iter().all(|there| there), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn without_persistence_a_power_cut_leaves_an_empty_cluster_that_serves() {
     let folder = tempfile::tempdir().unwrap();
     let options = options("none");

@@ -174,3 +174,46 @@ async fn a_tracking_client_is_told_through_failovers() {
     assert_eq!(call(&mut writer, "INCR a").await, "4");
     assert_eq!(next(&mut reader).await, "invalidate a");
 }
+
+#[tokio::test]
+async fn channels_and_tracked_keys_follow_their_slots() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
+    // The second half of the slots goes to the new shard.
+    let (channel, key) = (name_of(2, "news"), name_of(2, "k"));
+    let mut subscriber = cluster.connect().await.unwrap();
+    let mut reader = cluster.connect().await.unwrap();
+    let mut writer = cluster.connect().await.unwrap();
+    call(&mut subscriber, &format!("SUBSCRIBE {channel}")).await;
+    call(&mut subscriber, &format!("SSUBSCRIBE {channel}")).await;
+    for command in ["HELLO 3", "CLIENT TRACKING ON", &format!("GET {key}")] {
+        call(&mut reader, command).await;
+    }
+    let (has_moved, mut sent) = (std::cell::Cell::new(false), 0);
+    let grow = async {
+        crate::resharding::order(&cluster, "shard add").await;
+        has_moved.set(true);
+    };
+    let publish = async {
+        let mut is_last = false;
+        while !is_last {
+            is_last = has_moved.get();
+            writer.push(&["PUBLISH", &channel, &sent.to_string()]);
+            writer.push(&["SPUBLISH", &channel, &sent.to_string()]);
+            writer.flush().await.unwrap();
+            assert_eq!([next(&mut writer).await, next(&mut writer).await], ["1", "1"]);
+            sent += 1;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(grow, publish);
+    let topology = cluster.status().await.unwrap().topology.unwrap();
+    assert!(topology.shards[0].slots.iter().all(|range| range.last < 8192), "{topology:?}");
+    // Nothing else comes in between, such as `sunsubscribe`.
+    for number in 0..sent {
+        assert_eq!(next(&mut subscriber).await, format!("message {channel} {number}"));
+        assert_eq!(next(&mut subscriber).await, format!("smessage {channel} {number}"));
+    }
+    // The new shard does not know what was read from the old one.
+    assert_eq!(next(&mut reader).await, "invalidate null");
+}

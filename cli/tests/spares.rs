@@ -37,14 +37,16 @@ fn refusal(cluster: &Cluster, words: &[&str]) -> String {
 struct Spare(Child);
 
 impl Spare {
-    fn start(cluster: &Cluster) -> Self {
+    /// `host`: the last number of its address.
+    fn start(cluster: &Cluster, host: u8) -> Self {
         let conf = cluster.folder.join("conf");
         let text = std::fs::read_to_string(conf.join("node-1.toml")).unwrap();
         let own = cluster.folder.join("node-1").display().to_string();
-        let data = cluster.folder.join("spare").display().to_string();
-        let text =
-            text.replace(&own, &data).replace("-listen = \"127.0.0.1", "-listen = \"127.0.0.2");
-        let path = cluster.folder.join("spare.toml");
+        let data = cluster.folder.join(format!("spare-{host}")).display().to_string();
+        let text = text
+            .replace(&own, &data)
+            .replace("-listen = \"127.0.0.1", &format!("-listen = \"127.0.0.{host}"));
+        let path = cluster.folder.join(format!("spare-{host}.toml"));
         std::fs::write(&path, text).unwrap();
         let mut command = Command::new(HOLDFAST);
         command.args(["node", "--config"]).arg(path).stdin(Stdio::null()).stdout(Stdio::null());
@@ -62,7 +64,7 @@ impl Drop for Spare {
 async fn cluster(folder: &std::path::Path, copies: usize) -> (Cluster, Spare) {
     let cluster = Cluster::start(folder, &options(1, copies as u32)).await.unwrap();
     order(&cluster, &["parameters", "set", "replace-copy-after=1", "replace-vote-after=2"]);
-    let spare = Spare::start(&cluster);
+    let spare = Spare::start(&cluster, 2);
     until(&cluster, |topology| topology.nodes.len() == copies + 1).await;
     (cluster, spare)
 }
@@ -197,4 +199,27 @@ async fn nodes_are_drained_and_copies_come_and_go() {
         stop.store(true, Ordering::Relaxed);
     };
     tokio::join!(change, run_queue(&cluster, &stop));
+}
+
+/// Both copies of a shard are on them: neither may wait for the other to go first.
+#[tokio::test]
+async fn two_nodes_are_drained_at_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let (cluster, _spare) = cluster(folder.path(), 2).await;
+    let _second = Spare::start(&cluster, 3);
+    until(&cluster, |topology| topology.nodes.len() == 4).await;
+    let stop = AtomicBool::new(false);
+    let drain = async {
+        for node in ["1", "2"] {
+            // It is refused until the sentinels have heard from a spare that is free.
+            let begun = Instant::now();
+            while !holdfast(&cluster, &["node", "drain", node, "--no-wait"]).status.success() {
+                assert!(begun.elapsed() < LIMIT);
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        until(&cluster, |topology| is_whole(topology, 2, 1) && is_whole(topology, 2, 2)).await;
+        stop.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(drain, run_queue(&cluster, &stop));
 }

@@ -1,7 +1,8 @@
 //! Two engines, and the slot of the tag `{m}` on its way from one to the other.
 
 use super::MoveError;
-use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes};
+use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes, Watched};
+use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::migration::{SlotSet, stamp};
@@ -251,6 +252,38 @@ fn an_abort_leaves_all_as_it_was_and_late_steps_do_nothing() {
     );
     assert_eq!(pair.source.run("RPUSH {m}l a"), ":1, *2 $4 {m}l $1 a");
     assert_eq!([pair.source.run("DBSIZE"), pair.target.run("DBSIZE")], [":1", ":0"]);
+}
+
+#[test]
+fn a_worker_that_the_source_has_retired_writes_nothing_at_the_target() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    let workers = [1_u64, 1].map(u64::to_le_bytes).concat();
+    pair.source.apply(RecordOp::RetireWorker, WorkerId::SHARD, slot(), &workers);
+    pair.seal().unwrap();
+    pair.commit();
+    assert_eq!(pair.target.run("INCR {m}a"), "SessionExpired");
+}
+
+#[test]
+fn no_event_tells_of_a_move_and_what_is_staged_does_not_expire() {
+    let mut pair = Pair::with(&["SET {m}a 1 PX 100"]);
+    let events = EventClasses::ALL.with(EventClasses::NEW).with(EventClasses::KEYEVENT);
+    for shard in [&mut pair.source, &mut pair.target] {
+        shard.engine.watch(Watched { events, keys: true, ..Watched::default() });
+    }
+    let expired = |shard: &mut Shard| {
+        let mut due = Vec::new();
+        shard.engine.due_expired(shard.time_ms + 1_000, 100_000, &mut due);
+        due.len()
+    };
+    pair.seal().unwrap();
+    assert_eq!((expired(&mut pair.target), pair.target.out.effects.len()), (0, 0));
+    pair.source.settle(1, false);
+    pair.target.settle(1, true);
+    assert_eq!([&pair.source, &pair.target].map(|shard| shard.out.effects.len()), [0, 0]);
+    assert_eq!([expired(&mut pair.source), expired(&mut pair.target)], [0, 1]);
+    pair.target.run("DEL {m}a");
+    assert!(!pair.target.out.effects.is_empty(), "somebody was watching");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use holdfast_proto::v1::reshard_request::Order;
 use super::drafts::Drafts;
 use super::load;
 use super::plan::{automatic, plan};
-use super::weights::{Weights, first_part};
+use super::weights::{Weights, first_part, obstacle};
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
 use crate::core::metadata::shards::even_slots;
 use crate::core::metadata::{LogRecord, Metadata};
@@ -94,6 +94,22 @@ fn what_cannot_work_is_refused() {
     assert!(refusal(&view).contains("proxy 4"));
     topology_mut(&mut view).level = 1;
     assert!(refusal(&view).contains("behaviour level"));
+}
+
+#[test]
+fn a_move_waits_for_a_target_that_is_full_and_says_why() {
+    let part = v1::SlotTransfer { from: 2, to: 1, bytes: 4 * MIB, ..Default::default() };
+    let mut view = cluster(2);
+    view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 1_000 * MIB);
+    status_mut(&mut view, 1).used_memory = 48 * MIB;
+    set(&mut view, "maxmemory", 100 * MIB);
+    assert!(obstacle(&view, &part).unwrap().contains("share of maxmemory"));
+    set(&mut view, "maxmemory", 104 * MIB);
+    assert_eq!(obstacle(&view, &part), None);
+    topology_mut(&mut view).nodes[1].memory_bytes = 50 * MIB;
+    assert_eq!(obstacle(&view, &part).unwrap(), "node 2 has too little memory");
+    view.nodes.get_mut(&NodeId(1)).unwrap().disk_left_bytes = MIB;
+    assert_eq!(obstacle(&view, &part).unwrap(), "node 1 has too little disk");
 }
 
 #[test]
