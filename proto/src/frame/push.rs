@@ -90,13 +90,21 @@ impl<'a> Registration<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Source {
     /// PUBLISH: number `number` of a worker (the id of its first session). The numbers below
-    /// `oldest` have their answer and are not sent again.
-    Worker { worker: u64, number: u64, oldest: u64 },
+    /// `oldest` have their answer and are not sent again. `client` tells the worker's clients apart
+    /// ([`Source::client_of`]); 0: an older proxy does not say.
+    Worker { worker: u64, client: u32, number: u64, oldest: u64 },
     /// A log entry of a shard (transactions, scripts, keyspace events): its `ordinal`th message.
     /// The pairs grow: `index` is the entry's place in the shard's history.
     Log { shard: ShardId, index: u64, ordinal: u64 },
     /// Told once, may be lost or repeated (`keymiss` events).
     Nowhere,
+}
+
+impl Source {
+    /// What stands for a worker's `connection`th client. It comes again after eight million others.
+    pub const fn client_of(connection: u32) -> u32 {
+        connection % CLIENT_MAX + 1
+    }
 }
 
 /// A published message.
@@ -111,8 +119,12 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
 }
 
-/// Set in the source's id for [`Source::Log`]; worker ids count from 1 and stay below it.
+/// Set in the source's id for [`Source::Log`].
 const SOURCE_LOG: u64 = 1 << 63;
+/// Worker ids count from 1 and stay within these bits of the source's id; the client stands above them. An older
+/// proxy takes each client for a worker of its own, which is all that it needs to deliver a number once.
+const WORKER_BITS: u32 = 40;
+const CLIENT_MAX: u32 = (1 << (63 - WORKER_BITS)) - 1;
 const FLAG_SHARDED: u8 = 1 << 0;
 const FLAG_RESENT: u8 = 1 << 1;
 /// Source, number, oldest (or ordinal), flags, length of the channel's name.
@@ -127,7 +139,9 @@ impl<'a> Message<'a> {
 
     pub fn encode(&self, out: &mut impl BufMut) {
         let (id, number, extra) = match self.source {
-            Source::Worker { worker, number, oldest } => (worker, number, oldest),
+            Source::Worker { worker, client, number, oldest } => {
+                (u64::from(client) << WORKER_BITS | worker, number, oldest)
+            }
             Source::Log { shard, index, ordinal } => {
                 (SOURCE_LOG | u64::from(shard.0), index, ordinal)
             }
@@ -158,7 +172,10 @@ impl<'a> Message<'a> {
             id if id & SOURCE_LOG != 0 => {
                 Source::Log { shard: ShardId(id as u32), index: number, ordinal: extra }
             }
-            worker => Source::Worker { worker, number, oldest: extra },
+            id => {
+                let (worker, client) = (id & ((1 << WORKER_BITS) - 1), (id >> WORKER_BITS) as u32);
+                Source::Worker { worker, client, number, oldest: extra }
+            }
         };
         let sharded = flags & FLAG_SHARDED != 0;
         Ok(Self { source, sharded, resent: flags & FLAG_RESENT != 0, channel, payload })
@@ -323,7 +340,14 @@ mod tests {
     #[test]
     fn messages_round_trip() {
         for source in [
-            Source::Worker { worker: 7, number: 1, oldest: 1 },
+            Source::Worker { worker: 7, client: 0, number: 1, oldest: 1 },
+            Source::Worker {
+                worker: 7,
+                client: Source::client_of(CLIENT_MAX - 1),
+                number: 1,
+                oldest: 1,
+            },
+            Source::Worker { worker: 7, client: Source::client_of(u32::MAX), number: 1, oldest: 1 },
             Source::Log { shard: ShardId(3), index: 900, ordinal: 2 },
             Source::Nowhere,
         ] {
@@ -339,5 +363,15 @@ mod tests {
                 assert_eq!(Message::decode(&out[..cut]), Err(FrameError::Short));
             }
         }
+    }
+
+    #[test]
+    fn a_message_of_an_older_proxy_names_no_client() {
+        let mut old = [7u64, 5, 4].map(u64::to_le_bytes).concat();
+        old.extend_from_slice(b"\0\x01\0\0\0chello");
+        let source = Source::Worker { worker: 7, client: 0, number: 5, oldest: 4 };
+        let message =
+            Message { source, sharded: false, resent: false, channel: b"c", payload: b"hello" };
+        assert_eq!(Message::decode(&old), Ok(message));
     }
 }

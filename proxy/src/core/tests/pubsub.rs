@@ -27,7 +27,7 @@ impl World {
     }
 
     fn message(&mut self, link: usize, number: u64, channel: &str, payload: &str) {
-        let source = Source::Worker { worker: 77, number, oldest: 1 };
+        let source = Source::Worker { worker: 77, client: 0, number, oldest: 1 };
         self.message_of(link, source, false, channel, payload);
     }
 
@@ -127,7 +127,7 @@ fn a_client_hears_itself_after_the_reply() {
     let publish = world.received_one(0);
     assert_eq!(world.registered.len(), 1, "the node hears of the subscription first");
     world.confirm();
-    let source = Source::Worker { worker: 9, number: 1, oldest: 1 };
+    let source = Source::Worker { worker: 9, client: 2, number: 1, oldest: 1 };
     world.message_of(0, source, false, "c", "m");
     world.reply(0, &publish, ":1\r\n");
     assert_eq!(
@@ -234,7 +234,7 @@ fn a_publication_is_sent_again_as_a_repetition() {
     assert_eq!((first.op, first.flags), (ReadOp::Publish, 0));
     let message = Message::decode(&first.body).unwrap();
     assert_eq!((message.channel, message.payload), (&b"c"[..], &b"one"[..]));
-    assert_eq!(message.source, Source::Worker { worker: 9, number: 1, oldest: 1 });
+    assert_eq!(message.source, Source::Worker { worker: 9, client: 2, number: 1, oldest: 1 });
     world.reply(0, &sent[0], ":3\r\n");
     world.disconnect(0);
     world.primary_is(1, 1, 2);
@@ -246,7 +246,7 @@ fn a_publication_is_sent_again_as_a_repetition() {
     world.send(client, "SPUBLISH c three");
     let third = read(&world.received_one(1));
     let message = Message::decode(&third.body).unwrap();
-    assert_eq!(message.source, Source::Worker { worker: 9, number: 3, oldest: 3 });
+    assert_eq!(message.source, Source::Worker { worker: 9, client: 2, number: 3, oldest: 3 });
     assert!(message.sharded);
 }
 
@@ -270,6 +270,37 @@ fn a_repeated_message_reaches_a_client_once() {
     world.message(1, 5, "c", "m");
     assert_eq!(world.told(client).matches("message").count(), 1);
     assert_eq!(world.core.stats().messages_repeated, 1);
+}
+
+/// Simulation, `--messages` seed 6002675.
+#[test]
+fn a_missed_message_does_not_come_behind_its_publishers_next() {
+    let mut publishers = World::new(1);
+    let (client, other) = (publishers.client(), publishers.client());
+    publishers.send(other, "PUBLISH c foreign");
+    publishers
+        .send(client, "PUBLISH d elsewhere\nPUBLISH c missed\nPUBLISH c next\nPUBLISH c last");
+    let sent = publishers.received(0);
+    let mut world = World::new(1);
+    let subscriber = world.subscribed("SUBSCRIBE c d");
+    let hand_out = |world: &mut World, publication: &Received, resent: bool| {
+        let Received::Read(read) = publication else { panic!("a message is not logged") };
+        let mut message = read.body.to_vec();
+        if resent {
+            Message::mark_resent(&mut message);
+        }
+        world.push(0, Response::Message { message: message.into() });
+    };
+    hand_out(&mut world, &sent[3], false);
+    // The others are sent again when the numbers have been sorted out more than once.
+    for _ in 0..3 {
+        world.pass(2_500, &[0, 1, 2]);
+        hand_out(&mut world, &sent[3], true);
+    }
+    sent.iter().for_each(|publication| hand_out(&mut world, publication, true));
+    let told = world.told(subscriber);
+    let heard: Vec<&str> = told.lines().skip(6).step_by(7).collect();
+    assert_eq!(heard, ["next", "foreign", "elsewhere", "last"]);
 }
 
 /// Simulation, `--messages` seed 49: a cut held a message of the old primary up until the new one had

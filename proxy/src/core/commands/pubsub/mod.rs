@@ -598,11 +598,13 @@ impl WorkerCore {
         }
         // The client may have subscribed in the same breath.
         self.register_changes();
+        let Some(client) = self.clients.get(index) else { return };
+        let client = Source::client_of(client.generation);
         let oldest = self.pubsub.oldest_in_flight(&self.upstream);
         self.pubsub.published += 1;
         let number = self.pubsub.published;
         let message = Message {
-            source: Source::Worker { worker: self.pubsub.publisher, number, oldest },
+            source: Source::Worker { worker: self.pubsub.publisher, client, number, oldest },
             sharded,
             resent: false,
             channel: request.arg(1),

@@ -8,9 +8,13 @@
 //! - messages that came as a repetition, longer: the first copy may still lie in the buffers of a
 //!   node that was stopped and wakes up;
 //! - of a shard's log, the last position: its messages come in order.
+//!
+//! A repetition of what this worker has missed is not new either if its client's next message was delivered: it is
+//! lost, like others that came while there was no link, rather than out of order.
 
 use holdfast_proto::frame::push::{Message, Source};
 use holdfast_proto::ids::ShardId;
+use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Numbers are sorted out this often.
@@ -27,6 +31,9 @@ pub(super) struct Seen {
     publishers: BTreeMap<u64, Publisher>,
     /// With the time at which each came.
     repeated: BTreeMap<(u64, u64), u64>,
+    /// By worker, client and slot: the last number that was delivered while earlier ones may be sent again. Messages
+    /// of other slots may go by other shards, and have no order.
+    latest: BTreeMap<(u64, u32, Slot), u64>,
     logs: BTreeMap<ShardId, (u64, u64)>,
 }
 
@@ -38,7 +45,7 @@ struct Publisher {
 impl Seen {
     /// Whether the message is to be delivered; from then on it is not new.
     pub(super) fn is_new(&mut self, message: &Message<'_>, now_us: u64) -> bool {
-        let (worker, number, oldest) = match message.source {
+        let (worker, client, number, oldest) = match message.source {
             Source::Nowhere => return true,
             Source::Log { shard, index, ordinal } => {
                 let last = self.logs.entry(shard).or_default();
@@ -46,7 +53,7 @@ impl Seen {
                 *last = (index, ordinal).max(*last);
                 return new;
             }
-            Source::Worker { worker, number, oldest } => (worker, number, oldest),
+            Source::Worker { worker, client, number, oldest } => (worker, client, number, oldest),
         };
         if now_us >= self.rotated_us + ROTATE_AFTER_US {
             self.rotate(now_us);
@@ -61,7 +68,13 @@ impl Seen {
         if message.resent {
             self.repeated.insert(id, now_us);
         }
-        true
+        if client == 0 || oldest == number && !message.resent {
+            return true;
+        }
+        let latest =
+            self.latest.entry((worker, client, Slot::of_key(message.channel))).or_default();
+        *latest = number.max(*latest);
+        *latest == number || !message.resent
     }
 
     fn rotate(&mut self, now_us: u64) {
@@ -74,6 +87,11 @@ impl Seen {
             publishers.get(worker).is_some_and(|publisher| *number >= publisher.oldest)
         };
         self.young = old.into_iter().filter(may_come).collect();
+        // Not before its number is forgotten: a repetition may be on its way when it is answered.
+        self.latest.retain(|(worker, ..), number| {
+            let id = (*worker, *number);
+            self.old.contains(&id) || self.young.contains(&id)
+        });
     }
 }
 
@@ -82,7 +100,7 @@ mod tests {
     use super::*;
 
     fn new(seen: &mut Seen, number: u64, oldest: u64, resent: bool, now_s: u64) -> bool {
-        let source = Source::Worker { worker: 1, number, oldest };
+        let source = Source::Worker { worker: 1, client: number as u32, number, oldest };
         let message = Message { source, sharded: false, resent, channel: b"c", payload: b"" };
         seen.is_new(&message, now_s * 1_000_000)
     }
@@ -114,6 +132,7 @@ mod tests {
             new(&mut seen, second * 1000, second * 1000, false, second);
         }
         assert!(seen.young.len() + seen.old.len() <= 3);
+        assert!(seen.latest.is_empty());
     }
 
     #[test]
