@@ -396,9 +396,15 @@ impl WorkerCore {
         self.clients.mark(index);
     }
 
-    /// May the shell read more from this client?
+    /// May the shell read more from this client? From one that waits for something to take, always: that may last
+    /// for ever, and its leaving stands behind all that it has sent.
     pub fn wants_input(&self, key: ClientKey) -> bool {
-        self.clients.wants_input(key)
+        let waits = |client: &Client| {
+            client.generation == key.generation
+                && !client.closing
+                && client.blocked.is_some_and(|request| self.upstream.has_blocked(request))
+        };
+        self.clients.wants_input(key) || self.clients.get(key.index).is_some_and(waits)
     }
 
     /// The bytes to write to a client, and whether it is to be closed after them. `None`: it is gone
@@ -512,11 +518,18 @@ impl WorkerCore {
     // ---- from one part to another ----------------------------------------------------------------
 
     fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
-        if answer.status == AnswerStatus::Busy
+        if matches!(answer.status, AnswerStatus::Busy | AnswerStatus::Blocked)
             && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
-            && !self.clients.is_connected(asker)
         {
-            self.upstream.abandon(answer.tag);
+            let key = ClientKey { index: asker.client, generation: asker.generation };
+            match (answer.status, self.clients.is_connected(asker)) {
+                (AnswerStatus::Busy, false) => self.upstream.abandon(answer.tag),
+                // It is read from again.
+                (AnswerStatus::Blocked, true) if !self.clients.wants_input(key) => {
+                    self.clients.mark(key.index)
+                }
+                _ => {}
+            }
         }
         let ended = self.upstream.answered(link, answer);
         if self.upstream.has_events() {

@@ -5,6 +5,7 @@
 //! given back when they run empty and rare state is boxed.
 
 use super::budget::Window;
+use super::heavy_writes::HeavyWrites;
 use super::open_reads::OpenReads;
 use super::replies::{Item, ReplyMode};
 use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction};
@@ -129,6 +130,8 @@ pub(crate) struct Client {
     pub(crate) map_epoch: u32,
     /// What its writes must not overtake.
     open_reads: OpenReads,
+    /// `None`: it has never sent one.
+    pub(super) heavy_writes: Option<Box<HeavyWrites>>,
     /// The blocking command it waits for.
     pub(crate) blocked: Option<Handle>,
     /// QUIT was said: nothing more is read; closes when all is answered.
@@ -204,6 +207,7 @@ impl Client {
             last_writes: SmallVec::new(),
             map_epoch: 0,
             open_reads: OpenReads::default(),
+            heavy_writes: None,
             blocked: None,
             quitting: false,
             subscriptions: None,

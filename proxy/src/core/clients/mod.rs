@@ -3,6 +3,7 @@
 
 mod budget;
 mod client;
+mod heavy_writes;
 mod limits;
 mod open_reads;
 mod replies;
@@ -10,6 +11,7 @@ mod replies;
 use crate::core::index::ClientIndex;
 use budget::Budget;
 pub(crate) use client::{Client, Stall, Watches};
+pub(crate) use heavy_writes::{is_heavy_in_transaction, is_heavy_write};
 use index_vec::IndexVec;
 use limits::OutputLimits;
 pub(crate) use replies::ReplyMode;

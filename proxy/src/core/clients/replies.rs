@@ -31,9 +31,15 @@ impl Client {
         self.replies.len()
     }
 
+    /// The next place in the reply order.
+    #[inline]
+    pub(super) fn next_reply(&self) -> u32 {
+        self.first_reply.wrapping_add(self.replies.len() as u32)
+    }
+
     /// Reserves the next place in the reply order.
     pub(crate) fn expect_reply(&mut self) -> u32 {
-        let number = self.first_reply.wrapping_add(self.replies.len() as u32);
+        let number = self.next_reply();
         let muted = !matches!(self.reply_mode, ReplyMode::On | ReplyMode::SkipNext);
         self.replies.push_back(if muted { Item::Muted } else { Item::Waiting });
         number
@@ -41,7 +47,7 @@ impl Client {
 
     /// As [`Client::expect_reply`], for what CLIENT REPLY does not silence.
     pub(crate) fn expect_unmuted_reply(&mut self) -> u32 {
-        let number = self.first_reply.wrapping_add(self.replies.len() as u32);
+        let number = self.next_reply();
         self.replies.push_back(Item::Waiting);
         number
     }
@@ -158,7 +164,7 @@ impl Client {
     }
 
     fn push_ready(&mut self, reply: BytesMut) {
-        let number = self.first_reply.wrapping_add(self.replies.len() as u32);
+        let number = self.next_reply();
         self.early_bytes += reply.len();
         self.replies.push_back(Item::Ready(reply));
         self.note_ready(number);

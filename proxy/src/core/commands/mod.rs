@@ -43,7 +43,7 @@ pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};
 
-use super::clients::{ReplyMode, Stall};
+use super::clients::{ReplyMode, Stall, is_heavy_write};
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
@@ -130,9 +130,16 @@ impl WorkerCore {
         }
         if is_logged(resolved.spec, &request) || matches!(resolved.handler, Handler::Exec) {
             let slot = self.single_key_slot(index, &resolved, &request);
-            if let Some(client) = self.clients.get_mut(index)
-                && let Some(reply) = client.read_before_write(slot)
-            {
+            let Some(client) = self.clients.get_mut(index) else { return };
+            let is_heavy = match &client.transaction {
+                Some(transaction) => transaction.heavy,
+                None => is_heavy_write(resolved.spec),
+            };
+            let mut awaited = client.read_before_write(slot);
+            if is_heavy && awaited.is_none() {
+                awaited = client.admit_heavy_write(self.now_us);
+            }
+            if let Some(reply) = awaited {
                 return self.clients.park(index, request, Stall::Reply(reply));
             }
         }

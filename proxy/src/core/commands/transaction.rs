@@ -11,7 +11,7 @@ use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
 use super::routing::Route;
 use super::users::Account;
-use crate::core::clients::{Client, Stall, Watches};
+use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner, Request};
@@ -42,6 +42,8 @@ pub(crate) struct Transaction {
     parted: bool,
     /// A command was refused: EXEC will be, too.
     pub(crate) aborted: bool,
+    /// One of its commands may take long.
+    pub(super) heavy: bool,
     /// Of the users, when its first command was checked.
     users_version: u64,
     /// By the last SELECT in it.
@@ -234,6 +236,7 @@ impl WorkerCore {
         if resolved.spec.name == "select" {
             transaction.db = queued.selected().or(transaction.db);
         }
+        transaction.heavy |= is_heavy_in_transaction(resolved.spec);
         transaction.queue.push(queued);
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));
     }

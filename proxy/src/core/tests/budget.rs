@@ -159,3 +159,74 @@ fn a_pause_can_be_ended_over_a_new_connection() {
     world.send(second, "AUTH secret");
     assert_eq!(world.told(second), "+OK\r\n");
 }
+
+/// Answers what has come after so long, round after round: how many requests each had.
+fn rounds(world: &mut World, each_ms: u64, count: usize) -> Vec<usize> {
+    let round = |_| {
+        let sent = world.received(0);
+        world.pass(each_ms * sent.len() as u64, &[0, 1, 2]);
+        sent.iter().for_each(|request| world.reply(0, request, ":1\r\n"));
+        sent.len()
+    };
+    (0..count).map(round).collect()
+}
+
+#[test]
+fn slow_writes_go_one_by_one_and_end_with_their_client() {
+    for write in ["SUNIONSTORE out a b\n", "MULTI\nSET k v\nLCS a b\nEXEC\n"] {
+        let mut world = World::new(1);
+        let (client, other) = (world.client(), world.client());
+        world.send(client, &write.repeat(200));
+        assert_eq!(rounds(&mut world, 500, 3), [8, 1, 1], "{write}");
+        world.send(other, "INCR n");
+        world.core.client_gone(client, world.now());
+        assert_eq!(rounds(&mut world, 500, 2), [2, 0], "{write}");
+    }
+}
+
+#[test]
+fn writes_that_might_be_slow_and_are_not_go_many_at_a_time() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &"LREM list 1 x\n".repeat(200));
+    let sent = rounds(&mut world, 0, 8);
+    assert_eq!((sent[0], sent[1], sent.iter().sum()), (8, 32, 200), "{sent:?}");
+    assert_eq!(world.told(client), ":1\r\n".repeat(200));
+    // Others are not counted, however long they take.
+    world.send(client, &"SET k v\nDEL k\nMULTI\nINCR n\nGET n\nEXEC\n".repeat(30));
+    assert_eq!(rounds(&mut world, 10, 2), [90, 0]);
+}
+
+#[test]
+fn a_split_write_that_is_dropped_with_its_client_leaves_nothing_behind() {
+    let mut world = World::new(2);
+    let client = world.client();
+    world.send(client, &format!("DEL {} {}", key_of_shard(1, 2), key_of_shard(2, 2)));
+    let parts = [0, 1].map(|link| world.received_one(link));
+    world.core.client_gone(client, world.now());
+    world.answer(0, parts[0].tag(), AnswerStatus::Busy, b"");
+    world.reply(1, &parts[1], ":1\r\n");
+    assert!(world.core.scatters.slab.is_empty());
+}
+
+/// Otherwise nobody hears that it leaves: it keeps its place for ever, and takes an element.
+#[test]
+fn a_client_that_waits_for_an_element_is_read_to_its_end() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "BLPOP list 0");
+    let pop = world.received_one(0);
+    let more = b"PING\r\n".repeat(100 * KIB);
+    let taken = pour(&mut world, client, &more);
+    assert!(taken < 100 * KIB, "it may be answered at once");
+    unread(&mut world, client);
+    world.take_actions();
+    world.answer(0, pop.tag(), AnswerStatus::Blocked, b"");
+    let mut woken = Vec::new();
+    world.core.take_dirty(&mut woken, &mut Vec::new(), &mut Vec::new());
+    assert_eq!(woken, [client.index]);
+    assert_eq!(taken + pour(&mut world, client, &more[taken..]), more.len());
+    world.core.clients.budget.bytes_max = MIB;
+    pour(&mut world, client, &more.repeat(3));
+    assert!(world.core.client_output(client).is_none(), "within the budget of all clients");
+}

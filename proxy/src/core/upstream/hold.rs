@@ -257,7 +257,11 @@ impl Upstream {
         let Some(index) = self.requests.of_tag(tag) else { return };
         let request = self.requests.get(index);
         match (request.kind, request.owner) {
-            (Kind::Write(_), _) => drop(self.replace_by_filler(index)),
+            (Kind::Write(_), _) => {
+                // It may be a part of a command that waits for all of them.
+                let ended = Box::new(self.replace_by_filler(index));
+                self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
+            }
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),
             _ => {}
         }
