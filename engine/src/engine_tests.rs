@@ -568,6 +568,24 @@ fn a_short_command_cannot_ask_for_minutes_of_work() {
 }
 
 #[test]
+fn a_read_gives_a_pattern_up_that_would_take_minutes() {
+    let mut client = Client::new();
+    let name = "a".repeat(200);
+    for command in ["SET {} 1", "SADD set {}", "HSET hash {} 1", "ZADD zset 1 {}"] {
+        client.run(&command.replace("{}", &name));
+    }
+    let pattern = format!("*[{}]", "b".repeat(1 << 20));
+    let refused = format!("-{}\r\n", holdfast_proto::glob::TOO_SLOW);
+    for command in
+        ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "HSCAN hash 0 MATCH", "ZSCAN zset 0 MATCH"]
+    {
+        assert_eq!(client.read(0, &format!("{command} {pattern}")).1, refused, "{command}");
+        assert!(client.read(0, &format!("{command} *[ab]")).1.contains(&name), "{command}");
+    }
+    assert_eq!(client.run(&format!("KEYS {pattern}")), "*0\r\n", "the log does what it did");
+}
+
+#[test]
 fn only_fast_commands_on_small_values_are_cheap() {
     let mut client = Client::new();
     let members: String = (0..2000).map(|number| format!(" m{number}")).collect();

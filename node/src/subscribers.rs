@@ -155,10 +155,10 @@ impl Subscribers {
     /// PUBSUB CHANNELS and SHARDCHANNELS.
     pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
-        let (table, mut matcher) = (lock(&self.table), glob::Matcher::new(b""));
+        let (table, search) = (lock(&self.table), glob::Search::of_names());
         table.names[topic as usize]
             .keys()
-            .filter(|name| pattern.is_none_or(|pattern| matcher.turn_to(name).matches(pattern)))
+            .filter(|name| pattern.is_none_or(|pattern| search.matches(pattern, name)))
             .cloned()
             .collect()
     }

@@ -1,5 +1,7 @@
 //! Glob patterns of KEYS, SCAN and PSUBSCRIBE, as Redis's `stringmatchlen` reads them.
 
+use std::cell::Cell;
+
 /// Steps that a [`Matcher`] may take in vain, besides some for each byte of its text: a tenth of a second.
 const STEPS_MAX: usize = 32 << 20;
 const STEPS_PER_BYTE: usize = 8;
@@ -8,7 +10,7 @@ const STEPS_MIN: usize = 1024;
 
 /// Whether `text` matches: `*`, `?`, `[abc]`, `[^a]`, `[a-z]` and `\` to quote. May take the product of the lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    Matcher { text, steps_left: usize::MAX }.matches(pattern)
+    Search::unbounded().matches(pattern, text)
 }
 
 /// Tries any number of patterns on one text within bounded time, for threads that serve everybody. When that is used
@@ -23,41 +25,92 @@ impl<'a> Matcher<'a> {
         Self { text, steps_left: STEPS_MAX + STEPS_PER_BYTE * text.len() }
     }
 
-    /// Goes on to another text, with the time that is left.
-    pub fn turn_to(&mut self, text: &'a [u8]) -> &mut Self {
-        (self.text, self.steps_left) = (text, self.steps_left + STEPS_PER_BYTE * text.len());
-        self
+    /// See [`matches`].
+    pub fn matches(&mut self, pattern: &[u8]) -> bool {
+        self.steps_left = self.steps_left.max(STEPS_MIN);
+        search(pattern, self.text, &mut self.steps_left).0
+    }
+}
+
+/// All that one command matches, within bounded time. When that is used up nothing matches any more, and the command
+/// is to be answered with [`TOO_SLOW`].
+#[derive(Debug)]
+pub struct Search {
+    steps: usize,
+    steps_left: Cell<usize>,
+}
+
+/// The error of a command whose [`Search`] is given up.
+pub const TOO_SLOW: &str = "ERR the pattern takes too long to match";
+
+impl Search {
+    /// Among the names of commands, settings or channels.
+    pub fn of_names() -> Self {
+        Self::within(STEPS_MAX)
+    }
+
+    /// Among keys or elements. A pattern that needs few steps for each byte gets through any number of them.
+    pub fn of_data() -> Self {
+        Self::within(4 * STEPS_MAX)
+    }
+
+    /// It is never given up.
+    pub fn unbounded() -> Self {
+        Self::within(usize::MAX)
+    }
+
+    fn within(steps: usize) -> Self {
+        Self { steps, steps_left: Cell::new(steps) }
     }
 
     /// See [`matches`].
-    pub fn matches(&mut self, mut pattern: &[u8]) -> bool {
-        let mut text = self.text;
-        self.steps_left = self.steps_left.max(STEPS_MIN);
-        // Where to go on when a mismatch lets the last star take one more byte. Only the last star ever
-        // needs to be reconsidered.
-        let mut retry: Option<(&[u8], &[u8])> = None;
-        loop {
-            let (fits, rest) = match (pattern, text) {
-                ([], []) | ([b'*'], _) => return true,
-                ([b'*', rest @ ..], _) => {
-                    (retry, pattern) = (Some((rest, text)), rest);
-                    continue;
-                }
-                (_, []) => return false,
-                (_, [byte, ..]) => match_one(pattern, *byte),
-            };
-            if fits {
-                (pattern, text) = (rest, &text[1..]);
+    pub fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
+        if self.is_given_up() {
+            return false;
+        }
+        let mut steps_left = self.steps_left.get().saturating_add(STEPS_PER_BYTE * text.len());
+        let (found, unread) = search(pattern, text, &mut steps_left);
+        self.steps_left.set(steps_left.saturating_sub(pattern.len() - unread));
+        found
+    }
+
+    pub fn is_given_up(&self) -> bool {
+        self.steps_left.get() == 0
+    }
+
+    /// Steps so far, beyond those that the lengths of the texts account for.
+    pub fn extra_steps(&self) -> usize {
+        self.steps.saturating_sub(self.steps_left.get())
+    }
+}
+
+/// Whether `text` matches, and how much of the pattern the last attempt did not look at. The attempts before it are
+/// taken off `steps_left`; without any left there is no match.
+fn search(mut pattern: &[u8], mut text: &[u8], steps_left: &mut usize) -> (bool, usize) {
+    // Where to go on when a mismatch lets the last star take one more byte. Only the last star ever
+    // needs to be reconsidered.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    loop {
+        let (fits, rest) = match (pattern, text) {
+            ([], []) | ([b'*'], _) => return (true, 0),
+            ([b'*', rest @ ..], _) => {
+                (retry, pattern) = (Some((rest, text)), rest);
                 continue;
             }
-            let Some((after_star, [_, from @ ..])) = retry else { return false };
-            self.steps_left = self.steps_left.saturating_sub(after_star.len() - rest.len());
-            if self.steps_left == 0 {
-                return false;
-            }
-            retry = Some((after_star, from));
-            (pattern, text) = (after_star, from);
+            (_, []) => return (false, pattern.len()),
+            (_, [byte, ..]) => match_one(pattern, *byte),
+        };
+        if fits {
+            (pattern, text) = (rest, &text[1..]);
+            continue;
         }
+        let Some((after_star, [_, from @ ..])) = retry else { return (false, rest.len()) };
+        *steps_left = steps_left.saturating_sub(after_star.len() - rest.len());
+        if *steps_left == 0 {
+            return (false, rest.len());
+        }
+        retry = Some((after_star, from));
+        (pattern, text) = (after_star, from);
     }
 }
 
@@ -140,7 +193,19 @@ mod tests {
         assert!(matcher.matches(b"*ab"));
         assert!(!matcher.matches(format!("*[{}]b", "a".repeat(1000)).as_bytes()));
         assert!(matcher.matches(b"aa*"));
-        assert!(matcher.turn_to(b"news.today.x").matches(b"news.*.x"));
+    }
+
+    #[test]
+    fn a_search_is_given_up_wherever_the_pattern_spends_its_time() {
+        let class = format!("[{}]", "b".repeat(1000));
+        for pattern in [format!("*{class}"), class, "*".repeat(1000)] {
+            let search = Search::within(10_000);
+            (0..20).for_each(|_| _ = search.matches(pattern.as_bytes(), b"name"));
+            assert!(search.is_given_up() && !search.matches(b"*", b"name"), "{pattern}");
+        }
+        let search = Search::within(100);
+        assert!((0..1000).all(|_| search.matches(b"*:[0-9]*:name", b"session:user:1234:name")));
+        assert_eq!(search.extra_steps(), 0);
     }
 
     #[test]

@@ -211,13 +211,14 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let by_content = ctx.keys.clock().shows_content_only();
+    let clock = ctx.keys.clock();
+    let by_content = clock.shows_content_only();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..])?;
+    let options = ScanOptions::parse(&args[3..], clock)?;
     if options.type_name.is_some() || options.no_scores {
         return Err(CommandError::Syntax);
     }
@@ -242,7 +243,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     ctx.keys.charge(visited);
-    Ok(())
+    options.search.end(&mut ctx.keys)
 }
 
 // ---- random fields -------------------------------------------------------------------------------

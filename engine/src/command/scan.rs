@@ -3,7 +3,7 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
-use crate::keyspace::Keys;
+use crate::keyspace::{Clock, Keys};
 use crate::num::int_arg;
 use crate::table::Keyed;
 use holdfast_proto::glob;
@@ -16,6 +16,7 @@ pub(super) const COMMANDS: &[Command] =
 #[derive(Debug)]
 pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
+    pub(crate) search: Search,
     /// How many elements are wanted per call, at least 1.
     pub(crate) count: usize,
     pub(crate) type_name: Option<&'a [u8]>,
@@ -25,9 +26,15 @@ pub(crate) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// The arguments after the cursor. A `*` pattern is no pattern.
-    pub(crate) fn parse(args: &[&'a [u8]]) -> Result<Self, CommandError> {
-        let mut options =
-            Self { pattern: None, count: 10, type_name: None, no_values: false, no_scores: false };
+    pub(crate) fn parse(args: &[&'a [u8]], clock: Clock) -> Result<Self, CommandError> {
+        let mut options = Self {
+            pattern: None,
+            search: Search::new(clock),
+            count: 10,
+            type_name: None,
+            no_values: false,
+            no_scores: false,
+        };
         let mut args = args.iter();
         while let Some(&arg) = args.next() {
             if is_option(arg, "NOVALUES") {
@@ -57,7 +64,33 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob::matches(pattern, text))
+        self.pattern.is_none_or(|pattern| self.search.matches(pattern, text))
+    }
+}
+
+/// What one command matches. A read has a bound, or it would be taken for one that never ends, which costs a process.
+/// In the log there is none: earlier builds went on.
+#[derive(Debug)]
+pub(crate) struct Search(glob::Search);
+
+impl Search {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self(if clock.apply { glob::Search::unbounded() } else { glob::Search::of_data() })
+    }
+
+    pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
+        self.0.matches(pattern, text)
+    }
+
+    /// The command's result. A script that reads pays for the search: it could go on with the next.
+    pub(crate) fn end(self, keys: &mut Keys<'_>) -> CommandResult {
+        /// They take as long as to put an element in order.
+        const STEPS_PER_ELEMENT: usize = 64;
+        let clock = keys.clock();
+        if clock.script && !clock.apply {
+            keys.space().charged += self.0.extra_steps() / STEPS_PER_ELEMENT;
+        }
+        if self.0.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
     }
 }
 
@@ -84,7 +117,7 @@ const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut cursor = cursor_arg(args[1])?;
-    let options = ScanOptions::parse(&args[2..])?;
+    let options = ScanOptions::parse(&args[2..], ctx.keys.clock())?;
     if options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
@@ -110,7 +143,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     for key in &found {
         ctx.reply.bulk(key);
     }
-    Ok(())
+    options.search.end(&mut ctx.keys)
 }
 
 /// Adds the keys of one bucket; returns the cursor of the next, 0 at the end.
@@ -139,8 +172,9 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let db = usize::from(ctx.keys.db());
     let mut found: Vec<&[u8]> = Vec::new();
     let mut due = false;
+    let search = Search::new(clock);
     for (_, entry) in ctx.keys.space().dbs[db].iter() {
-        if pattern != b"*" && !glob::matches(pattern, entry.key()) {
+        if pattern != b"*" && !search.matches(pattern, entry.key()) {
             continue;
         }
         match entry.expire_at().map(Deadline::ms) {
@@ -158,7 +192,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if due {
         ctx.keys.note_due();
     }
-    Ok(())
+    search.end(&mut ctx.keys)
 }
 
 /// How often an expired key is drawn before RANDOMKEY gives up.

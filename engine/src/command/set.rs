@@ -115,12 +115,13 @@ fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let by_content = ctx.keys.clock().shows_content_only();
+    let clock = ctx.keys.clock();
+    let by_content = clock.shows_content_only();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..])?;
+    let options = ScanOptions::parse(&args[3..], clock)?;
     if options.type_name.is_some() || options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
@@ -140,7 +141,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.array(found.len());
     found.into_iter().for_each(|member| ctx.reply.item(member));
     ctx.keys.charge(visited);
-    Ok(())
+    options.search.end(&mut ctx.keys)
 }
 
 // ---- random members ------------------------------------------------------------------------------

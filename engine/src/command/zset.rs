@@ -239,12 +239,13 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> CommandResult {
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let by_content = ctx.keys.clock().shows_content_only();
+    let clock = ctx.keys.clock();
+    let by_content = clock.shows_content_only();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..])?;
+    let options = ScanOptions::parse(&args[3..], clock)?;
     if options.type_name.is_some() || options.no_values {
         return Err(CommandError::Syntax);
     }
@@ -269,7 +270,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     ctx.keys.charge(visited);
-    Ok(())
+    options.search.end(&mut ctx.keys)
 }
 
 /// Writes members with their scores: flat in RESP2, pairs in RESP3.

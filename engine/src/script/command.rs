@@ -8,11 +8,11 @@ use super::library::{self, Libraries};
 use super::meter::Stop;
 use super::shebang::{self, Flags};
 use super::vm::{Code, Vm};
+use crate::command::scan::Search;
 use crate::command::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::num::int_arg;
-use holdfast_proto::text;
-use holdfast_proto::{glob, sha1};
+use holdfast_proto::{sha1, text};
 use std::sync::Arc;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -257,6 +257,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             return Err(error(format!("Unknown argument {option}")));
         }
     }
+    let search = Search::new(ctx.keys.clock());
     let libraries = &ctx.keys.space().scripting.libraries;
     // Names are compared in any case, as in Redis.
     let pattern = pattern.map(<[u8]>::to_ascii_lowercase);
@@ -264,7 +265,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
         .iter()
         .filter(|(name, _)| {
             let pattern = pattern.as_deref();
-            pattern.is_none_or(|pattern| glob::matches(pattern, &name.to_ascii_lowercase()))
+            pattern.is_none_or(|pattern| search.matches(pattern, &name.to_ascii_lowercase()))
         })
         .map(|(name, library)| (name.to_vec(), library.clone()))
         .collect();
@@ -294,7 +295,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             ctx.reply.bulk(&library.code);
         }
     }
-    Ok(())
+    search.end(&mut ctx.keys)
 }
 
 fn function_stats(ctx: &mut Ctx<'_>) {

@@ -136,6 +136,20 @@ fn all_work_is_charged() {
 }
 
 #[test]
+fn a_script_that_reads_pays_for_its_patterns() {
+    let mut engine = small_budget();
+    engine.run(&format!("SET {} 1", "a".repeat(100)));
+    let script = b"local p = '*[' .. ('b'):rep(1000) for i = 1, 50 do redis.call('keys', p) end return 'free'";
+    let reply = engine.read(&[b"EVAL_RO", script, b"0"]).unwrap();
+    assert!(reply.as_bytes().unwrap().starts_with(STOPPED.as_bytes()), "{reply:?}");
+    assert_eq!(
+        engine.call(&[b"EVAL", script, b"0"]).as_bytes().unwrap(),
+        b"free",
+        "the log does what it did"
+    );
+}
+
+#[test]
 fn a_stopped_script_names_its_line_and_keeps_what_it_wrote() {
     let mut engine = small_budget();
     let text = engine.text("redis.call('set', 'k', 'v')\nwhile true do\nend");

@@ -134,6 +134,9 @@ fn short_requests_cannot_ask_for_gigabytes_or_minutes() {
     for (commands, error) in [
         (format!("CLIENT SETNAME {}", "n".repeat(2 * KIB)), "cannot be longer"),
         (format!("COMMAND DOCS{}", " get".repeat(2000)), "more names"),
+        (format!("CONFIG GET *[{}]", "#".repeat(64 * KIB)), "takes too long"),
+        (format!("CONFIG GET{}", " *#".repeat(2000)), "at most 1024 patterns"),
+        (format!("COMMAND LIST FILTERBY PATTERN [{}]", "#".repeat(256 * KIB)), "takes too long"),
         (format!("CLIENT TRACKING ON BCAST{prefixes}"), "at most 1024 prefixes"),
     ] {
         let mut world = World::new(1);

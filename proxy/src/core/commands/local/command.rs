@@ -87,6 +87,7 @@ fn docs(request: &RawRequest, edition: Edition, resp3: bool, out: &mut BytesMut)
 
 /// COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]
 fn list(request: &RawRequest, edition: Edition, out: &mut BytesMut) {
+    let search = glob::Search::of_names();
     let names: Vec<&str> = if request.len() == 2 {
         every_command(edition).map(|spec| spec.name).collect()
     } else if request.len() == 5 && is_word(request.arg(2), "filterby") {
@@ -106,7 +107,7 @@ fn list(request: &RawRequest, edition: Edition, out: &mut BytesMut) {
                 let pattern = value.to_ascii_lowercase();
                 every_command(edition)
                     .map(|spec| spec.name)
-                    .filter(|name| glob::matches(&pattern, name.as_bytes()))
+                    .filter(|name| search.matches(&pattern, name.as_bytes()))
                     .collect()
             }
             _ => return encode::error(out, respond::SYNTAX),
@@ -114,6 +115,9 @@ fn list(request: &RawRequest, edition: Edition, out: &mut BytesMut) {
     } else {
         return encode::error(out, respond::SYNTAX);
     };
+    if search.is_given_up() {
+        return encode::error(out, glob::TOO_SLOW);
+    }
     encode::array(out, names.len());
     for name in names {
         encode::bulk(out, name.as_bytes());

@@ -41,15 +41,24 @@ pub(super) fn config(
 }
 
 fn get(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+    /// Each is tried on every name.
+    const PATTERNS_MAX: usize = 1024;
+    if request.len() - 2 > PATTERNS_MAX {
+        return encode::error(out, &format!("ERR at most {PATTERNS_MAX} patterns"));
+    }
+    let search = glob::Search::of_names();
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     let patterns: Vec<Vec<u8>> = request.iter().skip(2).map(<[u8]>::to_ascii_lowercase).collect();
     let mut found: Vec<(&str, String)> = Vec::new();
     for parameter in parameters::all() {
         for name in [parameter.name, parameter.alias] {
-            if !name.is_empty() && patterns.iter().any(|p| glob::matches(p, name.as_bytes())) {
+            if !name.is_empty() && patterns.iter().any(|p| search.matches(p, name.as_bytes())) {
                 found.push((name, core.parameter(parameter)));
             }
         }
+    }
+    if search.is_given_up() {
+        return encode::error(out, glob::TOO_SLOW);
     }
     encode::map(out, found.len(), resp3);
     for (name, value) in found {

@@ -181,7 +181,8 @@ pub(super) fn debug(
         }
         b"stringmatch-len" if request.len() == 4 => match number::<usize>(request.arg(2)) {
             Some(len) if len <= 1024 * 1024 => {
-                let found = holdfast_proto::glob::matches(request.arg(3), &vec![b'a'; len]);
+                let found =
+                    holdfast_proto::glob::Matcher::new(&vec![b'a'; len]).matches(request.arg(3));
                 encode::integer(out, i64::from(found));
             }
             _ => encode::error(out, respond::NOT_AN_INTEGER),
