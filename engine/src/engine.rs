@@ -5,6 +5,8 @@ mod reads;
 mod records;
 mod waiters;
 
+pub use records::loaded_code_len;
+
 use crate::audit::digest_entry;
 use crate::config::EngineConfig;
 use crate::digest::Digest;
@@ -307,6 +309,11 @@ impl Engine {
             + self.lanes.memory()
             + self.space.waiters.memory()
             + self.space.scripting.memory()
+    }
+
+    /// The part of it that is scripts of SCRIPT LOAD, and libraries: no eviction frees it.
+    pub fn loaded_code_memory(&self) -> usize {
+        self.space.scripting.cache.loaded_memory() + self.space.scripting.libraries.memory()
     }
 
     pub fn key_count(&self, db: u16) -> u64 {

@@ -586,6 +586,15 @@ fn a_read_gives_a_pattern_up_that_would_take_minutes() {
 }
 
 #[test]
+fn code_that_a_transaction_loads_is_seen_before_the_log() {
+    let commands = ["SET script load", "script load 12345", "EVAL 12345 0", "FUNCTION RESTORE 12"];
+    let mut body = vec![0, 0, commands.len() as u8, 0, 0, 0];
+    commands.iter().for_each(|command| body.extend_from_slice(&encode(command)));
+    body.extend_from_slice(&holdfast_proto::migration::stamp(1));
+    assert_eq!(loaded_code_len(RecordOp::Exec, &body), 7);
+}
+
+#[test]
 fn only_fast_commands_on_small_values_are_cheap() {
     let mut client = Client::new();
     let members: String = (0..2000).map(|number| format!(" m{number}")).collect();

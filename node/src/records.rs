@@ -3,7 +3,7 @@
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits};
+use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, loaded_code_len};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN, RecordHeader,
@@ -14,6 +14,7 @@ use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use prost::Message;
+use std::sync::atomic::Ordering;
 
 /// A chunk is closed when it has this much: the bound of a log entry (which a single larger
 /// record may exceed).
@@ -160,7 +161,10 @@ pub(crate) fn add_record(
     let flags_at = writes.len() + RECORD_FLAGS_AT;
     match refused(shared, record)? {
         Some(refused) => refused.encode(writes),
-        None => writes.extend_from_slice(record),
+        None => match loads_too_much(shared, record)? {
+            Some(header) => put_refusal(&header, TOO_MUCH_CODE, writes),
+            None => writes.extend_from_slice(record),
+        },
     }
     if shared.is_out_of_memory() {
         writes[flags_at] |= flags::OUT_OF_MEMORY;
@@ -169,6 +173,30 @@ pub(crate) fn add_record(
         writes[flags_at] |= flags::NO_REPLICAS;
     }
     Ok(())
+}
+
+const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'maxmemory'. SCRIPT FLUSH or FUNCTION DELETE makes room.";
+
+/// The header of a record that loads more scripts or libraries than there is room for.
+fn loads_too_much(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHeader>, FrameError> {
+    /// What is shorter than this part of the room is not looked at, and counts when it is applied.
+    const UNSEEN_PART: usize = 4096;
+    if record.len() <= shared.code_room.load(Ordering::Relaxed) / UNSEEN_PART {
+        return Ok(None);
+    }
+    let header = RecordHeader::decode(record)?;
+    let len = loaded_code_len(header.op, &record[RECORD_HEADER_LEN..]);
+    let take = |room: usize| room.checked_sub(len);
+    let fits = len == 0
+        || shared.code_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+    Ok((!fits).then_some(header))
+}
+
+/// Appends the record that is answered with this error, in the place of another one.
+pub(crate) fn put_refusal(header: &RecordHeader, error: &str, out: &mut BytesMut) {
+    let flags = header.flags | flags::REFUSED;
+    RecordHeader { flags, body_len: error.len() as u32, ..*header }.encode(out);
+    out.extend_from_slice(error.as_bytes());
 }
 
 /// What stands for a record that the disks have no room for. It has its place in its lane already, so it must
@@ -197,5 +225,28 @@ pub(crate) fn answer_chunk(
         let len = RECORD_HEADER_LEN + header.body_len as usize;
         replies.answer(header.worker, header.tag, status, payload);
         records = &records[len.min(records.len())..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::frame::split_record;
+    use holdfast_proto::ids::RaftId;
+
+    #[test]
+    fn code_that_is_under_way_takes_its_room() {
+        let shared = ShardShared::new(ShardId(1), RaftId(1), 0);
+        shared.code_room.store(2500, Ordering::Relaxed);
+        let is_refused = |command: [&[u8]; 3]| {
+            let (mut body, mut writes) = (Vec::new(), BytesMut::new());
+            encode::command(&mut body, command.into_iter());
+            let record = InternalRecord::new(RecordOp::Command, 0, Slot::default(), 0, &body);
+            add_record(&shared, &record.0, &mut writes).unwrap();
+            split_record(&mut writes.freeze()).unwrap().1 == TOO_MUCH_CODE
+        };
+        let long = [b' '; 1000];
+        assert_eq!([(); 3].map(|()| is_refused([b"SCRIPT", b"LOAD", &long])), [false, false, true]);
+        assert!(!is_refused([b"SET", b"k", &long]));
     }
 }

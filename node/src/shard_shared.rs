@@ -71,6 +71,8 @@ pub(crate) struct ShardShared {
     out_of_memory: AtomicBool,
     /// By the executor: [`holdfast_proto::frame::BatchHeader::grow_to`] of what is proposed now.
     pub(crate) grow_to: AtomicU64,
+    /// By the executor and the links: bytes of scripts and libraries that may still be loaded.
+    pub(crate) code_room: AtomicUsize,
     /// By the consensus thread of a primary: writes are to be refused, for they have no place on the disks.
     out_of_room: AtomicBool,
     /// The script that the executor runs, which may be ended from outside.
@@ -164,6 +166,7 @@ impl ShardShared {
             wake_when_applied: AtomicBool::new(false),
             out_of_memory: AtomicBool::new(false),
             grow_to: AtomicU64::new(0),
+            code_room: AtomicUsize::new(usize::MAX),
             out_of_room: AtomicBool::new(false),
             script: Arc::default(),
             script_on_trial: Arc::default(),

@@ -166,3 +166,27 @@ fn what_is_under_way_keeps_within_the_limit_too() {
     let reply = client.write(&[b"EVAL", copies, b"1", b"{k}"]);
     assert!(reply.starts_with(b"-OOM "), "{reply:?}");
 }
+
+#[test]
+fn loaded_scripts_do_not_push_the_keys_out() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    limit(&mut cluster, "allkeys-lru");
+    wait_until("the limit to hold", Duration::from_secs(10), || {
+        client.write(&[b"DEL", b"long"]);
+        client.write(&[b"SETRANGE", b"long", b"40000000", b"x"]).starts_with(b"-OOM ")
+    });
+    client.write(&[b"SET", b"k", b"v"]);
+    let comment = "-".repeat(1_000_000);
+    let script = |number: usize| format!("return {number} {comment}").into_bytes();
+    let loads = (0..30).map(|number| client.write(&[b"SCRIPT", b"LOAD", &script(number)]));
+    assert_eq!(loads.filter(|reply| reply.starts_with(b"-OOM scripts")).count(), 24);
+    let library = format!("#!lua name=l\nredis.register_function('f', function() end) {comment}");
+    let load_library = [b"FUNCTION", b"LOAD".as_slice(), library.as_bytes()];
+    assert!(client.write(&load_library).starts_with(b"-OOM scripts"));
+    assert_eq!(client.read(&[b"EXISTS", b"k"]), ":1\r\n");
+    assert_eq!(client.write(&[b"EVAL", &script(99), b"0"]), ":99\r\n");
+    client.write(&[b"SCRIPT", b"FLUSH"]);
+    assert_eq!(client.write(&load_library), "$1\r\nl\r\n");
+}

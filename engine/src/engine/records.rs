@@ -304,6 +304,26 @@ impl Engine {
     }
 }
 
+/// How long the scripts and libraries are that a record loads ([`Engine::loaded_code_memory`]).
+pub fn loaded_code_len(op: RecordOp, body: &[u8]) -> usize {
+    let of_command = |args: &[&[u8]]| {
+        let [name, sub, rest @ ..] = args else { return 0 };
+        let is = command::is_option;
+        let loads =
+            (is(name, "SCRIPT") || is(name, "FUNCTION")) && (is(sub, "LOAD") || is(sub, "RESTORE"));
+        if loads { rest.iter().map(|arg| arg.len()).sum() } else { 0 }
+    };
+    match op {
+        RecordOp::Command => {
+            let mut args = SmallVec::new();
+            parse_array(body, &mut args).map_or(0, |_| of_command(&args))
+        }
+        RecordOp::Exec => ExecBody::parse(body)
+            .map_or(0, |exec| exec.commands.iter().map(|args| of_command(args)).sum()),
+        _ => 0,
+    }
+}
+
 /// The record is to be sent again; its place in the lane stays free for it.
 fn answer_busy(header: &RecordHeader, out: &mut Outcomes) {
     let end = out.buf.len();

@@ -13,6 +13,9 @@ pub(crate) type Sha = [u8; 20];
 const EVALUATED_MAX: usize = 4096;
 const EVALUATED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+/// What a script takes besides its body.
+const SCRIPT_BYTES: usize = size_of::<Sha>() * 2 + size_of::<Script>() + 48;
+
 /// All scripts of the shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cache {
@@ -103,7 +106,12 @@ impl Cache {
 
     /// Approximate bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.bytes + self.scripts.len() * (size_of::<Sha>() * 2 + size_of::<Script>() + 48)
+        self.bytes + self.scripts.len() * SCRIPT_BYTES
+    }
+
+    /// The part of it that stays until the cache is flushed.
+    pub(crate) fn loaded_memory(&self) -> usize {
+        self.memory() - self.evaluated_bytes - self.evaluated.len() * SCRIPT_BYTES
     }
 }
 

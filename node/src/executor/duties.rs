@@ -77,6 +77,7 @@ impl Executor {
         self.give_up_old_reads();
         self.remind_of_trials();
         self.count_replicas();
+        self.renew_code_room();
         if !self.shared.is_serving() {
             return;
         }

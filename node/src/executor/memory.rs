@@ -13,6 +13,7 @@ use crate::records::InternalRecord;
 use holdfast_engine::{EvictPolicy, EvictionConfig, Victim};
 use holdfast_platform::clock;
 use holdfast_proto::parameters::ClusterSettings;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -28,6 +29,11 @@ const GROWTH_MIN: usize = 1 << 20;
 /// The same where keys are given up.
 const GROWTH_MIN_EVICTING: usize = 32 << 20;
 
+/// Scripts of SCRIPT LOAD and libraries are not evicted, so they may take only this part of the limit; or so many
+/// bytes, if that is more.
+const CODE_PART: usize = 4;
+const CODE_MIN: usize = 1 << 20;
+
 /// The limit and how it is kept.
 #[derive(Default)]
 pub(super) struct MemoryLimit {
@@ -36,6 +42,8 @@ pub(super) struct MemoryLimit {
     eviction: EvictionConfig,
     /// Since when a proposal is under way.
     proposed: Option<Instant>,
+    /// Bytes of code that may be loaded, by what is applied.
+    code_room: Cell<usize>,
 }
 
 impl MemoryLimit {
@@ -47,7 +55,7 @@ impl MemoryLimit {
             lfu_decay_minutes: settings.lfu_decay_time,
         };
         let max = Some(settings.maxmemory).filter(|&bytes| bytes > 0);
-        Self { max: max.map(|bytes| (bytes / shards.max(1)) as usize), eviction, proposed: None }
+        Self { max: max.map(|bytes| (bytes / shards.max(1)) as usize), eviction, ..Self::default() }
     }
 
     /// 0: no limit.
@@ -67,6 +75,7 @@ impl Executor {
         self.memory = MemoryLimit::new(&self.settings, shards.into());
         self.memory.proposed = under_way;
         self.engine.set_eviction(self.memory.eviction);
+        self.limit_code();
     }
 
     /// The engine is another one.
@@ -89,10 +98,29 @@ impl Executor {
         self.shared.grow_to.store(grow_to, Ordering::Relaxed);
     }
 
+    /// Says how much code may be loaded. Links take off what they let pass.
+    fn limit_code(&self) {
+        let room = self.memory.max.map_or(usize::MAX, |max| {
+            (max / CODE_PART).max(CODE_MIN).saturating_sub(self.engine.loaded_code_memory())
+        });
+        let before = self.memory.code_room.replace(room);
+        if room > before {
+            self.renew_code_room();
+        } else if room < before {
+            self.shared.code_room.fetch_min(room, Ordering::Relaxed);
+        }
+    }
+
+    /// Now and then: what links have let pass may have failed, or been there already.
+    pub(super) fn renew_code_room(&self) {
+        self.shared.code_room.store(self.memory.code_room.get(), Ordering::Relaxed);
+    }
+
     /// Says what may be proposed from now on; returns the bytes that eviction has to free.
     pub(super) fn note_memory(&self) -> usize {
         let used = self.engine.memory_used();
         self.limit_growth(used);
+        self.limit_code();
         let excess = self.memory.max.map_or(0, |max| used.saturating_sub(max));
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {

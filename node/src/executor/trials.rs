@@ -7,11 +7,11 @@
 use super::EXECUTOR_STACK_BYTES;
 use super::Executor;
 use crate::messages::ToConsensus;
-use crate::records::{WriteChunk, add_record};
+use crate::records::{WriteChunk, add_record, put_refusal};
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::{Lender, Lent, Trial};
 use holdfast_platform::clock;
-use holdfast_proto::frame::{AnswerStatus, RECORD_HEADER_LEN, RecordHeader, flags};
+use holdfast_proto::frame::{AnswerStatus, RECORD_HEADER_LEN, RecordHeader};
 use holdfast_proto::ids::WorkerId;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -146,10 +146,8 @@ impl Executor {
 
 /// The record that is answered with this error, in the place of another one.
 fn refused(header: &RecordHeader, error: &str) -> BytesMut {
-    let flags = header.flags | flags::REFUSED;
     let mut record = BytesMut::with_capacity(RECORD_HEADER_LEN + error.len());
-    RecordHeader { flags, body_len: error.len() as u32, ..*header }.encode(&mut record);
-    record.extend_from_slice(error.as_bytes());
+    put_refusal(header, error, &mut record);
     record
 }
 
