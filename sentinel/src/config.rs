@@ -243,6 +243,8 @@ impl ConfigFile for Config {
         if let Err(reason) = holdfast_proto::parameters::check_all(&cluster.settings, |_| None) {
             return Err(("settings", reason));
         }
+        holdfast_proto::acl::check_login("password", &cluster.password.0)
+            .map_err(|reason| ("password", reason))?;
         if !(1..=64).contains(&cluster.shards) {
             return Err(("shards", format!("must be 1 to 64, not {}", cluster.shards)));
         }
@@ -303,6 +305,7 @@ mod tests {
             ("id = 1\ncluster", "id = 7\ncluster", 1),
             ("api-addr = \"127.0.0.1:1\"", "api-addr = \"nowhere\"", 15),
             ("shards = 2", "shards = \"two\"", 9),
+            ("s3cret", &"x".repeat(16_385), 11),
         ];
         for (good, bad, line) in cases {
             let text = error(&sample().replacen(good, bad, 1));

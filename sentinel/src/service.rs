@@ -554,6 +554,12 @@ impl Api for Service {
         if request.settings.len() > SETTINGS_MAX || request.settings.iter().any(too_long) {
             return Err(Status::invalid_argument("too many settings, or too long ones"));
         }
+        for (name, value) in &request.settings {
+            if name.eq_ignore_ascii_case(holdfast_proto::parameters::REQUIREPASS) {
+                holdfast_proto::acl::check_login("password", value)
+                    .map_err(Status::invalid_argument)?;
+            }
+        }
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
         self.propose_for(request.author, Command::SetSettings(SetSettings { settings })).await?;
         let version = self.sentinel.group.published().topology.version;

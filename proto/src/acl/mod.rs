@@ -16,6 +16,7 @@ pub use check::Denied;
 pub use selector::Selector;
 
 use crate::command::{self, CommandSpec};
+use crate::resp::Limits;
 use crate::text;
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
@@ -32,6 +33,16 @@ pub fn count_rules(rules: &str) -> usize {
 /// For what is new: what is stored is read whatever its size.
 pub fn check_count(count: usize) -> Result<(), String> {
     if count > RULES_MAX { Err(format!("a user has at most {RULES_MAX} rules")) } else { Ok(()) }
+}
+
+/// For a new password or name of a user, which is `what`: nobody could log in with more than a stranger may send.
+pub fn check_login(what: &str, word: &str) -> Result<(), String> {
+    let max = Limits::UNAUTHENTICATED.bulk_len_max;
+    if text::bytes(word).len() > max {
+        Err(format!("a {what} has at most {max} bytes"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Why a rule is refused; the texts are Redis's.

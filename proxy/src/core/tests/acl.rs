@@ -268,3 +268,30 @@ fn too_many_rules_are_refused_before_they_are_read() {
     world.send(client, &format!("ACL SETUSER joe{rules}"));
     assert_eq!(world.told(client), "-ERR a user has at most 1024 rules\r\n");
 }
+
+#[test]
+fn what_nobody_could_log_in_with_is_refused() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let longest = "x".repeat(16_384);
+    for command in ["ACL SETUSER joe on >", "ACL SETUSER ", "CONFIG SET requirepass "] {
+        let told = ask(&mut world, client, &format!("{command}{longest}x"));
+        assert!(told.ends_with("has at most 16384 bytes\r\n"), "{command}: {told}");
+    }
+    ask(&mut world, client, &format!("ACL SETUSER {longest} on >{longest}"));
+    let [(name, _, rules)] = &changes(&mut world)[..] else { panic!("one change") };
+    update(&mut world, 2, &[("default", "off"), (name, rules)]);
+    let stranger = world.client();
+    assert_eq!(ask(&mut world, stranger, &format!("AUTH {longest} {longest}")), "+OK\r\n");
+}
+
+#[test]
+fn the_log_keeps_the_beginning_of_long_names() {
+    let mut world = World::with(with_users(&[("joe", READER)]));
+    let (joe, admin) = (world.client(), world.client());
+    let long = "#".repeat(100_000);
+    ask(&mut world, joe, &format!("AUTH joe x\nGET {long}\nAUTH {long} x"));
+    assert_eq!(ask(&mut world, admin, "ACL LOG").matches('#').count(), 2 * 4096);
+    let held = world.core.refusals.entries.iter().map(|e| e.object.capacity() + e.user.capacity());
+    assert!(held.sum::<usize>() < 3 * 4096);
+}

@@ -119,8 +119,14 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     if !known && core.settings.acl_pubsub_default == NewUsersChannels::All {
         user.apply("allchannels").expect("a new user takes any rule that exists");
     }
+    let check_login =
+        |what, word: &str| acl::check_login(what, word).map_err(|reason| format!("ERR {reason}"));
+    if !known {
+        check_login("user's name", &name)?;
+    }
     let before = user.describe();
     for rule in rules {
+        check_login("password", rule.strip_prefix('>').unwrap_or_default())?;
         user.apply(&rule)
             .map_err(|error| format!("ERR Error in ACL SETUSER modifier '{rule}': {error}"))?;
     }

@@ -6,11 +6,11 @@ use crate::core::WorkerCore;
 use crate::core::commands::proposals::Change;
 use crate::core::index::ClientIndex;
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::glob;
 use holdfast_proto::parameters::{self, Parameter, Scope};
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
 use holdfast_proto::v1::PersistenceMode;
+use holdfast_proto::{acl, glob};
 use std::collections::BTreeMap;
 
 pub(super) fn config(
@@ -103,6 +103,9 @@ fn changes(core: &WorkerCore, request: &RawRequest) -> Result<BTreeMap<String, S
         }
         let value = parameter.kind.check(&value, &current);
         let value = value.map_err(|error| failed(&name, &error.to_string()))?;
+        if parameter.name == parameters::REQUIREPASS {
+            acl::check_login("password", &value).map_err(|reason| failed(&name, &reason))?;
+        }
         if value != current {
             changes.insert(parameter.name.to_owned(), value);
         }
