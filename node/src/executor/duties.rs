@@ -75,6 +75,7 @@ impl Executor {
         self.publish_figures();
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.give_up_old_reads();
+        self.forget_absent_readers();
         self.remind_of_trials();
         self.count_replicas();
         self.renew_code_room();

@@ -22,6 +22,8 @@ type Readers = SmallVec<[WorkerId; 2]>;
 pub(crate) struct Tracked {
     keys: BTreeMap<Box<[u8]>, Readers>,
     bytes: usize,
+    /// All that may be among the readers.
+    workers: Vec<WorkerId>,
 }
 
 impl Tracked {
@@ -45,6 +47,23 @@ impl Tracked {
         if !readers.contains(&worker) {
             readers.push(worker);
         }
+        if !self.workers.contains(&worker) {
+            self.workers.push(worker);
+        }
+    }
+
+    /// Forgets what others than these have read. The keys are looked through only when one has gone.
+    fn keep_readers(&mut self, present: &[WorkerId]) {
+        if self.workers.extract_if(.., |worker| !present.contains(worker)).count() == 0 {
+            return;
+        }
+        self.keys.retain(|key, readers| {
+            readers.retain(|worker| present.contains(worker));
+            if readers.is_empty() {
+                self.bytes -= key.len();
+            }
+            !readers.is_empty()
+        });
     }
 
     fn remove(&mut self, key: &[u8]) -> Readers {
@@ -75,6 +94,14 @@ impl Executor {
             readers.iter().for_each(|&worker| self.invalidate(worker, 0, &[&key]));
         }
         self.watch_for_others();
+    }
+
+    /// A worker that has lost its link has had its clients forget everything.
+    pub(super) fn forget_absent_readers(&mut self) {
+        if !self.tracked.is_empty() {
+            self.tracked.keep_readers(&self.replies.workers());
+            self.watch_for_others();
+        }
     }
 
     /// Tells the workers which of their keys changed; `cause` is the tag of the record.
@@ -145,5 +172,18 @@ mod tests {
         let given_up =
             [0, 3].map(|keys_max| std::iter::from_fn(|| tracked.surplus(keys_max)).count());
         assert_eq!(given_up, [2, 5]);
+    }
+
+    #[test]
+    fn what_only_absent_workers_have_read_is_forgotten() {
+        let mut tracked = Tracked::default();
+        for (key, worker) in [("own", 1), ("shared", 1), ("shared", 2), ("other", 2)] {
+            tracked.add(key.as_bytes(), WorkerId(worker));
+        }
+        tracked.keep_readers(&[WorkerId(2), WorkerId(3)]);
+        assert_eq!((tracked.len(), tracked.bytes), (2, "sharedother".len()));
+        assert_eq!(tracked.remove(b"shared")[..], [WorkerId(2)]);
+        tracked.keep_readers(&[]);
+        assert_eq!((tracked.len(), tracked.bytes), (0, 0));
     }
 }
