@@ -112,6 +112,8 @@ fn replace_a_lost_replica(damaged: bool) -> String {
     });
     let reply = change(&cluster, primary, vec![new_id], vec![], vec![100 + lost]);
     assert!(reply.done, "{reply:?}");
+    let late = change(&cluster, primary, vec![100 + lost], vec![], vec![new_id]);
+    assert!(late.reason.contains("no learner"), "who was let go gets no vote: {late:?}");
     // Now the new one is half of the majority.
     let other = (1..=3).find(|id| *id != primary && *id != lost).unwrap();
     cluster.kill(other);

@@ -6,7 +6,7 @@
 //! A reserve does not change who votes, so copying begins early and the vote moves late: a node that is back
 //! before costs no more than some traffic.
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
 use super::metadata::Command;
 use super::metadata::command::{
-    AddReserve, DropReserve, GiveUpPlace, RecordEvent, SetDuty, TakePlace,
+    AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
 };
-use super::metadata::copies::{is_changing, places};
+use super::metadata::copies::{heir_and_leaver, is_changing, places};
 use super::quorum::Verdict;
 use super::sites::{self, Traffic};
 use super::view::ClusterView;
@@ -208,6 +208,9 @@ fn outage(view: &ClusterView, away: &BTreeMap<NodeId, Duration>) -> Option<Strin
 
 impl Round<'_> {
     fn next(&mut self, shard: &v1::ShardInfo) -> Next {
+        if let Some(next) = self.give_back(shard) {
+            return next;
+        }
         let reserve = shard.replicas.iter().find(|r| r.role() == ReplicaRole::Reserve);
         let need = self.need(shard, reserve);
         match (need, reserve) {
@@ -315,6 +318,42 @@ impl Round<'_> {
         let (shard, expected_epoch, raft_id) = (shard.id, shard.epoch, reserve.raft_id);
         let command = DropReserve { shard, expected_epoch, raft_id, reason: reason.to_owned() };
         Next::Change(Box::new(Command::DropReserve(command)), "a reserve goes".to_owned())
+    }
+
+    /// An heir stays away before it votes, and no other node can take its place: who was to leave stays. If the group
+    /// counts the heir already the change ends as planned, and the heir is replaced like any voter.
+    fn give_back(&self, shard: &v1::ShardInfo) -> Option<Next> {
+        let (heir, leaver) = heir_and_leaver(shard)?;
+        let is_lost = self.is_gone(heir.node())
+            || self.patience(heir.node()).is_some_and(|(_, vote_at)| self.now >= vote_at);
+        let primary = self.view.serving(shard.id())?.node;
+        let primary = shard.replicas.iter().find(|replica| replica.node() == primary)?;
+        let status = self.view.status(primary.node(), shard.id(), primary.raft_id())?;
+        let members = status.membership.as_ref()?;
+        let is_as_before = members.voters_outgoing.is_empty()
+            && members.voters.contains(&leaver.raft_id)
+            && !members.voters.contains(&heir.raft_id);
+        let is_due = is_lost
+            && is_as_before
+            && self.view.has_caught_up(shard, leaver)
+            && sites::choose(self.view, shard, Some(heir.raft_id())).is_err();
+        if !is_due {
+            return None;
+        }
+        // An older build would pass over the record, and have other metadata from then on.
+        let (topology, knowing) = (&self.view.topology, &self.view.knowing_returned_places);
+        let unsure =
+            |id: &u64| *id != topology.sentinel_leader && !knowing.contains(&SentinelId(*id));
+        if let Some(id) = topology.sentinels.iter().map(|sentinel| sentinel.id).find(unsure) {
+            return Some(Next::Wait(format!(
+                "the copy on node {} stays when sentinel {id} is there with the present build",
+                leaver.node
+            )));
+        }
+        let command =
+            ReturnPlace { shard: shard.id, expected_epoch: shard.epoch, raft_id: heir.raft_id };
+        let what = format!("the copy on node {} stays", leaver.node);
+        Some(Next::Change(Box::new(Command::ReturnPlace(command)), what))
     }
 
     /// The copy goes that is missed least.

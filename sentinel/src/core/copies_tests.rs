@@ -1,7 +1,9 @@
 //! One look at the cluster in, the changes that are due out. Shard 1 is on nodes 1, 2 and 3, led by node 1;
 //! nodes 4 and 5 are spare.
 
+use super::super::metadata::command::ReleaseReplica;
 use super::super::metadata::{LogRecord, Metadata, Rejection};
+use super::super::repair;
 use super::super::view::testing::*;
 use super::*;
 
@@ -80,6 +82,32 @@ impl Cluster {
     fn replica(&self, node: u64) -> v1::ReplicaInfo {
         let shard = &self.view.topology.shards[0];
         *shard.replicas.iter().find(|r| r.node == node).expect("a replica there")
+    }
+
+    /// As the primary has them.
+    fn members(&mut self, voters: &[u64], learners: &[u64]) {
+        let (voters, learners) = (voters.to_vec(), learners.to_vec());
+        status_mut(&mut self.view, 1).membership =
+            Some(v1::Membership { voters, learners, ..Default::default() });
+    }
+
+    /// What the group is ordered next: who learns, who votes, who goes.
+    fn change(&self) -> (Vec<u64>, Vec<u64>, Vec<u64>) {
+        match repair::plan(&self.view).pop() {
+            Some(repair::Step::Change { change, .. }) => {
+                (change.add_learners, change.add_voters, change.remove)
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The group has let it go, and that is recorded.
+    fn release(&mut self, raft_id: u64) {
+        let epoch = self.view.topology.shards[0].epoch;
+        let due = repair::Step::Release { shard: ShardId(SHARD), epoch, raft_id: RaftId(raft_id) };
+        assert_eq!(repair::plan(&self.view), [due]);
+        let release = ReleaseReplica { shard: SHARD, expected_epoch: epoch, raft_id };
+        self.apply(Command::ReleaseReplica(release)).unwrap();
     }
 
     fn progress(&self) -> String {
@@ -243,6 +271,77 @@ fn a_heir_that_dies_before_it_votes_is_replaced() {
     let heir = cluster.replica(4);
     assert_eq!((heir.role(), heir.vote_from()), (ReplicaRole::Learner, v1::VoteFrom::Leaving));
     assert!(cluster.view.topology.shards[0].replicas.iter().all(|r| r.node != 5));
+}
+
+/// Node 4, the only spare, is lost when it has just been given the place of node 3, which is drained.
+fn with_a_lost_heir() -> Cluster {
+    let mut cluster = cluster(1);
+    cluster.duty(3, NodeDuty::Drained);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(4);
+    let (_, moved) = cluster.until(2).unwrap();
+    cluster.apply(moved).unwrap();
+    cluster.members(&[11, 12, 13], &[14]);
+    cluster.down(4);
+    cluster
+}
+
+#[test]
+fn a_place_goes_back_when_the_only_spare_is_lost_before_it_votes() {
+    let mut cluster = with_a_lost_heir();
+    let (at, returned) = cluster.until(900).expect("the change does not stay open");
+    assert_eq!(at, 3 + 120, "it may come back");
+    cluster.apply(returned.clone()).unwrap();
+    assert!(cluster.apply(returned).is_err(), "once");
+    assert_eq!(cluster.replica(3).role(), ReplicaRole::Voter);
+    assert_eq!(cluster.change(), (vec![], vec![], vec![14]));
+    cluster.members(&[11, 12, 13], &[]);
+    cluster.release(14);
+    assert!(!is_changing(&cluster.view.topology.shards[0]));
+    assert_eq!(cluster.until(2000), None);
+    assert!(cluster.progress().contains("no spare node"), "{}", cluster.progress());
+}
+
+/// The order was on its way when the sentinels decided otherwise.
+#[test]
+fn a_group_that_gave_the_heir_its_vote_after_all_takes_it_back() {
+    let mut cluster = with_a_lost_heir();
+    let (_, returned) = cluster.until(900).unwrap();
+    cluster.apply(returned).unwrap();
+    cluster.members(&[11, 12, 14], &[]);
+    assert_eq!(cluster.change(), (vec![13], vec![], vec![]));
+    cluster.members(&[11, 12, 14], &[13]);
+    assert_eq!(cluster.change(), (vec![], vec![13], vec![14]));
+    cluster.members(&[11, 12, 13], &[]);
+    cluster.release(14);
+}
+
+#[test]
+fn a_place_stays_with_the_heir_unless_all_is_as_before_and_every_sentinel_understands() {
+    let spoil: [fn(&mut Cluster); 4] = [
+        |cluster| cluster.members(&[11, 12, 14], &[]),
+        |cluster| cluster.members(&[11, 12, 13, 14], &[]),
+        |cluster| {
+            let members = status_mut(&mut cluster.view, 1).membership.as_mut().unwrap();
+            members.voters_outgoing = vec![11, 12, 14];
+        },
+        |cluster| status_mut(&mut cluster.view, 3).held = true,
+    ];
+    for spoil in spoil {
+        let mut cluster = with_a_lost_heir();
+        spoil(&mut cluster);
+        assert_eq!(cluster.until(900), None);
+    }
+    let mut cluster = with_a_lost_heir();
+    let topology = topology_mut(&mut cluster.view);
+    topology.sentinels = (1..=3).map(|id| v1::SentinelInfo { id, ..Default::default() }).collect();
+    topology.sentinel_leader = 1;
+    cluster.view.knowing_returned_places.insert(SentinelId(2));
+    assert_eq!(cluster.until(900), None);
+    assert!(cluster.progress().contains("sentinel 3"), "{}", cluster.progress());
+    cluster.view.knowing_returned_places.insert(SentinelId(3));
+    assert!(matches!(cluster.until(901), Some((_, Command::ReturnPlace(_)))));
 }
 
 #[test]

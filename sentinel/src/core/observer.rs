@@ -141,6 +141,7 @@ impl Observer {
             sentinel: config.own.0,
             sequence,
             knows_moves: true,
+            knows_returned_places: true,
             ..Default::default()
         };
         Self {
@@ -246,6 +247,9 @@ impl Observer {
                 let sender = SentinelId(opinion.sentinel);
                 self.view.old_sentinels.remove(&sender);
                 self.view.old_sentinels.extend((!opinion.knows_moves).then_some(sender));
+                let knowing = &mut self.view.knowing_returned_places;
+                knowing.remove(&sender);
+                knowing.extend(opinion.knows_returned_places.then_some(sender));
                 if Some(SentinelId(opinion.sentinel)) == self.known_leader
                     && !opinion.stored.is_empty()
                 {

@@ -70,6 +70,8 @@ pub struct ClusterView {
     /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.
     pub old_proxies: BTreeSet<ProxyId>,
     pub old_sentinels: BTreeSet<SentinelId>,
+    /// Who has said that its build applies the record by which a place is given back.
+    pub knowing_returned_places: BTreeSet<SentinelId>,
 }
 
 impl NodeView {

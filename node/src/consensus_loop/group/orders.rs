@@ -65,6 +65,10 @@ impl Group {
                     false => refused("it does not stand still there".to_owned()),
                 }
             }
+            // It comes late: the group has let go whom it is about.
+            Order::ChangeMembership(order) if !self.are_members(&order.add_voters) => {
+                refused("who is to vote is no learner".to_owned())
+            }
             Order::ChangeMembership(order) => {
                 let ids = |ids: Vec<u64>| ids.into_iter().map(RaftId).collect();
                 let change = MembershipChange {
@@ -79,6 +83,11 @@ impl Group {
             }
         };
         self.answer(asker, result);
+    }
+
+    fn are_members(&self, ids: &[u64]) -> bool {
+        let members = self.replica.membership();
+        ids.iter().all(|id| members.learners.contains(id) || members.voters.contains(id))
     }
 
     /// The members that are left are to go on without these.

@@ -10,7 +10,7 @@ pub struct LogRecord {
     pub time_ms: u64,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 40, 50, 51, 52, 53, 54, 55, 56, 57, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 40, 50, 51, 52, 53, 54, 55, 56, 57, 59, 70"
     )]
     pub command: Option<Command>,
     /// The operator whose order it is, for the history.
@@ -104,6 +104,9 @@ pub enum Command {
     /// Of two copies one goes on, and the other learns again.
     #[prost(message, tag = "57")]
     GoOnAlone(GoOnAlone),
+    /// A copy that was to leave stays, and its heir leaves instead.
+    #[prost(message, tag = "59")]
+    ReturnPlace(ReturnPlace),
     /// Shards come and go, and slots move.
     #[prost(message, tag = "70")]
     Reshard(super::resharding::ReshardChange),
@@ -364,6 +367,17 @@ pub struct GiveUpPlace {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub expected_epoch: u64,
+    #[prost(uint64, tag = "3")]
+    pub raft_id: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ReturnPlace {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub expected_epoch: u64,
+    /// The heir.
     #[prost(uint64, tag = "3")]
     pub raft_id: u64,
 }

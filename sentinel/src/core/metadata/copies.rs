@@ -3,13 +3,15 @@
 //! A copy comes and goes in steps, each of which leaves the shard able to do without any of the next:
 //! a *reserve* is made beside the others; when it has caught up it takes a place, and whoever had that
 //! place *leaves*: it runs, and votes, until the group has let it go. The decision is recorded before the
-//! group is told, and is not taken back, so no two leaders of the sentinels can order contrary changes.
+//! group is told, so no two leaders of the sentinels can order contrary changes. It is taken back only by another one
+//! of the same kind: the heir leaves, and is listed until the group has let it go, whichever of the two it counts by then.
 
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, PersistenceMode, ReplicaRole, VoteFrom};
 
 use super::command::{
-    AddReserve, DropReserve, GiveUpPlace, GoOnAlone, ReleaseReplica, SetDuty, SetPlan, TakePlace,
+    AddReserve, DropReserve, GiveUpPlace, GoOnAlone, ReleaseReplica, ReturnPlace, SetDuty, SetPlan,
+    TakePlace,
 };
 use super::shards::shard_at_epoch;
 use super::state::{Applied, Metadata, Outcome, Rejection};
@@ -30,6 +32,13 @@ pub fn is_changing(shard: &v1::ShardInfo) -> bool {
         ReplicaRole::Learner => replica.vote_from() != VoteFrom::Lost,
         _ => false,
     })
+}
+
+/// Who is to take a place and who is to leave it, if nothing else about the shard's copies is under way.
+pub fn heir_and_leaver(shard: &v1::ShardInfo) -> Option<(&v1::ReplicaInfo, &v1::ReplicaInfo)> {
+    let with = |role| shard.replicas.iter().find(|replica| replica.role() == role);
+    let others = shard.replicas.iter().filter(|replica| replica.role() != ReplicaRole::Voter);
+    with(ReplicaRole::Learner).zip(with(ReplicaRole::Leaving)).filter(|_| others.count() == 2)
 }
 
 /// The other copy of a shard that consists of this one and that.
@@ -203,6 +212,30 @@ impl Metadata {
             command.shard
         );
         self.event("copy-dropped", command.shard, node, text);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn return_place(&mut self, command: &ReturnPlace) -> Applied {
+        let topology = self.topology_mut()?;
+        let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
+        let pair = heir_and_leaver(shard).filter(|(heir, _)| heir.raft_id == command.raft_id);
+        let Some((&heir, &leaver)) = pair else {
+            let text = format!("replica {} has no place to give back", command.raft_id);
+            return Err(Rejection::Invalid(text));
+        };
+        for replica in &mut shard.replicas {
+            if replica.raft_id == heir.raft_id {
+                (replica.role, replica.vote_from) = (ReplicaRole::Leaving.into(), 0);
+            } else if replica.raft_id == leaver.raft_id {
+                replica.role = ReplicaRole::Voter.into();
+            }
+        }
+        shard.epoch += 1;
+        let text = format!(
+            "the copy of shard {} on node {} stays: node {}, which was to take its place, is away, and no other can",
+            command.shard, leaver.node, heir.node
+        );
+        self.event("copy-stays", command.shard, leaver.node, text);
         Ok(Outcome::Done)
     }
 

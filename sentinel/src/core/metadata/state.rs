@@ -204,6 +204,7 @@ impl Metadata {
             Command::DropReserve(c) => self.drop_reserve(c),
             Command::TakePlace(c) => self.take_place(c),
             Command::GiveUpPlace(c) => self.give_up_place(c),
+            Command::ReturnPlace(c) => self.return_place(c),
             Command::ReleaseReplica(c) => self.release_replica(c),
             Command::SetDuty(c) => self.set_duty(c),
             Command::SetPlan(c) => self.set_plan(c),

@@ -662,7 +662,7 @@ mod properties {
     }
 
     fn copies_command() -> impl Strategy<Value = Command> {
-        let any = (0..8_u8, 1..3_u32, 1..9_u64, 0..14_u64, 0..14_u64);
+        let any = (0..9_u8, 1..3_u32, 1..9_u64, 0..14_u64, 0..14_u64);
         any.prop_map(|(kind, shard, expected_epoch, raft_id, old_raft_id)| {
             let (node, reason) = (old_raft_id % 6, String::new());
             match kind {
@@ -677,6 +677,7 @@ mod properties {
                 }),
                 5 => Command::GiveUpPlace(GiveUpPlace { shard, expected_epoch, raft_id }),
                 6 => Command::ReleaseReplica(ReleaseReplica { shard, expected_epoch, raft_id }),
+                7 => Command::ReturnPlace(ReturnPlace { shard, expected_epoch, raft_id }),
                 _ => copies(1 + raft_id as u32 % 5),
             }
         })
