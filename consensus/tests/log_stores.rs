@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::memory::MemoryStore;
-use holdfast_consensus::log::side_record::{Decision, SideRecord};
+use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig, SyncPolicy};
 use holdfast_consensus::testing::Rng;
 use holdfast_consensus::{
@@ -338,6 +338,67 @@ fn a_group_is_in_the_side_record_before_anything_of_it_counts() {
     let side = SideRecord::open(dir.path(), "other boot", policy, &mut store).unwrap();
     let stored = store.load(ShardId(1)).unwrap();
     assert_eq!(side.decide(ShardId(1), RaftId(5), stored.as_ref()), Decision::Cut(0));
+}
+
+#[test]
+fn a_log_says_whether_another_replica_votes() {
+    use holdfast_consensus::log::is_only_voter;
+    use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType};
+    let (mut store, shard) = (MemoryStore::new(), ShardId(1));
+    store.write(&[start(shard, 5)], true).unwrap();
+    let steps = [
+        (ConfChangeType::AddLearnerNode, true),
+        (ConfChangeType::AddNode, false),
+        (ConfChangeType::RemoveNode, true),
+    ];
+    for (index, (kind, is_alone)) in (2..).zip(steps) {
+        let (mut single, mut change) = (ConfChangeSingle::default(), ConfChangeV2::default());
+        (single.change_type, single.node_id) = (kind, 6);
+        change.changes.push(single);
+        let mut entry = entry(index, 1, protobuf::Message::write_to_bytes(&change).unwrap());
+        entry.entry_type = EntryType::EntryConfChangeV2;
+        let write = LogWrite { entries: vec![entry], ..small_write(index, true) };
+        store.write(&[write], true).unwrap();
+        let stored = store.load(shard).unwrap().unwrap();
+        assert_eq!(is_only_voter(&store, shard, &stored), is_alone, "{kind:?}");
+    }
+}
+
+/// The log cuts a damaged last record like one that was never finished.
+#[test]
+fn a_replica_whose_last_vote_was_damaged_does_not_vote_again() {
+    let (dir, shard, policy) = (tempfile::tempdir().unwrap(), ShardId(1), SyncPolicy::Always);
+    let vote = |term, vote| LogWrite {
+        shard,
+        raft_id: RaftId(5),
+        hard_state: Some(HardState { term: Term(term), vote: RaftId(vote), commit: LogIndex(1) }),
+        sync: true,
+        ..Default::default()
+    };
+    let decide = || {
+        let mut store = open(dir.path());
+        let side = SideRecord::open(dir.path(), "boot", policy, &mut store).unwrap();
+        let stored = store.load(shard).unwrap().unwrap();
+        (stored.hard_state.vote, side.decide(shard, RaftId(5), Some(&stored)))
+    };
+    let mut store = open(dir.path());
+    let mut side = SideRecord::open(dir.path(), "boot", policy, &mut store).unwrap();
+    let mut store = side.noting_votes(store);
+    for write in [start(shard, 5), vote(2, 0), vote(2, 6)] {
+        store.write(&[write], false).unwrap();
+    }
+    let synced = SyncedTo { raft_id: RaftId(5), index: LogIndex(1), term: Term(1) };
+    side.update(&[(shard, synced)].into()).unwrap();
+    drop(store);
+    assert_eq!(decide(), (RaftId(6), Decision::Run));
+
+    let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+    let file = files.filter(|path| path.extension().is_some_and(|end| end == "raftlog")).max();
+    let mut bytes = std::fs::read(file.as_ref().unwrap()).unwrap();
+    *bytes.iter_mut().rfind(|byte| **byte != 0).unwrap() ^= 1;
+    std::fs::write(file.unwrap(), bytes).unwrap();
+    let found = decide();
+    assert!(matches!(found, (RaftId(0), Decision::Amnesiac(_))), "{found:?}");
 }
 
 /// A crash, lost power or a full disk can leave a write half done. Whatever is behind the cut (nothing,

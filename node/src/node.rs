@@ -614,6 +614,7 @@ fn open_log(
         consensus.send_all(&mut inputs);
     };
     let config = LogWriterConfig::new(policy);
+    let store = side.noting_votes(store);
     let log = LogWriter::start(Box::new(store), Some(side), config, on_persisted);
     Ok((log.context("start the log writer")?, stored))
 }

@@ -219,6 +219,7 @@ impl Folder {
 impl Disk {
     pub(crate) fn write(&mut self, writes: &[LogWrite]) -> Result<(), LogError> {
         self.store.write(writes, true)?;
+        self.side.note_votes(writes)?;
         for write in writes {
             let reset = write.reset.as_ref().map(|start| (start.index, start.term));
             let last = write.entries.last().map(|entry| (LogIndex(entry.index), Term(entry.term)));

@@ -214,6 +214,11 @@ impl Machine {
         self.with_side(|side| side.update(&synced));
     }
 
+    /// After a write, before it is reported as done.
+    pub(crate) fn note_votes(&self, batch: &[LogWrite]) {
+        self.with_side(|side| side.note_votes(batch));
+    }
+
     fn log_ends(&mut self) -> BTreeMap<ShardId, SyncedTo> {
         let mut synced = BTreeMap::new();
         for shard in self.store.shards() {
@@ -268,18 +273,22 @@ impl Machine {
     }
 
     /// A record of a log is damaged, some entries from its end: reading stops there. It is one that
-    /// was synced, as damage of media is not a matter of the last second.
+    /// was recorded as synced, or lies before the last vote, however new that is. Other records of the last second
+    /// cannot be told from a write that was never finished.
     pub(crate) fn damage_log(&mut self, back: u64) {
         self.may_forget = true;
         for shard in self.store.shards() {
             if let Ok(Some(stored)) = self.store.load(shard) {
                 let synced = self.with_side(|side| Ok(side.synced(shard)));
                 let synced = synced.map_or(0, |synced| synced.index.0);
-                // The first index stands for no record: all that there is, is of the last second.
-                if synced <= holdfast_consensus::StoredState::GENESIS.0 {
-                    continue;
-                }
-                let from = stored.last.0.0.saturating_sub(back).min(synced);
+                let from = stored.last.0.0.saturating_sub(back);
+                let before = self.store.entries(shard).range(..from).next_back().map(|e| e.1.term);
+                let vote = self.with_side(|side| Ok(side.vote(shard)));
+                let takes_vote = vote.is_some_and(|vote| {
+                    vote.raft_id == stored.raft_id
+                        && vote.term.0 > before.unwrap_or(stored.truncated.1.0)
+                });
+                let from = if takes_vote { from } else { from.min(synced) };
                 self.store.lose_tail(shard, LogIndex(from));
             }
         }

@@ -401,6 +401,7 @@ impl World {
         let sync = synced && batch.iter().any(|w| !w.entries.is_empty() || w.sync);
         let syncs = sync || batch.iter().any(|w| w.sync);
         machine.store.write(&batch, sync).expect("memory does not fail");
+        machine.note_votes(&batch);
         if syncs {
             machine.synced_at = now;
         }

@@ -1,16 +1,19 @@
 //! Storage of logs: the contract, and its implementations.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 
+use crate::convert::decode_change;
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 
 pub mod engine;
 mod files;
 pub mod memory;
 pub mod side_record;
+pub mod votes;
 pub mod writer;
 
 /// Why a log could not be read or written. A failed *write* or *sync* is never retried: the process
@@ -105,6 +108,49 @@ pub fn data_after_checkpoint(
         reader.entries(shard, next, LogIndex(last + 1), u64::MAX, &mut entries)?;
     }
     Ok(entries.into_iter().filter(has_data).map(|entry| entry.data).collect())
+}
+
+/// Shows all entries after the checkpoint, in order, without having many of them in memory.
+pub fn visit_after_checkpoint<E: From<LogError>>(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    stored: &StoredState,
+    mut visit: impl FnMut(&Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    const PART_BYTES: u64 = 16 << 20;
+    let (mut next, end) = (stored.checkpoint.index.0 + 1, LogIndex(stored.last.0.0 + 1));
+    while next < end.0 {
+        let mut entries = Vec::new();
+        reader.entries(shard, LogIndex(next), end, PART_BYTES, &mut entries)?;
+        next += entries.len() as u64;
+        entries.iter().try_for_each(&mut visit)?;
+    }
+    Ok(())
+}
+
+/// Whether nobody else votes at the end of a replica's log, or of what can be read of it: then no other replica need
+/// have its last entries.
+pub fn is_only_voter(reader: &dyn LogReader, shard: ShardId, stored: &StoredState) -> bool {
+    let own = BTreeSet::from([stored.raft_id.0]);
+    let first: BTreeSet<u64> = stored.checkpoint.membership.voters.iter().copied().collect();
+    let mut voters = first.clone();
+    let _ = visit_after_checkpoint(reader, shard, stored, |entry| {
+        if entry.get_entry_type() == raft::eraftpb::EntryType::EntryNormal {
+            // It ends a recovery. If the group was founded anew, earlier changes were those of the former one.
+            if !entry.context.is_empty() && first == own {
+                voters.clone_from(&own);
+            }
+            return Ok::<(), LogError>(());
+        }
+        for change in decode_change(&entry.data).unwrap_or_default().get_changes() {
+            match change.get_change_type() {
+                raft::eraftpb::ConfChangeType::AddNode => voters.insert(change.node_id),
+                _ => voters.remove(&change.node_id),
+            };
+        }
+        Ok(())
+    });
+    voters == own
 }
 
 /// Whether an entry is more than a membership change or a term's first one.

@@ -7,6 +7,7 @@
 //! One that only lost the unsynced end of its log to a power cut is held: the group may go on from it if
 //! a majority is (see [`crate::recovery`]). One that lost more never runs again. (A log store that
 //! cuts a damaged tail does so without a word, so a shorter log than recorded is found here.)
+//! Entries are recorded once a second; terms and votes at once, in [`super::votes`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,8 +17,9 @@ use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
+use super::votes::{Noting, Vote, Votes};
 use super::writer::SyncPolicy;
-use super::{LogError, LogStore};
+use super::{LogError, LogStore, LogWrite};
 use crate::state::StoredState;
 use holdfast_platform::durable;
 use holdfast_platform::power;
@@ -79,6 +81,7 @@ pub struct SideRecord {
     record: Record,
     /// There was no record although logs may exist.
     missing: bool,
+    votes: Votes,
 }
 
 impl SideRecord {
@@ -92,6 +95,7 @@ impl SideRecord {
     ) -> Result<Self, LogError> {
         fs::create_dir_all(dir)?;
         let mut side = Self::read(dir)?;
+        side.votes = Votes::open(dir)?;
         side.begin(boot_id, policy, log)?;
         Ok(side)
     }
@@ -112,7 +116,7 @@ impl SideRecord {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Record::default(), true),
             Err(error) => return Err(error.into()),
         };
-        Ok(Self { path: Some(path), record, missing })
+        Ok(Self { path: Some(path), record, missing, votes: Votes::default() })
     }
 
     /// A process runs from now on; [`SideRecord::open`] says so by itself. Simulated machines keep their
@@ -158,6 +162,12 @@ impl SideRecord {
         let known = recorded.filter(|group| group.raft_id == raft_id.0);
         let stored = stored.filter(|stored| stored.raft_id == raft_id);
         let amnesiac = |why: &str| Decision::Amnesiac(why.to_owned());
+        let voted = self.vote(shard).filter(|vote| vote.raft_id == raft_id);
+        if let Some((vote, stored)) = voted.zip(stored)
+            && !vote.is_in(&stored.hard_state)
+        {
+            return amnesiac(&format!("the log lacks what was promised in {}", vote.term));
+        }
         match (known, stored) {
             (None, None) => Decision::Fresh,
             (None, Some(_)) if gone => amnesiac("the record of synced entries is gone"),
@@ -211,6 +221,21 @@ impl SideRecord {
         Some(SyncedTo { raft_id, index, term })
     }
 
+    /// Notes the terms and votes of a batch that was written, before anybody is told of them.
+    pub fn note_votes(&self, batch: &[LogWrite]) -> Result<(), LogError> {
+        Ok(self.votes.note(batch)?)
+    }
+
+    /// A store that does so with each write.
+    pub fn noting_votes<S: LogStore>(&self, store: S) -> impl LogStore + use<S> {
+        Noting { store, votes: self.votes.clone() }
+    }
+
+    /// The last one that was noted of a group.
+    pub fn vote(&self, shard: ShardId) -> Option<Vote> {
+        self.votes.get(shard)
+    }
+
     /// Notes that a replica has lost entries that it acknowledged, for good.
     pub fn condemn(&mut self, shard: ShardId) -> Result<(), LogError> {
         match self.record.groups.get_mut(&shard.0) {
@@ -235,6 +260,7 @@ impl SideRecord {
 
     /// Forgets a group: its replica was removed for good.
     pub fn forget(&mut self, shard: ShardId) -> Result<(), LogError> {
+        self.votes.forget(shard);
         match self.record.groups.remove(&shard.0) {
             Some(_) => self.save(),
             None => Ok(()),
@@ -274,7 +300,6 @@ pub fn boot_id() -> Result<String, LogError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::LogWrite;
     use crate::log::memory::MemoryStore;
     use crate::state::Recovery;
 
