@@ -5,6 +5,7 @@
 use crate::clusters::{json, options, ports, refused, run};
 use crate::content::{Redis, call, content, populate, texts};
 use holdfast_chaos_tests::harness::Cluster;
+use rustix::process::Signal;
 use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -260,6 +261,85 @@ async fn the_only_copy_of_a_shard_comes_back_by_itself() {
     }
     let error = refused(&cluster.folder, &["backup", "create", "--limit", "3"]).await;
     assert!(error.contains("3 manual backups"), "{error}");
+}
+
+/// Node 1 is started again on the folder `other`, which may not exist; the one that it had is `aside` then.
+fn change_folder(cluster: &Cluster, aside: &Path, other: &Path) {
+    let folder = cluster.folder.join("node-1");
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    std::fs::rename(&folder, aside).unwrap();
+    if other.exists() {
+        std::fs::rename(other, &folder).unwrap();
+    }
+    cluster.signal("node-1", Signal::KILL).unwrap();
+}
+
+/// Waits for an event, and returns its text.
+async fn event(cluster: &Cluster, kind: &str) -> String {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let events = cluster.access().events_after(0).await.unwrap();
+        if let Some(event) = events.iter().find(|event| event.kind == kind) {
+            return event.text.clone();
+        }
+        assert!(Instant::now() < deadline, "no {kind}: {events:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn until_it_serves(cluster: &Cluster, key: &str) {
+    let mut client = cluster.connect().await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while client.call(&["SET", key, "1"]).await.unwrap().is_error() {
+        assert!(Instant::now() < deadline, "{:?}", cluster.access().events_after(0).await);
+    }
+}
+
+#[tokio::test]
+async fn an_only_copy_that_was_not_mounted_is_kept_when_its_shard_went_on_without_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=0"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "in a checkpoint", "1"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    populate(&mut client).await;
+    let before = content(&mut client).await;
+    change_folder(&cluster, &volume, &empty);
+    until_it_serves(&cluster, "meanwhile").await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    change_folder(&cluster, &empty, &volume);
+    let text = event(&cluster, "only-copy-kept").await;
+    until_it_serves(&cluster, "afterwards").await;
+    assert_eq!(texts(&call(&mut client, &["GET", "meanwhile"]).await), ["1"]);
+
+    let file = text.split([' ', ',']).find(|word| word.ends_with(".rdb")).unwrap();
+    call(&mut client, &["FLUSHALL"]).await;
+    call(&mut client, &["FUNCTION", "FLUSH"]).await;
+    json(&cluster.folder, &["import", cluster.folder.join(file).to_str().unwrap()]).await;
+    assert!(content(&mut client).await == before);
+}
+
+#[tokio::test]
+async fn an_only_copy_that_was_not_mounted_goes_on_if_nothing_took_its_place() {
+    let folder = tempfile::tempdir().unwrap();
+    let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=3600"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "afterwards", "1"]).await;
+    populate(&mut client).await;
+    let before = content(&mut client).await;
+    // The store is not there either, so the restore waits.
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    crate::losses::remove(&cluster.folder.join("backups"));
+    change_folder(&cluster, &volume, &empty);
+    event(&cluster, "shard-restoring").await;
+    change_folder(&cluster, &empty, &volume);
+    event(&cluster, "only-copy-back").await;
+    until_it_serves(&cluster, "afterwards").await;
+    assert!(content(&mut client).await == before);
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! topology         the last topology heard of
 //! raft/            the log of all replicas
 //! shard-<id>/      replica.json and the checkpoints of one replica
+//! kept/            data of only copies whose shards went on without them
 //! ```
 
 use holdfast_consensus::log::side_record::SideRecord;
@@ -84,6 +85,10 @@ impl DataDir {
 
     pub(crate) fn raft_dir(&self) -> PathBuf {
         self.path.join("raft")
+    }
+
+    pub(crate) fn kept_dir(&self) -> PathBuf {
+        self.path.join("kept")
     }
 
     pub(crate) fn topology_file(&self) -> PathBuf {

@@ -47,6 +47,7 @@ mod footprint;
 mod heartbeat;
 mod host;
 mod identity;
+mod kept;
 mod link_server;
 mod links;
 mod loads;

@@ -7,7 +7,9 @@ use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::executor::{self, Executor};
 use crate::identity::DataDir;
+use crate::kept::Kept;
 use crate::loads::{Advice, Loads};
+use crate::lock::lock;
 use crate::mailbox::Mailbox;
 use crate::mark::Life;
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
@@ -16,9 +18,9 @@ use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use crate::turns::Turns;
 use anyhow::Context;
-use holdfast_consensus::log::newest_data;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
+use holdfast_consensus::log::{is_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
@@ -26,10 +28,12 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The log behind a checkpoint takes no more than this part of the disk.
 const LOG_TAIL_DISK_PART: u64 = 32;
@@ -64,7 +68,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         anyhow::bail!("there is no store of backups")
     }
 
-    /// Removes everything of a replica.
+    /// Removes everything of a replica. The data of an only copy are kept elsewhere first.
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()>;
 
     /// The log records this checkpoint: older ones may go, but for the last `spare`.
@@ -76,8 +80,48 @@ pub(crate) struct DataDisk {
     pub(crate) data: Arc<DataDir>,
     pub(crate) log: LogWriterHandle,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) node: Arc<NodeShared>,
+    pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
+    /// Shards of which this process has opened a replica.
+    pub(crate) opened: Mutex<BTreeSet<ShardId>>,
     /// When this process began.
     pub(crate) began: Instant,
+}
+
+impl DataDisk {
+    /// Before a replica is removed: see [`crate::kept`].
+    fn keep_only_copy(&self, shard: ShardId) -> anyhow::Result<()> {
+        let topology = self.topology.borrow().clone();
+        let info = topology.shards.iter().find(|info| info.id() == shard);
+        if info.is_none() && lock(&self.opened).contains(&shard) {
+            // It has handed its slots over itself.
+            return Ok(());
+        }
+        let (Some(stored), log) = self.load_log(shard)? else { return Ok(()) };
+        if !is_only_voter(&*log, shard, &stored) {
+            return Ok(());
+        }
+        let own_seed = info.is_some_and(|info| !info.common_seed);
+        let spec = topology.spec.clone().unwrap_or_default();
+        let seeded_as = if own_seed { shard } else { ShardId(1) };
+        let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
+        let engine = match stored.checkpoint.index {
+            index if index <= StoredState::GENESIS => Engine::new(config),
+            index => self.load_checkpoint(shard, index, config)?,
+        };
+        let Some(kept) = Kept::make(&self.data.kept_dir(), shard, &stored, &*log, engine)? else {
+            return Ok(());
+        };
+        let text = format!(
+            "shard {shard:#} was given up while its only copy was away. What that copy had is kept on node {:#} in {}, which `holdfast import` reads",
+            self.node.node,
+            kept.file().display()
+        );
+        tracing::warn!(%shard, text);
+        let report = HostEvent::Report { shard, kind: "only-copy-kept", text };
+        self.node.consensus.send(ToConsensus::Tell(report));
+        Ok(())
+    }
 }
 
 impl ReplicaDisk for DataDisk {
@@ -101,6 +145,7 @@ impl ReplicaDisk for DataDisk {
     }
 
     fn decide(&self, shard: ShardId, raft_id: RaftId, stored: Option<&StoredState>) -> Decision {
+        lock(&self.opened).insert(shard);
         self.log.decide(shard, raft_id, stored)
     }
 
@@ -128,11 +173,15 @@ impl ReplicaDisk for DataDisk {
             &to_hex(cluster_id),
             what,
             empty,
+            Kept::find(&self.data.kept_dir(), what.shard()),
             &self.folder(what.shard()),
         )
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
+        self.keep_only_copy(shard).with_context(|| {
+            format!("{shard}: its former only copy is here, and stays until its data can be kept")
+        })?;
         self.log.destroy(shard);
         let folder = self.folder(shard);
         checkpoint_files::remove_all(&folder)
@@ -250,7 +299,15 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
         None if !matches!(disk.decide(shard, raft_id, None), Decision::Fresh) => return Ok(()),
         None => {}
     }
-    let Restored { index, term, last_term, lacks } = disk.restore(&node.cluster_id, what)?;
+    let Restored { index, term, last_term, lacks, from_kept } =
+        disk.restore(&node.cluster_id, what)?;
+    if from_kept {
+        let text = format!(
+            "nothing had taken the place of the only copy of shard {shard:#}: it goes on from what was kept, and nothing is lost"
+        );
+        let report = HostEvent::Report { shard, kind: "only-copy-back", text };
+        node.consensus.send(ToConsensus::Tell(report));
+    }
     if let Some(why) = lacks {
         let text = format!(
             "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has"
@@ -261,7 +318,7 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
             text,
         }));
     }
-    tracing::warn!(%shard, %index, "the shard goes on from its backups");
+    tracing::warn!(%shard, %index, from_kept, "the shard is restored");
     let mut state = StoredState::founding(raft_id, &[raft_id]);
     (state.checkpoint.index, state.checkpoint.term) = (index, term);
     (state.hard_state.commit, state.hard_state.term) = (index, last_term);

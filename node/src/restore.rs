@@ -1,7 +1,9 @@
 //! A shard whose only copy is gone for good comes back from the store: its last backup, and the log after that.
+//! If that copy has turned up again and nothing has happened since, it comes back from what was kept of it.
 
-use crate::checkpoint_files::Writer;
+use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
+use crate::kept::{self, Kept};
 use anyhow::ensure;
 use holdfast_backup::StoreConfig;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
@@ -11,10 +13,7 @@ use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
 use holdfast_proto::v1;
-use std::io::Read as _;
 use std::path::Path;
-
-const SLICE_BYTES: usize = 1024 * 1024;
 
 /// A checkpoint that was made of what is in the store.
 pub(crate) struct Restored {
@@ -24,6 +23,8 @@ pub(crate) struct Restored {
     pub(crate) last_term: Term,
     /// Why more may be missing than the last writes.
     pub(crate) lacks: Option<&'static str>,
+    /// It was made of the former only copy instead.
+    pub(crate) from_kept: bool,
 }
 
 /// Writes the latest state that the store has of a shard into `folder`. Blocks, within a runtime.
@@ -32,6 +33,7 @@ pub(crate) fn run(
     cluster_id: &str,
     what: &Opening,
     empty: EngineConfig,
+    kept: Option<Kept>,
     folder: &Path,
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
@@ -42,7 +44,16 @@ pub(crate) fn run(
     let chain = log.after_checkpoint(part);
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
-    let mut replay = if end.is_some() {
+    // Whoever had served in its place would have done so in a later term.
+    let terms = [what.replica.origin.map(|origin| origin.term), end.map(|(_, term)| term)];
+    let last_known = terms.into_iter().chain([log.end().map(|(_, term)| term)]).flatten().max();
+    let kept = kept.filter(|kept| {
+        last_known <= Some(kept.term.0) && end.is_none_or(|(index, _)| index <= kept.index.0)
+    });
+    let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
+    let mut replay = if let Some(kept) = &kept {
+        Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
+    } else if end.is_some() {
         ShardArchive { objects: &vault, cluster_id, shard: shard.id }.latest(backup, &chain)?
     } else {
         // An empty store may be a folder that is not mounted yet.
@@ -60,14 +71,10 @@ pub(crate) fn run(
     let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
     replay.adopt_slots(shard, rules)?;
     let (index, term) = end.unwrap_or((1, 1));
-    let (mut state, mut writer) = (replay.into_file(), Writer::create(folder, "restored")?);
-    let mut slice = vec![0; SLICE_BYTES];
-    while let len @ 1.. = state.read(&mut slice)? {
-        writer.write(&slice[..len])?;
-    }
-    writer.finish(LogIndex(index))?;
+    kept::write_state(replay, folder, LogIndex(index))?;
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
-    Ok(Restored { index: LogIndex(index), term: Term(term), last_term: Term(last_term), lacks })
+    let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
+    Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
 }
 
 fn is_archived(spec: &v1::ClusterSpec) -> bool {
