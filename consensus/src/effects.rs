@@ -366,11 +366,15 @@ impl Replica {
         self.observe();
     }
 
-    fn send(&mut self, message: Message) {
-        if message.get_msg_type() == MessageType::MsgSnapshot {
-            self.note_snapshot_sent(self.last_tick, message.to);
+    fn send(&mut self, mut message: Message) {
+        let kind = message.get_msg_type();
+        match kind {
+            MessageType::MsgSnapshot => self.note_snapshot_sent(self.last_tick, message.to),
+            MessageType::MsgTimeoutNow => message.index = self.order_leaves(RaftId(message.to)).0,
+            _ => {}
         }
         let mut message = message_to_wire(message);
+        message.drops_late_orders = kind == MessageType::MsgHeartbeatResponse;
         message.recovery = self.recovery.number;
         self.out.messages.push(message);
     }

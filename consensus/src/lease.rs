@@ -8,6 +8,11 @@
 //!
 //! The context also says how long a lease the round asks for: some round trips. A voter that does not
 //! understand that promises the longest.
+//!
+//! Voters make an exception for the election of a hand-over, and the order to hold that may come at any later time. So
+//! a leader that began one has no lease until no such order can make a leader any more. Each names the end of the log,
+//! and is obeyed only by a replica whose log goes no further: once a later entry is committed, nobody who obeys can
+//! win. An earlier build obeys whenever the order comes; after an order to one there is no lease for the rest of the term.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -43,8 +48,8 @@ pub(crate) struct Rounds {
     unmeasured: Option<Duration>,
     /// Zero: no lease.
     lease_until: Duration,
-    /// Leadership was being handed over in this term: no lease in it any more.
-    barred: Term,
+    /// Leadership was being handed over in this term: no lease in it until an entry beyond this one is committed.
+    barred: Option<(Term, LogIndex)>,
 }
 
 impl Rounds {
@@ -106,7 +111,7 @@ impl Rounds {
         };
         while self.in_flight.front().is_some_and(|r| r.counter <= counter) {
             let round = self.in_flight.pop_front().expect("checked to be there");
-            if self.barred != term {
+            if self.barred_up_to(term).is_none() {
                 self.lease_until = self.lease_until.max(round.until);
             }
             self.unmeasured = Some(round.sent_at);
@@ -119,11 +124,20 @@ impl Rounds {
         (self.lease_until > Duration::ZERO).then_some(self.lease_until)
     }
 
-    /// Gives the lease up for the rest of this term: a hand-over may be under way, even if it is
-    /// aborted later.
-    pub(crate) fn bar(&mut self, term: Term) {
-        self.barred = term;
+    /// Gives the lease up: a replica whose log ends at `end` or before may take over at any moment, even if the
+    /// hand-over is aborted later.
+    pub(crate) fn bar(&mut self, term: Term, end: LogIndex) {
+        self.barred = Some((term, self.barred_up_to(term).map_or(end, |known| known.max(end))));
         self.lease_until = Duration::ZERO;
+    }
+
+    pub(crate) fn barred_up_to(&self, term: Term) -> Option<LogIndex> {
+        self.barred.filter(|(barred, _)| *barred == term).map(|(_, end)| end)
+    }
+
+    /// An entry beyond the bar is committed.
+    pub(crate) fn lift_bar(&mut self) {
+        self.barred = None;
     }
 
     /// Leadership is lost or new: no lease, and nothing in flight will be answered.
@@ -206,7 +220,7 @@ mod tests {
     fn no_lease_after_a_hand_over_began() {
         let (mut rounds, mut reads) = (Rounds::default(), Vec::new());
         let ctx = rounds.start(MS(100), Term(3), &config(250));
-        rounds.bar(Term(3));
+        rounds.bar(Term(3), LogIndex(7));
         rounds.confirmed(&ctx, 7, Term(3), RaftId(1), &mut reads);
         assert_eq!(rounds.lease_until(), None);
     }

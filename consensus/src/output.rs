@@ -95,7 +95,7 @@ fn take_newer<T>(from: &mut Option<T>, to: &mut Option<T>) {
 pub enum EntryKind {
     /// `data` is what was proposed.
     Normal,
-    /// A term's first entry: no data, nothing to execute.
+    /// A term's first entry, or one after a hand-over that failed: no data, nothing to execute.
     Empty,
     /// A membership change, handled by the replica: nothing to execute. If a change was proposed at
     /// this index in this term, it took effect.

@@ -71,6 +71,8 @@ pub struct Replica {
     serving: bool,
     transfer: Option<Transfer>,
     pub(crate) rounds: Rounds,
+    /// Members whose builds ignore an order to take over that comes late.
+    drop_late_orders: BTreeSet<RaftId>,
 
     pub(crate) write_number: u64,
     pub(crate) in_flight: VecDeque<InFlight>,
@@ -178,6 +180,7 @@ impl Replica {
             serving: false,
             transfer: None,
             rounds: Rounds::default(),
+            drop_late_orders: BTreeSet::new(),
             // Grows from one incarnation to the next of the same process: a late report of a write
             // of the former one is then no report of ours.
             write_number: cfg.start.as_micros() as u64,
@@ -277,6 +280,7 @@ impl Replica {
             self.raw.raft.abort_leader_transfer();
             self.transfer = None;
         }
+        self.regain_lease();
         self.retry_snapshots(now);
         self.leave_joint();
         let bytes: usize = self.in_flight.iter().map(InFlight::bytes).sum();
@@ -316,6 +320,7 @@ impl Replica {
                 return Err(StepError::Replaying);
             }
         }
+        let drops_late_orders = message.drops_late_orders;
         let message = message_from_wire(message)?;
         if message.to != self.cfg.raft_id.0 {
             return Err(StepError::Invalid("for another replica"));
@@ -343,7 +348,17 @@ impl Replica {
             {
                 return Err(StepError::Invalid("acknowledges what was never sent"));
             }
-            MessageType::MsgTimeoutNow if self.is_below_floor(self.log_end()) => return Ok(()),
+            MessageType::MsgHeartbeatResponse if drops_late_orders => {
+                self.drop_late_orders.insert(RaftId(from));
+            }
+            MessageType::MsgHeartbeatResponse => {
+                self.drop_late_orders.remove(&RaftId(from));
+            }
+            MessageType::MsgTimeoutNow
+                if self.is_below_floor(self.log_end()) || self.is_late(&message) =>
+            {
+                return Ok(());
+            }
             // A campaign with writes outstanding could win before they are persisted.
             MessageType::MsgTimeoutNow if !self.in_flight.is_empty() => {
                 self.hand_over_order = Some(message);
@@ -351,7 +366,6 @@ impl Replica {
             }
             MessageType::MsgAppend
             | MessageType::MsgAppendResponse
-            | MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse
             | MessageType::MsgTimeoutNow => {}
@@ -408,8 +422,8 @@ impl Replica {
     }
 
     /// Until the vote refusal window closes, a leader may hold a lease that this replica confirmed.
-    /// The only exception is the election of a planned hand-over: its leader gave the lease up for
-    /// the rest of its term before it began.
+    /// The only exception is the election of a planned hand-over: its leader gave the lease up
+    /// before it began, for as long as that election can be won.
     fn may_vote(&self, now: Duration, request: &Message) -> bool {
         let hand_over = request.get_msg_type() == MessageType::MsgRequestVote
             && request.context == raft::CAMPAIGN_TRANSFER;
@@ -547,7 +561,7 @@ impl Replica {
     }
 
     /// Local reads are linearizable while `now` is before this. `None` unless this replica leads,
-    /// an entry of its own term is applied, and no hand-over was begun in this term.
+    /// an entry of its own term is applied, and no hand-over can still succeed.
     pub fn lease_until(&self) -> Option<Duration> {
         let handing_over = self.transfer.is_some() && !bugs::active(Bug::LeaseKeptInHandOver);
         if self.serving && !handing_over { self.rounds.lease_until() } else { None }
@@ -558,6 +572,7 @@ impl Replica {
         self.on_persisted(number);
         if self.in_flight.is_empty()
             && let Some(order) = self.hand_over_order.take()
+            && !self.is_late(&order)
         {
             self.pump();
             // Raft ignores it if the term has passed.

@@ -321,13 +321,51 @@ fn hand_over_is_quick_under_load() {
     }
 }
 
+/// The leader begins a hand-over whose order to take over is held up. Returns that order.
+fn held_up_order(cluster: &mut Cluster, leader: RaftId, target: RaftId) -> v1::RaftMessage {
+    let mut out = Outputs::default();
+    cluster.with(leader, |r, now| {
+        r.transfer_leader(now, target).unwrap();
+        r.ready(now, &mut out);
+    });
+    assert!(!cluster.has_lease(leader));
+    let is_order = |m: &v1::RaftMessage| m.kind == MessageType::MsgTimeoutNow as u32;
+    out.messages.into_iter().find(is_order).unwrap()
+}
+
 #[test]
-fn a_hand_over_to_a_dead_target_is_aborted_and_bars_the_lease() {
+fn the_lease_is_back_after_a_failed_hand_over_and_its_late_order_makes_no_leader() {
+    for target_is_cut_off in [false, true] {
+        let mut cluster = Cluster::new(3, World::calm(10));
+        let leader = cluster.elect();
+        cluster.run(ms(500));
+        let (target, term) = (others(&cluster, leader)[0], cluster.status(leader).term);
+        cluster.isolate(target, target_is_cut_off);
+        let order = held_up_order(&mut cluster, leader, target);
+        cluster.run(ms(900));
+        assert!(cluster.has_lease(leader), "though nobody writes");
+        assert_eq!(cluster.status(leader).term, term);
+        cluster.isolate(target, false);
+        cluster.with(target, |r, now| r.step(now, order)).unwrap();
+        // Without the later entry it campaigns, in vain.
+        assert_eq!(cluster.status(target).term > term, target_is_cut_off);
+        assert!(!cluster.run_until(ms(200), |c| c.status(target).role() == v1::RaftRole::Leader));
+        cluster.elect();
+        converge(&mut cluster);
+    }
+}
+
+#[test]
+fn a_failed_hand_over_to_an_earlier_build_bars_the_lease() {
     let mut cluster = Cluster::new(3, World::calm(10));
     let leader = cluster.elect();
     cluster.run(ms(500));
     let target = others(&cluster, leader)[0];
     cluster.isolate(target, true);
+    cluster.run(ms(10));
+    let (kind, term) = (MessageType::MsgHeartbeatResponse as u32, cluster.status(leader).term);
+    let answer = v1::RaftMessage { kind, term, from: target.0, to: leader.0, ..Default::default() };
+    cluster.with(leader, |r, now| r.step(now, answer)).unwrap();
     cluster.with(leader, |r, now| r.transfer_leader(now, target)).unwrap();
     cluster.run(ms(700));
     assert_eq!(cluster.leader(), Some(leader));

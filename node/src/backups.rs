@@ -183,7 +183,7 @@ async fn prune(
 }
 
 /// An entry up to which the log has every write that was acknowledged before the question, and the clock's time then.
-/// By a round: a primary whose hand-over failed has no lease for the rest of its term.
+/// By a round: a primary whose hand-over failed may have no lease for the rest of its term.
 pub(crate) async fn served_index(handle: &ShardHandle) -> Option<(LogIndex, u64)> {
     let shared = Some(&handle.shared).filter(|shared| shared.is_serving())?;
     let unix_ms = shared.now_ms().saturating_add_signed(shared.clock_ahead_ms());

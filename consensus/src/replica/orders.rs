@@ -6,7 +6,7 @@ use crate::membership::{self, MembershipChange};
 use crate::state::Entry;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
-use raft::eraftpb::{ConfChangeV2, EntryType};
+use raft::eraftpb::{ConfChangeV2, EntryType, Message};
 use raft::{INVALID_ID, StateRole};
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Hands leadership to `to`. Refuses proposals until it happened or was aborted after
-    /// `cfg.transfer_timeout`; the lease ends now, and for the rest of this term.
+    /// `cfg.transfer_timeout`; the lease ends now (see `lease.rs`).
     pub fn transfer_leader(&mut self, now: Duration, to: RaftId) -> Result<(), TransferError> {
         if self.stopped || self.raw.raft.state != StateRole::Leader {
             return Err(TransferError::NotLeader);
@@ -95,12 +95,40 @@ impl Replica {
             return Err(TransferError::NotReady { to, why });
         }
         if !bugs::active(Bug::LeaseKeptInHandOver) {
-            self.rounds.bar(Term(self.raw.raft.term));
+            self.rounds.bar(Term(self.raw.raft.term), LogIndex(self.log_end().1));
         }
         self.transfer = Some(Transfer { to, abort_at: now + self.cfg.transfer_timeout });
         self.raw.transfer_leader(to.0);
         self.after_step();
         Ok(())
+    }
+
+    /// What an order to take over says of the log's end; the lease is barred for as long as it could be obeyed.
+    pub(crate) fn order_leaves(&mut self, to: RaftId) -> LogIndex {
+        let end = LogIndex(self.log_end().1);
+        let obeyed_up_to =
+            if self.drop_late_orders.contains(&to) { end } else { LogIndex(u64::MAX) };
+        if !bugs::active(Bug::LeaseKeptInHandOver) {
+            self.rounds.bar(Term(self.raw.raft.term), obeyed_up_to);
+        }
+        end
+    }
+
+    /// The leader has gone on since it gave this order. That of an earlier build names no index.
+    pub(super) fn is_late(&self, order: &Message) -> bool {
+        order.index != 0 && self.log_end().1 > order.index
+    }
+
+    /// After a hand-over that failed. If nobody writes, an empty entry makes its orders late.
+    pub(super) fn regain_lease(&mut self) {
+        let barred = self.rounds.barred_up_to(Term(self.raw.raft.term));
+        let Some(end) = barred.filter(|_| self.transfer.is_none()) else { return };
+        if self.raw.raft.raft_log.committed > end.0 {
+            self.rounds.lift_bar();
+        } else if self.log_end().1 == end.0 && self.serving && self.in_flight.is_empty() {
+            // The next tick tries again.
+            let _ = self.propose_entry(Entry::default());
+        }
     }
 
     /// Proposes a membership change: its place. It took effect if a membership entry is committed
