@@ -165,7 +165,8 @@ impl Node {
         };
         let own = NodeId(identity.node_id);
         let joined = control.block_on(joining.join(identity, start.number, source));
-        let cluster = joined.map_err(|error| stay_refused(error, &config, &data, own, start))?;
+        let cluster =
+            joined.map_err(|error| stay_refused(error, &config.cluster_id.0, &data, own, start))?;
         let consensus = Mailbox::new();
         let mode = wait_for_mode(&control, &cluster)?;
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
@@ -346,12 +347,12 @@ impl Joining<'_> {
 /// unless nobody else has its data.
 fn stay_refused(
     error: anyhow::Error,
-    config: &Config,
+    cluster_id: &[u8; 16],
     data: &DataDir,
     own: NodeId,
     start: Start,
 ) -> anyhow::Error {
-    let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
+    let known = topology_cache::load(&data.topology_file(), cluster_id);
     let is_refused = matches!(error.downcast_ref(), Some(ClientError::Refused(_)));
     if !is_refused || !known.is_some_and(|known| has_other_copies(&known, own)) {
         return error;
@@ -661,4 +662,35 @@ pub(crate) fn stored_replicas(
         stored.extend(store.load(shard)?.map(|state| (shard, state.raft_id)));
     }
     Ok(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The numbers of three starts on a folder that the sentinels refuse, whose shard is on these nodes.
+    fn refused_starts(nodes: &[u64]) -> [u64; 3] {
+        let folder = tempfile::tempdir().unwrap();
+        let data = DataDir::open(folder.path()).unwrap();
+        let role = v1::ReplicaRole::Voter.into();
+        let replica = |node: &u64| v1::ReplicaInfo { node: *node, role, ..Default::default() };
+        let replicas = nodes.iter().map(replica).collect();
+        let shards = vec![v1::ShardInfo { id: 1, replicas, ..Default::default() }];
+        let cluster_id = vec![1; 16].into();
+        let topology = v1::Topology { cluster_id, version: 1, shards, ..Default::default() };
+        topology_cache::save(&data.topology_file(), &topology).unwrap();
+        data.count_start().unwrap();
+        [(); 3].map(|()| {
+            let start = data.count_start().unwrap();
+            let refusal = ClientError::Refused(tonic::Status::failed_precondition("stale"));
+            let _ = stay_refused(refusal.into(), &[1; 16], &data, NodeId(1), start);
+            start.number
+        })
+    }
+
+    #[test]
+    fn an_old_folder_does_not_get_in_by_starting_again_unless_nobody_else_has_its_data() {
+        assert_eq!(refused_starts(&[1, 2, 3]), [2, 2, 2]);
+        assert_eq!(refused_starts(&[1]), [2, 3, 4]);
+    }
 }

@@ -54,6 +54,33 @@ fn change(
     cluster.control(primary, async |mut client| client.order(request).await).unwrap()
 }
 
+/// Backups and the archive ask how far the log is committed; the answer needs no lease.
+#[test]
+fn a_primary_says_what_it_has_served_throughout_a_hand_over_that_fails() {
+    let cluster = Cluster::start(3, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"SET", b"key", b"1"]);
+    let primary = client.primary();
+    let target = (1..=3).find(|id| *id != primary).unwrap();
+    let secret = || SECRET.to_vec().into();
+    let order = v1::TransferLeader { to_raft_id: 100 + target };
+    let order = Some(v1::order_request::Order::TransferLeader(order));
+    let order = v1::OrderRequest { secret: secret(), shard: 1, order };
+    let question = v1::ServedIndexRequest { secret: secret(), shard: 1 };
+    cluster.signal(target, rustix::process::Signal::STOP);
+    let reply = cluster.control(primary, async |mut client| {
+        let mut ordering = client.clone();
+        let ordered = tokio::spawn(async move { ordering.order(order).await });
+        while !ordered.is_finished() {
+            assert!(client.served_index(question.clone()).await?.into_inner().index > 0);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        ordered.await.unwrap()
+    });
+    cluster.signal(target, rustix::process::Signal::CONT);
+    assert!(!reply.unwrap().done);
+}
+
 #[test]
 fn a_new_replica_is_fetched_from_the_primary_and_replaces_a_lost_one() {
     replace_a_lost_replica(false);
