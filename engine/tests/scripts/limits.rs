@@ -135,6 +135,26 @@ fn all_work_is_charged() {
     assert!(engine.read(&[b"EVAL_RO", source.as_bytes(), b"0"]).unwrap().is_error());
 }
 
+/// At level 2 they are free, as they were.
+#[test]
+fn formats_and_encodings_that_fail_are_charged() {
+    for work in [
+        "local f = (' '):rep(1e4) for i = 1, 50 do struct.size(f) end",
+        "local f = 'i' .. ('0'):rep(1e4) .. 4 for i = 1, 50 do struct.pack(f, 1) end",
+        "local f = 'i' .. ('0'):rep(1e4) .. 4 for i = 1, 50 do struct.unpack(f, 'four') end",
+        "local s = ('x'):rep(1e5) for i = 1, 50 do pcall(struct.unpack, 's', s) end",
+        "local t = {('x'):rep(1e5), function() end} for i = 1, 50 do pcall(cjson.encode, t) end",
+        "local s, t = ('x'):rep(1e5), {} for i = 1, 700 do t[i] = s end pcall(cmsgpack.pack, t)",
+    ] {
+        for (level, expected) in [(2, "free"), (3, STOPPED)] {
+            let mut engine = small_budget();
+            engine.level = level;
+            let text = engine.text(&format!("{work} for i = 1, 1e4 do end return 'free'"));
+            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
+        }
+    }
+}
+
 #[test]
 fn a_script_that_reads_pays_for_its_patterns() {
     let mut engine = small_budget();

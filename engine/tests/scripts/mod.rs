@@ -31,6 +31,7 @@ pub(crate) struct Logged {
     pub(crate) frame_flags: u8,
     /// Name and permissions of the user who sends the commands; `None` may do everything.
     pub(crate) user: Option<(String, String)>,
+    pub(crate) level: u16,
     seq: u64,
 }
 
@@ -45,7 +46,14 @@ impl Logged {
 
     pub(crate) fn with(engine: Engine) -> Self {
         let seq = engine.lane_next(Slot::default(), WorkerId(1)).unwrap_or(1);
-        Self { engine, resp3: false, frame_flags: 0, user: None, seq }
+        Self {
+            engine,
+            resp3: false,
+            frame_flags: 0,
+            user: None,
+            level: holdfast_engine::LEVEL,
+            seq,
+        }
     }
 
     /// The reply's bytes.
@@ -72,7 +80,7 @@ impl Logged {
             body_len: body.len() as u32,
         };
         let batch = BatchHeader {
-            level: holdfast_engine::LEVEL,
+            level: self.level,
             count: 1,
             time_ms: TIME_MS + self.seq,
             seed: self.seq,
