@@ -5,7 +5,7 @@
 //! refused. Lanes are replicated state.
 
 use crate::checkpoint::lanes::LaneRecorder;
-use crate::lookahead::prefetch;
+use crate::lookahead::prefetch_both_ends;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::ranges::Ranges;
@@ -299,13 +299,17 @@ impl Lanes {
         }
     }
 
-    /// See [`crate::lookahead`].
+    /// See [`crate::lookahead`]: where the lanes of a slot are …
+    #[inline]
+    pub(crate) fn prefetch_list(&self, slot: Slot) {
+        prefetch_both_ends(self.slots.as_ptr().wrapping_add(slot.index()));
+    }
+
+    /// … then the first of them.
     #[inline]
     pub(crate) fn prefetch(&self, slot: Slot) {
         if let Some(lanes) = self.slots.get(slot.index()) {
-            // A lane lies in two cache lines, mostly.
-            prefetch(lanes.as_ptr());
-            prefetch(lanes.as_ptr().wrapping_byte_add(size_of::<Lane>() - 1));
+            prefetch_both_ends(lanes.as_ptr());
         }
     }
 

@@ -13,9 +13,9 @@ use holdfast_proto::frame::{RECORD_HEADER_LEN, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 
-/// Records between the first look at one and its turn, a power of two. Three steps apart, so that each
-/// finds what the one before has fetched.
-const DISTANCE: usize = 8;
+/// Records between the first look at one and its turn, a power of two. Four steps lie in between, and each reads
+/// only what the one before has fetched.
+const DISTANCE: usize = 16;
 /// Steps are this many records apart.
 const STRIDE: usize = DISTANCE / 4;
 
@@ -79,16 +79,23 @@ impl<'a, I: Iterator<Item = Option<Coming<'a>>>> Lookahead<I> {
             Some(Place { db: coming.db, slot: coming.slot, hash })
         });
         self.ring[self.looked % DISTANCE] = place;
-        if let Some(Place { db, slot, .. }) = place {
+        if let Some(Place { db, slot, hash }) = place {
+            if self.records {
+                engine.lanes.prefetch_list(slot);
+                engine.space.prefetch_version(db, hash);
+            }
+            engine.space.prefetch_pointer(db, slot);
+        }
+        if let Some(Place { db, slot, .. }) = self.before(STRIDE) {
             if self.records {
                 engine.lanes.prefetch(slot);
             }
             engine.space.prefetch_slot(db, slot);
         }
-        if let Some(Place { db, slot, hash }) = self.before(STRIDE) {
+        if let Some(Place { db, slot, hash }) = self.before(2 * STRIDE) {
             engine.space.prefetch_bucket(db, slot, hash);
         }
-        if let Some(Place { db, slot, hash }) = self.before(2 * STRIDE) {
+        if let Some(Place { db, slot, hash }) = self.before(3 * STRIDE) {
             engine.space.prefetch_entry(db, slot, hash);
         }
         self.looked += 1;
@@ -188,6 +195,13 @@ pub(crate) fn prefetch<T>(address: *const T) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = address;
+}
+
+/// The same for something that may lie in two cache lines.
+#[inline]
+pub(crate) fn prefetch_both_ends<T>(address: *const T) {
+    prefetch(address);
+    prefetch(address.wrapping_byte_add(size_of::<T>() - 1));
 }
 
 #[cfg(test)]

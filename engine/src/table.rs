@@ -10,7 +10,7 @@
 //! order does not depend on the size of the table. Scan cursors and random picks are built on it.
 
 use crate::hash;
-use crate::lookahead::prefetch;
+use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::random::Rng;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -141,7 +141,8 @@ impl<E: Keyed> Table<E> {
         unsafe {
             let bucket = table.home(hash).as_ref();
             if let Some(at) = Bits(bucket.matches(tag(hash)) & !chain_bit(bucket.presence)).next() {
-                prefetch((&raw const bucket.cells[at]).cast::<*const u8>().read());
+                // A short key with its value reaches into the next cache line.
+                prefetch_both_ends((&raw const bucket.cells[at]).cast::<*const [u8; 80]>().read());
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::evict::EvictionConfig;
 use crate::growth::Growth;
 use crate::hash;
 use crate::level;
-use crate::lookahead::prefetch;
+use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::memory::allocated;
 use crate::migration::Export;
 use crate::random::Rng;
@@ -164,24 +164,35 @@ impl Keyspace {
         self.seed
     }
 
-    /// See [`crate::lookahead`]: the tables of a slot …
+    /// See [`crate::lookahead`]: the counter of a key's changes.
+    #[inline]
+    pub(crate) fn prefetch_version(&self, db: u16, hash: u64) {
+        prefetch(self.versions.as_ptr().wrapping_add(watch_index(db, hash)));
+    }
+
+    /// Where the tables of a slot are …
+    #[inline]
+    pub(crate) fn prefetch_pointer(&self, db: u16, slot: Slot) {
+        if let Some(db) = self.dbs.get(usize::from(db)) {
+            prefetch(db.slots.as_ptr().wrapping_add(slot.index()));
+        }
+    }
+
+    /// … then these, of which the one of all keys lies in two cache lines …
     #[inline]
     pub(crate) fn prefetch_slot(&self, db: u16, slot: Slot) {
         let keys = self.dbs.get(usize::from(db)).and_then(|db| db.slot(slot.index()));
         if let Some(keys) = keys {
-            prefetch(keys);
+            prefetch_both_ends(&raw const keys.entries);
         }
     }
 
-    /// … then the bucket of a key, and the counter of its changes …
+    /// … then the bucket of a key …
     #[inline]
     pub(crate) fn prefetch_bucket(&self, db: u16, slot: Slot, hash: u64) {
         let keys = self.dbs.get(usize::from(db)).and_then(|db| db.slot(slot.index()));
         if let Some(keys) = keys {
             keys.entries.prefetch_bucket(hash);
-        }
-        if let Some(version) = self.versions.get(watch_index(db, hash)) {
-            prefetch(version);
         }
     }
 
