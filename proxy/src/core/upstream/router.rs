@@ -244,8 +244,8 @@ impl Router {
             self.epoch = self.epoch.max(info.slots_epoch);
             for range in &info.slots {
                 let last = range.last.min(u32::from(SLOT_COUNT) - 1);
-                for slot in range.first..=last {
-                    self.slots[slot as usize] = index.raw();
+                if let Some(slots) = self.slots.get_mut(range.first as usize..=last as usize) {
+                    slots.fill(index.raw());
                 }
             }
         }
