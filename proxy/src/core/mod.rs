@@ -396,15 +396,9 @@ impl WorkerCore {
         self.clients.mark(index);
     }
 
-    /// May the shell read more from this client? From one that waits for something to take, always: that may last
-    /// for ever, and its leaving stands behind all that it has sent.
+    /// May the shell read more from this client?
     pub fn wants_input(&self, key: ClientKey) -> bool {
-        let waits = |client: &Client| {
-            client.generation == key.generation
-                && !client.closing
-                && client.blocked.is_some_and(|request| self.upstream.has_blocked(request))
-        };
-        self.clients.wants_input(key) || self.clients.get(key.index).is_some_and(waits)
+        self.clients.wants_input(key)
     }
 
     /// The bytes to write to a client, and whether it is to be closed after them. `None`: it is gone
@@ -518,18 +512,11 @@ impl WorkerCore {
     // ---- from one part to another ----------------------------------------------------------------
 
     fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
-        if matches!(answer.status, AnswerStatus::Busy | AnswerStatus::Blocked)
+        if answer.status == AnswerStatus::Busy
             && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
+            && !self.clients.is_connected(asker)
         {
-            let key = ClientKey { index: asker.client, generation: asker.generation };
-            match (answer.status, self.clients.is_connected(asker)) {
-                (AnswerStatus::Busy, false) => self.upstream.abandon(answer.tag),
-                // It is read from again.
-                (AnswerStatus::Blocked, true) if !self.clients.wants_input(key) => {
-                    self.clients.mark(key.index)
-                }
-                _ => {}
-            }
+            self.upstream.abandon(answer.tag);
         }
         let ended = self.upstream.answered(link, answer);
         if self.upstream.has_events() {

@@ -212,24 +212,13 @@ fn a_split_write_that_is_dropped_with_its_client_leaves_nothing_behind() {
     assert!(world.core.scatters.slab.is_empty());
 }
 
-/// Otherwise nobody hears that it leaves: it keeps its place for ever, and takes an element.
+/// All of it would be processed in one turn when the element comes.
 #[test]
-fn a_client_that_waits_for_an_element_is_read_to_its_end() {
+fn little_is_read_behind_a_command_that_waits_for_an_element() {
     let mut world = World::new(1);
     let client = world.client();
     world.send(client, "BLPOP list 0");
     let pop = world.received_one(0);
-    let more = b"PING\r\n".repeat(100 * KIB);
-    let taken = pour(&mut world, client, &more);
-    assert!(taken < 100 * KIB, "it may be answered at once");
-    unread(&mut world, client);
-    world.take_actions();
     world.answer(0, pop.tag(), AnswerStatus::Blocked, b"");
-    let mut woken = Vec::new();
-    world.core.take_dirty(&mut woken, &mut Vec::new(), &mut Vec::new());
-    assert_eq!(woken, [client.index]);
-    assert_eq!(taken + pour(&mut world, client, &more[taken..]), more.len());
-    world.core.clients.budget.bytes_max = MIB;
-    pour(&mut world, client, &more.repeat(3));
-    assert!(world.core.client_output(client).is_none(), "within the budget of all clients");
+    assert!(pour(&mut world, client, &b"PING\r\n".repeat(100 * KIB)) < 100 * KIB);
 }

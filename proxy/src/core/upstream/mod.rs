@@ -456,11 +456,6 @@ impl Upstream {
         self.requests.resolve(handle).is_some()
     }
 
-    /// Is it unanswered, and has a shard said that it waits for something to take?
-    pub(crate) fn has_blocked(&self, handle: Handle) -> bool {
-        self.requests.resolve(handle).is_some_and(|request| request.was_blocked)
-    }
-
     /// The client whose present request has this tag, and as which reply it is answered.
     pub(crate) fn asker_of_tag(&self, tag: u64) -> Option<Asker> {
         self.requests.get(self.requests.of_tag(tag)?).owner.asker()
