@@ -5,7 +5,7 @@ mod reads;
 mod records;
 mod waiters;
 
-pub use records::loaded_code_len;
+pub use records::visit_loaded_code;
 
 use crate::audit::digest_entry;
 use crate::config::EngineConfig;
@@ -314,6 +314,12 @@ impl Engine {
     /// The part of it that is scripts of SCRIPT LOAD, and libraries: no eviction frees it.
     pub fn loaded_code_memory(&self) -> usize {
         self.space.scripting.cache.loaded_memory() + self.space.scripting.libraries.memory()
+    }
+
+    /// The SHA-1 of each of these.
+    pub fn code_names(&self) -> impl Iterator<Item = [u8; 20]> {
+        let libraries = self.space.scripting.libraries.iter().map(|(_, library)| library.sha);
+        libraries.chain(self.space.scripting.cache.loaded_names().copied())
     }
 
     pub fn key_count(&self, db: u16) -> u64 {

@@ -591,7 +591,9 @@ fn code_that_a_transaction_loads_is_seen_before_the_log() {
     let mut body = vec![0, 0, commands.len() as u8, 0, 0, 0];
     commands.iter().for_each(|command| body.extend_from_slice(&encode(command)));
     body.extend_from_slice(&holdfast_proto::migration::stamp(1));
-    assert_eq!(loaded_code_len(RecordOp::Exec, &body), 7);
+    let mut len = 0;
+    visit_loaded_code(RecordOp::Exec, &body, |code| len += code.len());
+    assert_eq!(len, 7);
 }
 
 #[test]

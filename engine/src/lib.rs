@@ -49,7 +49,7 @@ pub use audit::AuditPosition;
 pub use checkpoint::{CheckpointStep, CheckpointSummary, LoadError};
 pub use config::{EncodingLimits, EngineConfig, SCRIPT_BUDGET_DEFAULT};
 pub use effect::{Effect, Watched};
-pub use engine::{Engine, ReadOutcome, Stats, loaded_code_len};
+pub use engine::{Engine, ReadOutcome, Stats, visit_loaded_code};
 pub use evict::{EvictionConfig, Victim};
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use keyspace::DueFields;

@@ -3,7 +3,7 @@
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, loaded_code_len};
+use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, visit_loaded_code};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN, RecordHeader,
@@ -185,10 +185,10 @@ fn loads_too_much(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHe
         return Ok(None);
     }
     let header = RecordHeader::decode(record)?;
-    let len = loaded_code_len(header.op, &record[RECORD_HEADER_LEN..]);
-    let take = |room: usize| room.checked_sub(len);
-    let fits = len == 0
-        || shared.code_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+    let mut fits = true;
+    visit_loaded_code(header.op, &record[RECORD_HEADER_LEN..], |code| {
+        fits = fits && shared.admit_code(code);
+    });
     Ok((!fits).then_some(header))
 }
 
@@ -235,7 +235,7 @@ mod tests {
     use holdfast_proto::ids::RaftId;
 
     #[test]
-    fn code_that_is_under_way_takes_its_room() {
+    fn code_that_is_under_way_takes_its_room_once() {
         let shared = ShardShared::new(ShardId(1), RaftId(1), 0);
         shared.code_room.store(2500, Ordering::Relaxed);
         let is_refused = |command: [&[u8]; 3]| {
@@ -246,7 +246,8 @@ mod tests {
             split_record(&mut writes.freeze()).unwrap().1 == TOO_MUCH_CODE
         };
         let long = [b' '; 1000];
-        assert_eq!([(); 3].map(|()| is_refused([b"SCRIPT", b"LOAD", &long])), [false, false, true]);
+        let loads = b"aabaca".map(|byte| is_refused([b"SCRIPT", b"LOAD", &[byte; 1000]]));
+        assert_eq!(loads, [false, false, false, false, true, false]);
         assert!(!is_refused([b"SET", b"k", &long]));
     }
 }

@@ -7,6 +7,7 @@ use holdfast_engine::{BusyScript, Engine, EngineConfig};
 use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::v1;
+use std::collections::BTreeSet;
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
 };
@@ -73,6 +74,8 @@ pub(crate) struct ShardShared {
     pub(crate) grow_to: AtomicU64,
     /// By the executor and the links: bytes of scripts and libraries that may still be loaded.
     pub(crate) code_room: AtomicUsize,
+    /// By the same: the SHA-1 of code that is loaded or on its way, and so needs no room.
+    pub(crate) known_code: Mutex<BTreeSet<[u8; 20]>>,
     /// By the consensus thread of a primary: writes are to be refused, for they have no place on the disks.
     out_of_room: AtomicBool,
     /// The script that the executor runs, which may be ended from outside.
@@ -167,6 +170,7 @@ impl ShardShared {
             out_of_memory: AtomicBool::new(false),
             grow_to: AtomicU64::new(0),
             code_room: AtomicUsize::new(usize::MAX),
+            known_code: Mutex::default(),
             out_of_room: AtomicBool::new(false),
             script: Arc::default(),
             script_on_trial: Arc::default(),
@@ -230,6 +234,20 @@ impl ShardShared {
 
     pub(crate) fn set_out_of_memory(&self, out: bool) {
         self.out_of_memory.store(out, Ordering::Relaxed);
+    }
+
+    /// Takes the room for a script or library, unless the same has it already: all processes of an application load
+    /// theirs when they start. False: there is none.
+    pub(crate) fn admit_code(&self, code: &[u8]) -> bool {
+        /// To name longer code would hold the links up.
+        const NAMED_BYTES_MAX: usize = 4 << 20;
+        let name = (code.len() <= NAMED_BYTES_MAX).then(|| holdfast_proto::sha1::digest(code));
+        let mut known = lock(&self.known_code);
+        let take = |room: usize| room.checked_sub(code.len());
+        let fits = name.is_some_and(|name| known.contains(&name))
+            || self.code_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        known.extend(name.filter(|_| fits));
+        fits
     }
 
     pub(crate) fn is_out_of_memory(&self) -> bool {

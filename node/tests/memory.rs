@@ -182,6 +182,7 @@ fn loaded_scripts_do_not_push_the_keys_out() {
     let script = |number: usize| format!("return {number} {comment}").into_bytes();
     let loads = (0..30).map(|number| client.write(&[b"SCRIPT", b"LOAD", &script(number)]));
     assert_eq!(loads.filter(|reply| reply.starts_with(b"-OOM scripts")).count(), 24);
+    assert!(client.write(&[b"SCRIPT", b"LOAD", &script(0)]).starts_with(b"$40"), "it is there");
     let library = format!("#!lua name=l\nredis.register_function('f', function() end) {comment}");
     let load_library = [b"FUNCTION", b"LOAD".as_slice(), library.as_bytes()];
     assert!(client.write(&load_library).starts_with(b"-OOM scripts"));

@@ -304,23 +304,23 @@ impl Engine {
     }
 }
 
-/// How long the scripts and libraries are that a record loads ([`Engine::loaded_code_memory`]).
-pub fn loaded_code_len(op: RecordOp, body: &[u8]) -> usize {
-    let of_command = |args: &[&[u8]]| {
-        let [name, sub, rest @ ..] = args else { return 0 };
+/// Shows the scripts and libraries that a record loads ([`Engine::loaded_code_memory`]).
+pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8])) {
+    let mut of_command = |args: &[&[u8]]| {
+        let [name, sub, rest @ ..] = args else { return };
         let is = command::is_option;
-        let loads =
-            (is(name, "SCRIPT") || is(name, "FUNCTION")) && (is(sub, "LOAD") || is(sub, "RESTORE"));
-        if loads { rest.iter().map(|arg| arg.len()).sum() } else { 0 }
-    };
-    match op {
-        RecordOp::Command => {
-            let mut args = SmallVec::new();
-            parse_array(body, &mut args).map_or(0, |_| of_command(&args))
+        if (is(name, "SCRIPT") || is(name, "FUNCTION")) && (is(sub, "LOAD") || is(sub, "RESTORE")) {
+            rest.iter().filter(|arg| !is(arg, "REPLACE")).for_each(|arg| visit(arg));
         }
-        RecordOp::Exec => ExecBody::parse(body)
-            .map_or(0, |exec| exec.commands.iter().map(|args| of_command(args)).sum()),
-        _ => 0,
+    };
+    let mut args = SmallVec::new();
+    match op {
+        RecordOp::Command if parse_array(body, &mut args).is_ok() => of_command(&args),
+        RecordOp::Exec => {
+            let exec = ExecBody::parse(body);
+            exec.iter().flat_map(|exec| &exec.commands).for_each(|args| of_command(args));
+        }
+        _ => {}
     }
 }
 

@@ -92,6 +92,11 @@ impl Cache {
         self.scripts.keys()
     }
 
+    /// Those that SCRIPT LOAD asked for.
+    pub(crate) fn loaded_names(&self) -> impl Iterator<Item = &Sha> {
+        self.iter().filter(|(.., loaded)| *loaded).map(|(sha, ..)| sha)
+    }
+
     /// Bodies with whether SCRIPT LOAD asked for them, in an order in which [`Cache::insert`]
     /// restores the cache.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (&[u8], bool)> {

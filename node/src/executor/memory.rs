@@ -8,6 +8,7 @@
 
 use super::Executor;
 use super::duties::may_propose;
+use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::{EvictPolicy, EvictionConfig, Victim};
@@ -33,6 +34,8 @@ const GROWTH_MIN_EVICTING: usize = 32 << 20;
 /// bytes, if that is more.
 const CODE_PART: usize = 4;
 const CODE_MIN: usize = 1 << 20;
+/// So many of them may be loaded again when there is no room.
+const KNOWN_CODE_MAX: usize = 1024;
 
 /// The limit and how it is kept.
 #[derive(Default)]
@@ -113,6 +116,8 @@ impl Executor {
 
     /// Now and then: what links have let pass may have failed, or been there already.
     pub(super) fn renew_code_room(&self) {
+        let known = self.engine.code_names().take(KNOWN_CODE_MAX).collect();
+        *lock(&self.shared.known_code) = known;
         self.shared.code_room.store(self.memory.code_room.get(), Ordering::Relaxed);
     }
 
