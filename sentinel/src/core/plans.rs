@@ -2,8 +2,6 @@
 //!
 //! No name is recorded: a plan is its copies and its settings, each of which may also be changed alone.
 
-use std::collections::BTreeMap;
-
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 
@@ -144,15 +142,19 @@ impl Wanted {
         if self.memory_bytes > 0 {
             settings.push(("maxmemory", self.memory_bytes.to_string()));
         }
+        // In a record of its own: an earlier build refuses all of one in which it does not know a setting.
+        let mut databases = Vec::new();
         if ![0, spec.databases_for_clients(&present)].contains(&self.databases) {
             let limit = if self.databases == spec.databases { 0 } else { self.databases };
-            settings.push(("max-databases", limit.to_string()));
+            databases.push(("max-databases", limit.to_string()));
         }
-        let settings: BTreeMap<_, _> =
-            settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let set = |settings: Vec<(&str, String)>| {
+            let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
+            Command::SetSettings(SetSettings { settings: settings.collect() })
+        };
+        let settings = [settings, databases].into_iter().filter(|some| !some.is_empty()).map(set);
         let plan = SetPlan { copies: self.copies, persistence: self.persistence.into() };
-        let settings = (!settings.is_empty()).then_some(SetSettings { settings });
-        [Command::SetPlan(plan)].into_iter().chain(settings.map(Command::SetSettings)).collect()
+        [Command::SetPlan(plan)].into_iter().chain(settings).collect()
     }
 }
 
