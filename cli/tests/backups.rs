@@ -322,6 +322,32 @@ async fn an_only_copy_that_was_not_mounted_is_kept_when_its_shard_went_on_withou
 }
 
 #[tokio::test]
+async fn an_only_copy_that_comes_back_damaged_does_not_hold_its_shard_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=0"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "in a checkpoint", "1"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    call(&mut client, &["SET", "in the log", "1"]).await;
+    change_folder(&cluster, &volume, &empty);
+    until_it_serves(&cluster, "meanwhile").await;
+    for file in std::fs::read_dir(volume.join("shard-1")).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|end| end == "rdb") {
+            std::fs::write(&path, vec![0; path.metadata().unwrap().len() as usize]).unwrap();
+        }
+    }
+    change_folder(&cluster, &empty, &volume);
+    let text = event(&cluster, "only-copy-kept").await;
+    let kept = cluster.folder.join(text.rsplit(' ').next().unwrap());
+    assert!(text.contains("cannot be read") && kept.read_dir().unwrap().count() > 0, "{text}");
+    until_it_serves(&cluster, "afterwards").await;
+    assert_eq!(texts(&call(&mut client, &["GET", "in a checkpoint"]).await), ["1"]);
+}
+
+#[tokio::test]
 async fn an_only_copy_that_was_not_mounted_goes_on_if_nothing_took_its_place() {
     let folder = tempfile::tempdir().unwrap();
     let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));

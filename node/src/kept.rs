@@ -77,6 +77,20 @@ impl Kept {
     }
 }
 
+/// Moves the folder of a replica that cannot be read below `all`, and says where.
+pub(crate) fn put_aside(all: &Path, stored: &StoredState, folder: &Path) -> io::Result<PathBuf> {
+    let aside = all.join(format!("damaged-replica-{:#}", stored.raft_id));
+    // A process that ended before the log was removed may have done it.
+    if !aside.exists() {
+        fs::create_dir_all(folder)?;
+        fs::create_dir_all(all)?;
+        fs::rename(folder, &aside)?;
+    }
+    holdfast_platform::durable::sync_folder_of(&aside)?;
+    holdfast_platform::durable::sync_folder_of(all)?;
+    Ok(aside)
+}
+
 /// Makes a checkpoint at `index` of what was replayed.
 pub(crate) fn write_state(replay: Replay, folder: &Path, index: LogIndex) -> io::Result<()> {
     let (mut state, mut writer) = (replay.into_file(), Writer::create(folder, "restored")?);

@@ -457,6 +457,7 @@ impl Starter {
                 node: Arc::clone(&self.shared),
                 topology: cluster.topology.clone(),
                 opened: Mutex::default(),
+                waiting: Mutex::default(),
                 began: std::time::Instant::now(),
             }),
             hosting: Hosting::new(self.shared.node, stored),

@@ -5,9 +5,9 @@ use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
-use crate::executor::{self, Executor};
+use crate::executor::{self, EXECUTOR_STACK_BYTES, Executor};
 use crate::identity::DataDir;
-use crate::kept::Kept;
+use crate::kept::{self, Kept};
 use crate::loads::{Advice, Loads};
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
@@ -84,6 +84,8 @@ pub(crate) struct DataDisk {
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
     /// Shards of which this process has opened a replica.
     pub(crate) opened: Mutex<BTreeSet<ShardId>>,
+    /// Shards of which it has said that they wait for their former only copy to be kept.
+    pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
     /// When this process began.
     pub(crate) began: Instant,
 }
@@ -105,23 +107,78 @@ impl DataDisk {
         let spec = topology.spec.clone().unwrap_or_default();
         let seeded_as = if own_seed { shard } else { ShardId(1) };
         let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
-        let engine = match stored.checkpoint.index {
-            index if index <= StoredState::GENESIS => Engine::new(config),
-            index => self.load_checkpoint(shard, index, config)?,
+        let node = self.node.node;
+        let fate = match self.replay_to_keep(shard, &stored, log, config) {
+            Ok(None) => return Ok(()),
+            Ok(Some(kept)) => format!(
+                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
+                kept.file().display()
+            ),
+            Err(error) if may_pass(&error) => {
+                if lock(&self.waiting).insert(shard) {
+                    let text = format!(
+                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}"
+                    );
+                    self.report(shard, "only-copy-waits", text);
+                }
+                return Err(error);
+            }
+            Err(error) => {
+                let aside = kept::put_aside(&self.data.kept_dir(), &stored, &self.folder(shard))?;
+                format!(
+                    "That copy cannot be read ({error:#}); its checkpoints are kept on node {node:#} in {}",
+                    aside.display()
+                )
+            }
         };
-        let Some(kept) = Kept::make(&self.data.kept_dir(), shard, &stored, &*log, engine)? else {
-            return Ok(());
-        };
-        let text = format!(
-            "shard {shard:#} was given up while its only copy was away. What that copy had is kept on node {:#} in {}, which `holdfast import` reads",
-            self.node.node,
-            kept.file().display()
-        );
-        tracing::warn!(%shard, text);
-        let report = HostEvent::Report { shard, kind: "only-copy-kept", text };
-        self.node.consensus.send(ToConsensus::Tell(report));
+        let text = format!("shard {shard:#} was given up while its only copy was away. {fate}");
+        self.report(shard, "only-copy-kept", text);
         Ok(())
     }
+
+    /// On a thread like an executor's, and counting the processes that it ends.
+    fn replay_to_keep(
+        &self,
+        shard: ShardId,
+        stored: &StoredState,
+        log: Box<dyn LogReader>,
+        config: EngineConfig,
+    ) -> anyhow::Result<Option<Kept>> {
+        let name = format!("keeping-{shard:#}");
+        std::fs::create_dir_all(self.folder(shard))?;
+        let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
+        anyhow::ensure!(tries.advice(Duration::ZERO) == Advice::Load, "its log ends processes");
+        let keep = move || {
+            let engine = match stored.checkpoint.index {
+                index if index <= StoredState::GENESIS => Engine::new(config),
+                index => self.load_checkpoint(shard, index, config)?,
+            };
+            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine)
+        };
+        let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
+        tries.watch(|| {
+            std::thread::scope(|scope| {
+                thread.spawn_scoped(scope, keep).map(|thread| thread.join())
+            })?
+            .unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
+        })
+    }
+
+    fn report(&self, shard: ShardId, kind: &'static str, text: String) {
+        tracing::warn!(%shard, text);
+        self.node.consensus.send(ToConsensus::Tell(HostEvent::Report { shard, kind, text }));
+    }
+}
+
+/// Whether it is about the machine's present state, not about the data.
+fn may_pass(error: &anyhow::Error) -> bool {
+    let is_passing = |error: &std::io::Error| {
+        use rustix::io::Errno;
+        let scarce = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ACCESS];
+        error.kind() == std::io::ErrorKind::StorageFull
+            || Errno::from_io_error(error).is_some_and(|errno| scarce.contains(&errno))
+    };
+    error.chain().filter_map(|cause| cause.downcast_ref()).any(is_passing)
 }
 
 impl ReplicaDisk for DataDisk {
