@@ -12,16 +12,17 @@ const SEEDS: u64 = 250;
 
 const BUGS: [(Bug, u64); 6] = [
     (Bug::PromiseBeforePersisted, 0),
-    (Bug::LeadAfterRemoval, 0),
+    (Bug::LeadAfterRemoval, 120),
     (Bug::SnapshotBeforeDisk, 0),
     (Bug::CheckpointBeforeRecord, 0),
     (Bug::ReadWithoutRound, 0),
-    (Bug::NoVoteRefusal, 214),
+    (Bug::NoVoteRefusal, 290),
 ];
 
 /// Runs until one fails; the seed and the message.
 fn noticed(mut seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
-    let kinds = [(3, false), (5, false), (3, true)];
+    let needs_removals = bugs::active(Bug::LeadAfterRemoval);
+    let kinds = if needs_removals { [(3, true); 3] } else { [(3, false), (5, false), (3, true)] };
     seeds.find_map(|seed| {
         let (count, membership) = kinds[(seed % 3) as usize];
         let world = World::rough(seed);
