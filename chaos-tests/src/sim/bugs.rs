@@ -102,7 +102,7 @@ const fn known(bug: Bug) -> Run {
         Bug::VoteNotStored => Cluster(Staged, 20),
         Bug::ReadContextReused => Cluster(Staged, 298),
         Bug::LeaseNotChecked | Bug::DuplicateExecutes => Cluster(Staged, 1),
-        Bug::GapIgnored => Cluster(Reshard, 3),
+        Bug::GapIgnored | Bug::OrderLostInMove => Cluster(Reshard, 3),
         Bug::LanesNotInCheckpoint | Bug::RepairedOnce | Bug::AmnesiaIgnored => Cluster(Plain, 2),
         Bug::ReplyBeforeCommit | Bug::RepliesOutOfOrder | Bug::ExpiryByLocalClock => {
             Cluster(Plain, 0)
@@ -120,7 +120,7 @@ const fn known(bug: Bug) -> Run {
         Bug::LeadAfterRemoval => Replicas(135),
         Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
         Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
-        Bug::SleeperRetires => Cluster(Staged, 67),
+        Bug::SleeperRetires => Cluster(Staged, 31),
         Bug::RefusedWithoutPlace => Cluster(Plain, 4),
         Bug::PromiseNotKept => Cluster(Staged, 32),
         Bug::VoteBeforeCopy => Cluster(Moves, 7),
@@ -130,10 +130,9 @@ const fn known(bug: Bug) -> Run {
             Cluster(Reshard, 2)
         }
         Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
-        Bug::TimerThaws => Cluster(Reshard, 6),
-        Bug::MoveNotSynced => Cluster(Reshard, 39),
-        Bug::OrderLostInMove => Cluster(Reshard, 11),
-        Bug::ReadOvertakesRound => Cluster(Reshard, 1_000_452),
+        Bug::TimerThaws => Cluster(Reshard, 4),
+        Bug::MoveNotSynced => Cluster(Reshard, 15),
+        Bug::ReadOvertakesRound => Cluster(Reshard, 13),
         Bug::SnapshotNotValidated => Cluster(Reshard, 21),
     }
 }

@@ -22,6 +22,8 @@ use super::world::{Event, World};
 
 /// Hash tags: their slots lie in all shards.
 pub(crate) const TAGS: u64 = 5;
+/// Of keys that are counted up, and never expire.
+pub(crate) const COUNTER_PREFIX: &str = "counter:";
 
 /// One command, or a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,8 @@ const STREAM_PERCENT: u64 = 2;
 const STREAM_LEN_MIN: usize = 20;
 /// Requests that a client sends by and by are at most this far apart, in microseconds.
 const APART_US: u64 = 3_000;
+/// The same between a write and the reads that are to meet a move of its slot: as long as a slot is frozen.
+const MOVE_APART_US: u64 = 40_000;
 
 /// One of so many pushes is a script's, whose reply is long enough to be confirmed by itself.
 const SCRIPT_EVERY: u64 = 23;
@@ -82,7 +86,7 @@ impl Key {
     fn name(self) -> String {
         match self {
             Self::List(tag, at) => format!("list:{{t{tag}}}:{at}"),
-            Self::Counter(tag) => format!("counter:{{t{tag}}}"),
+            Self::Counter(tag) => format!("{COUNTER_PREFIX}{{t{tag}}}"),
             Self::Register(tag) => format!("register:{{t{tag}}}"),
             Self::Expiring(tag) => format!("expiring:{{t{tag}}}"),
             Self::Queue(tag) => format!("queue:{{t{tag}}}"),
@@ -493,6 +497,8 @@ impl World {
         // Now and then they leave one by one: what happens meanwhile comes between them.
         let stream = !scan && asks.len() >= STREAM_LEN_MIN;
         let by_and_by = stream || (!scan && self.clients.clients[client].rng.chance(30));
+        let meets_move = stream && matches!(asks[..2], [Ask::Incr(_), Ask::Count(_)]);
+        let mut apart_us = if meets_move { MOVE_APART_US } else { APART_US };
         let mut parts = vec![BytesMut::new()];
         let mut ops = Vec::new();
         for ask in asks {
@@ -527,7 +533,8 @@ impl World {
         for bytes in parts.iter().filter(|bytes| !bytes.is_empty()) {
             self.at(at, Event::Request { client, session, bytes: bytes.to_vec() });
             self.clients.clients[client].request_arrives = at;
-            at += Duration::from_micros(self.rng.below(APART_US));
+            at += Duration::from_micros(self.rng.below(apart_us));
+            apart_us = APART_US;
         }
         if leaves {
             let delay = Duration::from_micros(self.rng.below(20_000));

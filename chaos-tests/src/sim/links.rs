@@ -17,6 +17,7 @@ use holdfast_proxy::core::{Action, ClientKey, CoreConfig, Now, WorkerCore};
 use super::machine::Clock;
 use super::orders::Rpc;
 use super::plan::Proc;
+use super::read_order::ReadOrder;
 use super::world::{Event, World};
 use super::{CLUSTER, SECRET};
 
@@ -93,6 +94,7 @@ pub(crate) struct Conn {
     worker: WorkerId,
     /// Tags of the writes that were sent.
     writes: BTreeSet<u64>,
+    reads: ReadOrder,
 }
 
 impl Conn {
@@ -369,6 +371,7 @@ impl World {
                 input: BytesMut::new(),
                 worker: WorkerId::default(),
                 writes: BTreeSet::new(),
+                reads: ReadOrder::default(),
             },
         );
         self.with_worker(seat, |worker, _| worker.links[link.index()].conn = Some(id));
@@ -420,7 +423,7 @@ impl World {
         if bytes.is_empty() {
             return;
         }
-        note_writes(&bytes, conn);
+        note_requests(&bytes, conn);
         let arrival = conn.to_node.back().map_or(arrival, |(last, _)| arrival.max(*last));
         conn.to_node.push_back((arrival, bytes));
         self.at(arrival, Event::LinkData { conn: id, to_node: true });
@@ -590,7 +593,7 @@ impl World {
     }
 }
 
-fn note_writes(mut bytes: &[u8], conn: &mut Conn) {
+fn note_requests(mut bytes: &[u8], conn: &mut Conn) {
     while let Ok((request, len)) = RequestRef::decode(bytes) {
         match request {
             RequestRef::Write { record, .. } => {
@@ -598,6 +601,7 @@ fn note_writes(mut bytes: &[u8], conn: &mut Conn) {
                     conn.writes.insert(header.tag);
                 }
             }
+            RequestRef::Read { shard, header, body } => conn.reads.sent(shard, &header, body),
             RequestRef::Hello { worker, .. } => conn.worker = worker,
             _ => {}
         }
@@ -611,7 +615,7 @@ fn note_writes(mut bytes: &[u8], conn: &mut Conn) {
 /// Checks a node's frames; returns those that are neither results nor pongs.
 fn check_answers(
     mut bytes: &[u8],
-    conn: &Conn,
+    conn: &mut Conn,
     oracle: &mut super::oracle::Oracle,
     listeners: &mut super::messages::Listeners,
 ) -> Vec<String> {
@@ -621,6 +625,11 @@ fn check_answers(
             let result = matches!(answer.status, AnswerStatus::Reply | AnswerStatus::Blocked);
             if result && conn.writes.contains(&answer.tag) {
                 oracle.replied(conn.worker, answer.tag);
+            }
+            if let Some(earlier) = conn.reads.answered(&answer) {
+                let text =
+                    format!("{}: {:#x} is served before {earlier:#x}", conn.seat, answer.tag);
+                oracle.report("equal reads are served in order", text);
             }
             if answer.status != AnswerStatus::Reply {
                 unusual.push(format!("{:?} of {:#x}", answer.status, answer.tag));

@@ -24,6 +24,7 @@ mod nodes;
 pub mod oracle;
 mod orders;
 pub mod plan;
+mod read_order;
 mod resharding;
 mod scenes;
 pub mod search;

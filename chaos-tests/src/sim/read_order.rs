@@ -1,0 +1,42 @@
+//! A node serves equal reads of one link in the order in which they came.
+//!
+//! They may be one client's, of which the later must not see an older state. Histories show that only if a write
+//! falls just between the two, which takes thousands of seeds.
+
+use holdfast_proto::frame::{AnswerRef, AnswerStatus, ReadHeader, ReadOp};
+use holdfast_proto::ids::ShardId;
+
+use super::clients::COUNTER_PREFIX;
+
+/// The unanswered reads of counters on one connection, oldest first.
+#[derive(Default)]
+pub(super) struct ReadOrder(Vec<Read>);
+
+struct Read {
+    tag: u64,
+    shard: ShardId,
+    body: Vec<u8>,
+    /// For a write of its client, so that those of other clients may pass it.
+    waits: bool,
+}
+
+impl ReadOrder {
+    pub(super) fn sent(&mut self, shard: ShardId, header: &ReadHeader, body: &[u8]) {
+        let prefix = COUNTER_PREFIX.as_bytes();
+        if header.op == ReadOp::Command && body.windows(prefix.len()).any(|part| part == prefix) {
+            let waits = header.depends_on_seq > 0;
+            self.0.push(Read { tag: header.tag, shard, body: body.to_vec(), waits });
+        }
+    }
+
+    /// The tag of a read that this answer's has overtaken.
+    pub(super) fn answered(&mut self, answer: &AnswerRef<'_>) -> Option<u64> {
+        let at = self.0.iter().position(|read| read.tag == answer.tag)?;
+        let read = self.0.remove(at);
+        let is_passed = |earlier: &&Read| {
+            !earlier.waits && (earlier.shard, &earlier.body) == (read.shard, &read.body)
+        };
+        let passed = self.0[..at].iter().find(is_passed)?;
+        (answer.status == AnswerStatus::Reply).then_some(passed.tag)
+    }
+}
