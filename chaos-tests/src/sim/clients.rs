@@ -595,7 +595,8 @@ impl World {
                 let ask = known.ask.clone();
                 let text = || format!("client {client}: {ask:?} failed: {value:?}");
                 self.note(text);
-                if self.plan.only_moves_slots() {
+                // A client may come before the first shard is founded.
+                if self.plan.only_moves_slots() && self.oracle.elections > 0 {
                     self.oracle.report("no client notices a move", text());
                 }
             }
