@@ -71,12 +71,26 @@ impl Replica {
                 break;
             }
         }
+        self.evict();
+        self.after_step();
+    }
+
+    /// The cache is for followers that lag. What nobody lacks goes early: memory that is used again soon is still in
+    /// the processor's cache, and need not be asked from the system.
+    fn evict(&mut self) {
         let stored = self.raw.raft.raft_log.persisted.min(self.handed_over);
         let (last, ticks) = self.quiet;
         let is_quiet = ticks >= QUIET_TICKS && last == self.raw.raft.raft_log.last_index();
         let limit = if is_quiet { 0 } else { self.cfg.cache_bytes as u64 };
-        self.raw.mut_store().evict(stored, limit);
-        self.after_step();
+        let mut everywhere = stored;
+        if self.raw.raft.state == StateRole::Leader {
+            everywhere =
+                self.raw.raft.prs().iter().fold(stored, |all, (_, peer)| all.min(peer.matched));
+        }
+        let store = self.raw.mut_store();
+        store.evict(stored, limit);
+        // The term of the last one is still asked for.
+        store.evict(everywhere.saturating_sub(1), limit / 16);
     }
 
     fn take_ready(&mut self) {
