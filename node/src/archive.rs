@@ -220,6 +220,7 @@ pub(crate) fn gathered(
     };
     let mut content = Vec::new();
     heading.write(&mut content);
+    content.reserve_exact(with_data().map(|entry| entries::HEADER_LEN + entry.data.len()).sum());
     with_data()
         .for_each(|entry| entries::write(&mut content, entry.index, entry.term, &entry.data));
     // More entries of the last one's moment may follow.

@@ -48,6 +48,9 @@ pub struct Entry {
     pub data: Vec<u8>,
 }
 
+/// What an entry takes in a piece besides its data.
+pub const HEADER_LEN: usize = 20;
+
 /// Adds an entry to a piece.
 pub fn write(out: &mut Vec<u8>, index: u64, term: u64, data: &[u8]) {
     out.extend(index.to_le_bytes());
