@@ -1,5 +1,6 @@
 //! Connections of clients: accepting, the TLS handshake, moving bytes.
 
+use crate::client_socket::ClientSocket;
 use crate::clock;
 use crate::core::{ClientKey, TOO_MANY_CLIENTS};
 use crate::proxy_protocol;
@@ -7,18 +8,19 @@ use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
 use holdfast_platform::door::Strangers;
 use holdfast_platform::tls::TlsSettings;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 /// All clients' bytes are read into one buffer of this size, of which pieces are cut off.
 const POOL_BYTES: usize = 64 * 1024;
@@ -86,7 +88,7 @@ async fn greet(
             let _ = stream.write_all(b"-ERR TLS is required: connect with rediss://\r\n").await;
             let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
         }
-        None => serve(shell, stream, addr).await,
+        None => serve(shell, ClientSocket(stream), addr).await,
         Some(acceptor) => handshake(shell, stream, addr, acceptor).await,
     }
 }
@@ -157,7 +159,7 @@ async fn secure(
     handshakes: &Handshakes,
     stream: TcpStream,
     acceptor: &TlsAcceptor,
-) -> io::Result<Box<tokio_rustls::server::TlsStream<TcpStream>>> {
+) -> io::Result<Box<TlsStream<ClientSocket>>> {
     let displaced = || io::Error::other("others came while it was silent");
     let mut first = [0];
     let stranger = handshakes.silent.enter();
@@ -166,7 +168,7 @@ async fn secure(
         return Err(io::ErrorKind::InvalidInput.into());
     }
     drop(stranger);
-    let mut accept = pin!(acceptor.accept(stream));
+    let mut accept = pin!(acceptor.accept(ClientSocket(stream)));
     let waits = Waits::new(&handshakes.waiting);
     let turn = handshakes.turn.acquire().await;
     drop(waits);
@@ -186,15 +188,15 @@ pub(crate) trait LocalAddr {
     fn local_addr(&self) -> Option<SocketAddr>;
 }
 
-impl LocalAddr for TcpStream {
+impl LocalAddr for ClientSocket {
     fn local_addr(&self) -> Option<SocketAddr> {
-        Self::local_addr(self).ok()
+        self.0.local_addr().ok()
     }
 }
 
-impl LocalAddr for Box<tokio_rustls::server::TlsStream<TcpStream>> {
+impl LocalAddr for Box<TlsStream<ClientSocket>> {
     fn local_addr(&self) -> Option<SocketAddr> {
-        self.get_ref().0.local_addr().ok()
+        self.get_ref().0.local_addr()
     }
 }
 
@@ -205,9 +207,30 @@ impl LocalAddr for DuplexStream {
     }
 }
 
+/// What a client's task, which reads, shares with the one that writes replies for all.
+pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
+    key: ClientKey,
+    task: Waker,
+    /// The task will be woken by the client's next bytes.
+    is_reading: Cell<bool>,
+    stream: RefCell<S>,
+}
+
+impl Connection {
+    /// Writes what there is for the client. Its task is woken only if something is left to do.
+    pub(crate) fn write(&self, shell: &Rc<Shell>) {
+        let cx = &mut Context::from_waker(&self.task);
+        let written = poll_write(shell, self.key, &mut *self.stream.borrow_mut(), cx);
+        if !(matches!(written, Poll::Ready(Ok(false))) && self.is_reading.get()) {
+            // It will come upon the same end or error.
+            self.task.wake_by_ref();
+        }
+    }
+}
+
 pub(crate) async fn serve<S>(shell: Rc<Shell>, mut stream: S, addr: SocketAddr)
 where
-    S: AsyncRead + AsyncWrite + LocalAddr + Unpin,
+    S: AsyncRead + AsyncWrite + LocalAddr + Unpin + 'static,
 {
     let local = LocalAddr::local_addr(&stream).unwrap_or(addr);
     let key = shell.core.borrow_mut().client_connected(addr, local, clock::now());
@@ -217,8 +240,17 @@ where
         return;
     };
     let _counted = Waits::new(&shell.connections);
-    let end = poll_fn(|cx| poll_client(&shell, key, &mut stream, cx)).await;
-    shell.set_client_waker(key.index, None);
+    let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+    let connection = Rc::new(Connection {
+        key,
+        task,
+        is_reading: Cell::new(false),
+        stream: RefCell::new(stream),
+    });
+    shell.set_connection(key.index, Some(connection.clone()));
+    let end = poll_fn(|cx| poll_client(&shell, &connection, cx)).await;
+    shell.set_connection(key.index, None);
+    let mut stream = Rc::into_inner(connection).expect("nobody else keeps it").stream.into_inner();
     shell.core.borrow_mut().client_gone(key, clock::now());
     shell.settle(None);
     if let Err(error) = end {
@@ -239,11 +271,11 @@ async fn close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
 /// Ready when the connection is to be closed (`Ok`) or broke.
 fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
     shell: &Rc<Shell>,
-    key: ClientKey,
-    stream: &mut S,
+    connection: &Connection<S>,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
-    shell.set_client_waker(key.index, Some(cx.waker()));
+    let (key, stream) = (connection.key, &mut *connection.stream.borrow_mut());
+    connection.is_reading.set(false);
     for _ in 0..READS_PER_TURN {
         // Not being able to write must not keep from reading: a client may send a long pipeline
         // before it reads the first reply.
@@ -255,7 +287,9 @@ fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
         if !shell.core.borrow().wants_input(key) {
             return Poll::Pending;
         }
-        let Some(chunk) = ready!(poll_read(shell, stream, cx))? else {
+        let read = poll_read(shell, stream, cx);
+        connection.is_reading.set(read.is_pending());
+        let Some(chunk) = ready!(read)? else {
             return Poll::Ready(Ok(()));
         };
         shell.core.borrow_mut().client_data(key, chunk, clock::now());
@@ -266,7 +300,7 @@ fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Writes what there is; true: all is written and the client is to be closed.
-fn poll_write<S: AsyncWrite + Unpin>(
+fn poll_write<S: AsyncWrite + Unpin + ?Sized>(
     shell: &Rc<Shell>,
     key: ClientKey,
     stream: &mut S,

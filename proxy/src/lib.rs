@@ -19,6 +19,7 @@
 
 mod admin;
 mod client_io;
+mod client_socket;
 mod clock;
 mod config;
 mod control;

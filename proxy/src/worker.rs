@@ -1,13 +1,13 @@
 //! One worker: a thread with its own runtime, listeners, links and core.
 //!
 //! All its tasks run on its thread and share the core through a `RefCell`; no borrow lives across
-//! an await. After each call into the core, [`Shell::settle`] wakes the tasks whose buffers got
-//! bytes; they run after the tasks that are ready already, so what arrives together leaves
-//! together, in one write per connection.
+//! an await. After each call into the core, [`Shell::settle`] wakes the tasks that write the buffers which got
+//! bytes, one for each link and one for all clients; they run after the tasks that are ready already, so what arrives
+//! together leaves together, in one write per connection.
 //!
 //! Hot path: nothing here may block or log per command.
 
-use crate::client_io::{self, Handshakes};
+use crate::client_io::{self, Connection, Handshakes};
 use crate::clock;
 use crate::core::index::{ClientIndex, LinkIndex};
 use crate::core::{
@@ -24,14 +24,19 @@ use holdfast_platform::usage::Usage;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::LocalSet;
+
+/// Clients that are written to before other tasks get their turn.
+const WRITES_PER_TURN: usize = 32;
 
 /// What the control thread tells a worker.
 pub(crate) enum ToWorker {
@@ -120,8 +125,11 @@ pub(crate) struct Shell {
     pub(crate) core: RefCell<WorkerCore>,
     /// Buffer that all clients' bytes are read into; pieces are cut off as they fill.
     pub(crate) pool: RefCell<BytesMut>,
-    /// Tasks by client index.
-    client_wakers: RefCell<Vec<Option<Waker>>>,
+    /// By client index.
+    client_connections: RefCell<Vec<Option<Rc<Connection>>>>,
+    /// Clients whose output is to be looked at, and the task that does so.
+    unwritten: RefCell<VecDeque<ClientIndex>>,
+    writer: RefCell<Waker>,
     /// Tasks by link.
     link_wakers: RefCell<Vec<Option<Waker>>>,
     /// Links whose connection is to be dropped.
@@ -163,7 +171,9 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         index: start.index,
         core: RefCell::new(core),
         pool: RefCell::new(BytesMut::new()),
-        client_wakers: RefCell::default(),
+        client_connections: RefCell::default(),
+        unwritten: RefCell::default(),
+        writer: RefCell::new(Waker::noop().clone()),
         link_wakers: RefCell::default(),
         link_closes: RefCell::default(),
         other_workers: start.other_workers,
@@ -188,6 +198,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
             listeners.push(tokio::task::spawn_local(task));
         }
     }
+    tokio::task::spawn_local(write_to_clients(shell.clone()));
     tokio::task::spawn_local(tick(shell.clone()));
     tokio::task::spawn_local(exchange_stats(shell.clone()));
     obey(&shell, &mut inbox).await;
@@ -249,6 +260,25 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
             ToWorker::Drain => break,
         }
     }
+}
+
+/// One task does it for all: to run each client's own for a reply would cost more than its encryption.
+async fn write_to_clients(shell: Rc<Shell>) {
+    poll_fn(|cx| {
+        shell.writer.borrow_mut().clone_from(cx.waker());
+        for _ in 0..WRITES_PER_TURN {
+            let Some(index) = shell.unwritten.borrow_mut().pop_front() else {
+                return Poll::Pending;
+            };
+            let connection = shell.client_connections.borrow().get(index.index()).cloned();
+            if let Some(connection) = connection.flatten() {
+                connection.write(&shell);
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
 }
 
 async fn tick(shell: Rc<Shell>) {
@@ -325,13 +355,11 @@ impl Shell {
             core.take_dirty(&mut clients, &mut links, &mut actions);
             core.tick_interval() < Duration::from_millis(10)
         };
-        let wakers = self.client_wakers.borrow();
-        for index in clients.drain(..) {
-            if running != Some(index)
-                && let Some(Some(waker)) = wakers.get(index.index())
-            {
-                waker.wake_by_ref();
-            }
+        let mut unwritten = self.unwritten.borrow_mut();
+        let was_idle = unwritten.is_empty();
+        unwritten.extend(clients.drain(..).filter(|index| running != Some(*index)));
+        if was_idle && !unwritten.is_empty() {
+            self.writer.borrow().wake_by_ref();
         }
         for link in links.drain(..) {
             self.wake_link(link);
@@ -394,8 +422,12 @@ impl Shell {
         self.link_closes.borrow_mut().get_mut(link.index()).is_some_and(std::mem::take)
     }
 
-    pub(crate) fn set_client_waker(&self, index: ClientIndex, waker: Option<&Waker>) {
-        set_waker(&self.client_wakers, index.index(), waker);
+    pub(crate) fn set_connection(&self, index: ClientIndex, connection: Option<Rc<Connection>>) {
+        let mut connections = self.client_connections.borrow_mut();
+        if connections.len() <= index.index() {
+            connections.resize(index.index() + 1, None);
+        }
+        connections[index.index()] = connection;
     }
 
     pub(crate) fn set_link_waker(&self, link: LinkIndex, waker: Option<&Waker>) {

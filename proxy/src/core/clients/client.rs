@@ -254,6 +254,11 @@ impl Client {
         self.open_reads.add(slot, reply, self.first_reply);
     }
 
+    /// Whether [`Client::read_before_write`] needs to know the slot.
+    pub(crate) fn has_open_reads(&self) -> bool {
+        !self.open_reads.is_empty()
+    }
+
     /// The reply that a write must wait for so that it does not overtake an earlier read.
     pub(crate) fn read_before_write(&mut self, slot: Option<Slot>) -> Option<u32> {
         if self.open_reads.is_empty() {

@@ -129,7 +129,9 @@ impl WorkerCore {
             return self.queue_in_transaction(index, resolved, request);
         }
         if is_logged(resolved.spec, &request) || matches!(resolved.handler, Handler::Exec) {
-            let slot = self.single_key_slot(index, &resolved, &request);
+            let has_reads = client.has_open_reads();
+            let slot =
+                has_reads.then(|| self.single_key_slot(index, &resolved, &request)).flatten();
             let Some(client) = self.clients.get_mut(index) else { return };
             let is_heavy = match &client.transaction {
                 Some(transaction) => transaction.heavy,
