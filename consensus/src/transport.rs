@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -78,6 +78,8 @@ pub struct TransportConfig {
     pub queue_bytes_max: usize,
     /// Messages that may wait for one peer on either connection.
     pub queue_messages_max: usize,
+    /// Threads that serve the bulk connections.
+    pub bulk_threads: usize,
 }
 
 impl TransportConfig {
@@ -92,6 +94,7 @@ impl TransportConfig {
             start,
             queue_bytes_max: 128 << 20,
             queue_messages_max: 1 << 16,
+            bulk_threads: 1,
         }
     }
 }
@@ -126,7 +129,7 @@ struct Shared {
     events: Box<dyn TransportEvents>,
     /// Where bulk connections are served; others on the thread that accepts.
     bulk: Handle,
-    peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
+    peers: RwLock<BTreeMap<u64, Arc<Peer>>>,
     /// Newest connection of each (process, urgent).
     newest: Mutex<BTreeMap<(u64, bool), Name>>,
     epoch: AtomicU64,
@@ -183,7 +186,7 @@ impl Transport {
         let local_addr = listener.local_addr()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let bulk = Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads(cfg.bulk_threads)
             .thread_name("peer-bulk")
             .enable_all()
             .build()?;
@@ -192,7 +195,7 @@ impl Transport {
                 cfg,
                 events: Box::new(events),
                 bulk: bulk.handle().clone(),
-                peers: Mutex::default(),
+                peers: RwLock::default(),
                 newest: Mutex::default(),
                 epoch: AtomicU64::new(0),
             }),
@@ -247,7 +250,7 @@ impl TransportHandle {
     /// Who there is and where (host:port). Connections to others, and to changed addresses, are
     /// closed; this process itself is ignored.
     pub fn set_peers(&self, addrs: &BTreeMap<u64, String>) {
-        let mut peers = lock(&self.shared.peers);
+        let mut peers = self.shared.peers.write().expect("no panic while locked");
         peers.retain(|node, peer| {
             let keep = addrs.get(node) == Some(&peer.addr);
             if !keep {
@@ -297,7 +300,7 @@ impl TransportHandle {
         node: u64,
         messages: impl IntoIterator<Item = (ShardId, RaftMessage)>,
     ) {
-        let peer = lock(&self.shared.peers).get(&node).cloned();
+        let peer = read(&self.shared.peers).get(&node).cloned();
         let Some(peer) = peer else {
             self.shared.events.unreachable(node);
             return;
@@ -315,7 +318,7 @@ impl TransportHandle {
 
     /// Has everything that is queued leave.
     pub fn flush(&self) {
-        for peer in lock(&self.shared.peers).values() {
+        for peer in read(&self.shared.peers).values() {
             peer.urgent.flush();
             peer.bulk.flush();
         }
@@ -672,4 +675,8 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while locked")
+}
+
+fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    lock.read().expect("no panic while locked")
 }

@@ -2,6 +2,7 @@
 //!
 //! An unknown key or a wrong value is refused with the file, the line and the key before anything is opened or bound.
 
+use crate::loops::LOOPS_MAX;
 use holdfast_backup::StoreConfig;
 use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
@@ -50,6 +51,9 @@ pub struct Config {
     /// over zones. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
+    /// Consensus loops, among which the shards are divided. Default: one for every four processors, up to 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loops: Option<usize>,
     /// error, warn, info, debug or trace. Default: info.
     #[serde(default = "default_log_level")]
     pub log_level: String,
@@ -68,6 +72,12 @@ impl Config {
         config_file::load_secret(self.secret.as_ref(), self.secret_file.as_deref())
     }
 
+    /// A loop keeps about four processors busy: its own, one for its links, and those of its shards' executors.
+    pub(crate) fn loop_count(&self) -> usize {
+        let processors = || std::thread::available_parallelism().map_or(1, usize::from);
+        self.loops.unwrap_or_else(|| (processors() / 4).clamp(1, 8))
+    }
+
     /// The address that others use for a listening address.
     pub(crate) fn advertised(&self, bound: SocketAddr) -> String {
         match &self.advertise_host {
@@ -83,6 +93,9 @@ impl ConfigFile for Config {
         config_file::check_secret(self.secret.as_ref(), self.secret_file.as_deref())?;
         config_file::check_sentinels(&self.sentinels)?;
         config_file::check_log_level(&self.log_level)?;
+        if self.loops.is_some_and(|loops| !(1..=LOOPS_MAX).contains(&loops)) {
+            return Err(("loops", format!("1 to {LOOPS_MAX}")));
+        }
         let listens = [
             ("link-listen", self.link_listen),
             ("peer-listen", self.peer_listen),

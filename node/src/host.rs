@@ -14,6 +14,7 @@ use crate::shared::NodeShared;
 use crate::topology_cache;
 use crate::turns::Turns;
 use anyhow::Context;
+use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EncodingLimits;
 use holdfast_platform::{clock, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
@@ -34,6 +35,7 @@ pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
 
 pub(crate) struct Host {
     pub(crate) node: Arc<NodeShared>,
+    pub(crate) transport: TransportHandle,
     pub(crate) data: Arc<DataDir>,
     pub(crate) disk: Arc<dyn ReplicaDisk>,
     pub(crate) hosting: Hosting,
@@ -82,6 +84,9 @@ impl Host {
         let topology = self.topology.borrow_and_update().clone();
         self.bring_limits_to_the_log(&topology);
         self.follow_persistence(&topology);
+        // Ahead of the loops, which then find everybody that they send to.
+        let peers = topology.nodes.iter().map(|node| (node.id, node.peer_addr.clone()));
+        self.transport.set_peers(&peers.collect());
         spread(&self.node, &topology);
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         self.keep_topology(&topology).await;

@@ -12,6 +12,7 @@
 //! ```
 //!
 //! The consensus loop has a thread, but whoever brings it something takes its turn, if nobody is at it (`turns`).
+//! A large machine has several, each for some of the shards (`loops`), and as many threads for links.
 //!
 //! A write in one breath: the link thread copies the record into its shard's chunk; the consensus
 //! thread stamps the chunk with time and seed and proposes it; followers and the log writer work
@@ -52,6 +53,7 @@ mod link_server;
 mod links;
 mod loads;
 mod lock;
+mod loops;
 mod machine_memory;
 mod mailbox;
 mod mark;

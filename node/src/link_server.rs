@@ -1,4 +1,4 @@
-//! The link protocol's server: one thread, two tasks per proxy worker's connection.
+//! The link protocol's server: two tasks per proxy worker's connection, both on one thread.
 //!
 //! The reader takes what the socket has, finds the whole frames in it, and hands the batch on:
 //! writes as one chunk per shard to the consensus thread (their records copied once, behind room
@@ -7,6 +7,7 @@
 //! allocated per request.
 
 use crate::links::{Link, Replies};
+use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
 use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, refused};
 use crate::script_kill;
@@ -17,7 +18,7 @@ use holdfast_engine::may_run_script;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
 use holdfast_platform::faults::{self, Point};
-use holdfast_platform::mtls::{ReadHalf, Role, WriteHalf};
+use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Socket};
 use holdfast_platform::tcp::make_room;
 use holdfast_proto::bugs::{self, Bug};
@@ -26,10 +27,12 @@ use holdfast_proto::frame::{
     RECORD_HEADER_LEN, RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
@@ -39,16 +42,31 @@ const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAUSE: Duration = Duration::from_millis(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves links until the process stops.
-pub(crate) async fn serve(node: Arc<NodeShared>, listener: Acceptor) {
-    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+/// A connection whose hello was in order.
+pub(crate) struct Greeted {
+    stream: Stream,
+    /// What came behind the hello.
+    buffer: BytesMut,
+    worker: WorkerId,
+    version: u16,
+}
+
+/// Accepts connections until the process stops, and passes them on to the threads that [`serve`].
+pub(crate) async fn accept(
+    node: Arc<NodeShared>,
+    listener: Acceptor,
+    threads: Vec<UnboundedSender<Greeted>>,
+) {
+    let (strangers, threads) = (Strangers::new(INTERNAL_STRANGERS_MAX), Rc::new(threads));
     loop {
         match listener.accept().await {
-            Ok(stream) => {
-                let (node, stranger) = (Arc::clone(&node), strangers.enter());
+            Ok(socket) => {
+                let (node, threads) = (Arc::clone(&node), Rc::clone(&threads));
+                let stranger = strangers.enter();
                 tokio::task::spawn_local(async move {
-                    if let Err(error) = run_link(node, stream, stranger).await {
-                        tracing::debug!(error = format!("{error:#}"), "link closed");
+                    match greet(&node, socket, stranger).await {
+                        Ok(greeted) => pass_on(greeted, &threads),
+                        Err(error) => tracing::debug!(error = format!("{error:#}"), "link refused"),
                     }
                 });
             }
@@ -61,30 +79,52 @@ pub(crate) async fn serve(node: Arc<NodeShared>, listener: Acceptor) {
     }
 }
 
-async fn run_link(node: Arc<NodeShared>, stream: Socket, stranger: Stranger) -> anyhow::Result<()> {
-    let stream = stranger.during(node.mtls.accept(stream, &[Role::Proxy]));
+/// A worker's links all go to one thread: so its new one takes the place of the old one in one step.
+fn pass_on(greeted: Greeted, threads: &[UnboundedSender<Greeted>]) {
+    // A thread ends only when the node stops.
+    let _ = threads[greeted.worker.0 as usize % threads.len()].send(greeted);
+}
+
+async fn greet(node: &NodeShared, socket: Socket, stranger: Stranger) -> anyhow::Result<Greeted> {
+    let stream = stranger.during(node.mtls.accept(socket, &[Role::Proxy]));
     let stream = tokio::time::timeout(HELLO_TIMEOUT, stream).await.context("no hello in time")?;
-    let stream = stream.context("others came while it was silent")??;
+    let mut stream = stream.context("others came while it was silent")??;
     holdfast_platform::tcp::prepare_internal(&stream)?;
-    let (mut read, write) = stream.into_split();
     let mut buffer = BytesMut::new();
-    let hello = stranger.during(read_hello(&node, &mut read, &mut buffer));
+    let hello = stranger.during(read_hello(node, &mut stream, &mut buffer));
     let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
     drop(stranger);
-    let (worker, version) = match hello.context("others came while it was silent")? {
-        Ok(hello) => hello,
+    match hello.context("others came while it was silent")? {
+        Ok((worker, version)) => Ok(Greeted { stream, buffer, worker, version }),
         Err(error) => {
             let mut refusal = BytesMut::new();
             let reason = Bytes::from(error.to_string());
             Response::HelloRefused { reason }.encode(&mut refusal);
-            write.send(&refusal).await?;
-            return Err(error);
+            stream.send(&refusal).await?;
+            Err(error)
         }
-    };
-    let link = welcome(&node, worker, version);
+    }
+}
+
+/// Serves the links that are passed on to this thread.
+pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver<Greeted>) {
+    while let Some(greeted) = arrivals.recv().await {
+        let node = Arc::clone(&node);
+        tokio::task::spawn_local(async move {
+            if let Err(error) = run_link(&node, greeted).await {
+                tracing::debug!(error = format!("{error:#}"), "link closed");
+            }
+        });
+    }
+}
+
+async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
+    let Greeted { stream, buffer, worker, version } = greeted;
+    let (mut read, write) = stream.move_to_current_runtime()?.into_split();
+    let link = welcome(node, worker, version);
     tracing::debug!(%worker, "link opened");
     let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), write));
-    let mut reader = Reader::new(&node, &link, worker);
+    let mut reader = Reader::new(node, &link, worker);
     let result = tokio::select! {
         result = reader.run(&mut read, buffer) => result,
         _ = writer => Ok(()),
@@ -115,7 +155,7 @@ pub(crate) fn welcome(node: &NodeShared, worker: WorkerId, version: u16) -> Arc<
 
 async fn read_hello(
     node: &NodeShared,
-    read: &mut ReadHalf,
+    read: &mut Stream,
     buffer: &mut BytesMut,
 ) -> anyhow::Result<(WorkerId, u16)> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
@@ -302,11 +342,12 @@ impl<'a> Reader<'a> {
     }
 
     fn hand_on(&mut self, frames: &Bytes) {
-        let mut writes = false;
+        let mut told = Told::default();
         for stage in &mut self.stages {
             if stage.write_count > 0 {
-                self.node.consensus.send_quietly(ToConsensus::Writes(stage.take_writes()));
-                writes = true;
+                self.node
+                    .consensus
+                    .send_quietly(ToConsensus::Writes(stage.take_writes()), &mut told);
             }
             if !stage.reads.is_empty() {
                 let batch = ReadBatch {
@@ -322,9 +363,7 @@ impl<'a> Reader<'a> {
         for nonce in self.pongs.drain(..) {
             self.link.push_response(&Response::Pong { nonce });
         }
-        if writes {
-            self.node.turns.help();
-        }
+        self.node.consensus.help(told);
     }
 
     fn refuse(&mut self, tag: u64) {

@@ -39,16 +39,6 @@ impl<T> Mailbox<T> {
         self.wake(state);
     }
 
-    /// Sends all of `items`, leaving it empty.
-    pub(crate) fn send_all(&self, items: &mut Vec<T>) {
-        if items.is_empty() {
-            return;
-        }
-        let mut state = self.lock();
-        state.items.append(items);
-        self.wake(state);
-    }
-
     /// Sends without waking: the receiver finds it the next time it looks, which it does at least
     /// once per timer period.
     pub(crate) fn send_quietly(&self, item: T) {
@@ -126,7 +116,8 @@ mod tests {
         let mailbox = Mailbox::new();
         mailbox.send(1);
         mailbox.send_quietly(2);
-        mailbox.send_all(&mut vec![3, 4]);
+        mailbox.send(3);
+        mailbox.send(4);
         let mut got = Vec::new();
         mailbox.take(&mut got);
         assert_eq!(got, [1, 2, 3, 4]);

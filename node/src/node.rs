@@ -8,12 +8,11 @@ use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
 use crate::host::Host;
 use crate::identity::{DataDir, Identity};
-use crate::links::{LinkTable, Replies};
-use crate::mailbox::Mailbox;
+use crate::links::LinkTable;
+use crate::loops::Loops;
 use crate::messages::{ToConsensus, ToExecutor};
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::turns::Turns;
 use crate::{heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog};
 use anyhow::Context;
 use bytes::Bytes;
@@ -167,7 +166,7 @@ impl Node {
         let joined = control.block_on(joining.join(identity, start.number, source));
         let cluster =
             joined.map_err(|error| stay_refused(error, &config.cluster_id.0, &data, own, start))?;
-        let consensus = Mailbox::new();
+        let consensus = Loops::new(config.loop_count());
         let mode = wait_for_mode(&control, &cluster)?;
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
@@ -178,7 +177,6 @@ impl Node {
             node: cluster.node,
             incarnation: start.number,
             clock,
-            turns: Turns::new(consensus.clone()),
             consensus,
             links: LinkTable::default(),
             shards: Registry::default(),
@@ -427,18 +425,13 @@ impl Starter {
         let sentinels = cluster.sentinels.clone();
         let (events, host_events) = mpsc::unbounded_channel();
         let transport = self.start_transport()?;
-        let shell = Shell {
-            node: Arc::clone(&self.shared),
-            transport: Box::new(transport.handle()),
-            log: log.handle(),
-            writes: Vec::new(),
-            events: events.clone(),
-            replies: Replies::default(),
-            places: BTreeMap::new(),
-            level: 1,
-        };
-        let node = Arc::clone(&self.shared);
-        self.thread("consensus", move || node.turns.run(ConsensusLoop::new(shell)))?;
+        for index in 0..self.shared.consensus.all().len() {
+            let shell = Shell::new(&self.shared, Box::new(transport.handle()), events.clone());
+            let loops = self.shared.consensus.clone();
+            self.thread("consensus", move || {
+                loops.all()[index].turns.run(ConsensusLoop::new(shell))
+            })?;
+        }
         let node = Arc::clone(&self.shared);
         self.thread("room", move || {
             // On a thread of its own: a disk that hangs answers no question about its room either.
@@ -449,6 +442,7 @@ impl Starter {
         })?;
         let host = Host {
             node: Arc::clone(&self.shared),
+            transport: transport.handle(),
             data: Arc::clone(&self.data),
             disk: Arc::new(DataDisk {
                 data: Arc::clone(&self.data),
@@ -491,7 +485,11 @@ impl Starter {
             node.node.0,
             self.start,
         );
-        let config = TransportConfig { mtls: node.mtls.clone(), ..config };
+        let config = TransportConfig {
+            mtls: node.mtls.clone(),
+            bulk_threads: node.consensus.all().len(),
+            ..config
+        };
         let events = FromPeers(Arc::clone(node));
         Transport::start(config, self.bound.peer.try_clone()?, events)
             .context("start the transport to the other nodes")
@@ -499,12 +497,7 @@ impl Starter {
 
     /// Starts everything that listens.
     fn serve(&mut self, control: Handlers) -> anyhow::Result<()> {
-        let node = Arc::clone(&self.shared);
-        let listener = self.bound.link.try_clone()?;
-        self.local_runtime("link-net", move || async move {
-            link_server::serve(node, listener.register()?).await;
-            Ok(())
-        })?;
+        self.serve_links()?;
         let node = Arc::clone(&self.shared);
         let listener = self.bound.heartbeat.try_clone()?;
         self.local_runtime("heartbeat", move || async move {
@@ -534,6 +527,26 @@ impl Starter {
                 stop.fatal(format!("the control service ended: {error}"));
             }
         });
+        Ok(())
+    }
+
+    /// On as many threads as there are loops. The first one also accepts.
+    fn serve_links(&mut self) -> anyhow::Result<()> {
+        let channels = self.shared.consensus.all().iter().map(|_| mpsc::unbounded_channel());
+        let (threads, arrivals): (Vec<_>, Vec<_>) = channels.unzip();
+        let mut door = Some((self.bound.link.try_clone()?, threads));
+        for arrivals in arrivals {
+            let (node, door) = (Arc::clone(&self.shared), door.take());
+            self.local_runtime("link-net", move || async move {
+                if let Some((listener, threads)) = door {
+                    let accept =
+                        link_server::accept(Arc::clone(&node), listener.register()?, threads);
+                    tokio::task::spawn_local(accept);
+                }
+                link_server::serve(node, arrivals).await;
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 
@@ -599,7 +612,7 @@ fn wait_for_mode(
 fn open_log(
     data: &DataDir,
     mode: v1::PersistenceMode,
-    consensus: &Mailbox<ToConsensus>,
+    consensus: &Loops,
     room: &Room,
     has_other_copies: bool,
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
@@ -612,11 +625,9 @@ fn open_log(
     let stored = stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
-        let mut inputs = written
-            .iter()
-            .map(|&(shard, number)| ToConsensus::Persisted { shard, number })
-            .collect();
-        consensus.send_all(&mut inputs);
+        for &(shard, number) in written {
+            consensus.send(ToConsensus::Persisted { shard, number });
+        }
     };
     let config = LogWriterConfig::new(policy);
     let store = side.noting_votes(store);

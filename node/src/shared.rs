@@ -4,9 +4,8 @@ use crate::checkpoint_disk::CheckpointDisk;
 use crate::cluster_clock::ClusterClock;
 use crate::links::LinkTable;
 use crate::lock::lock;
-use crate::mailbox::Mailbox;
-use crate::messages::{ShardHandle, ToConsensus};
-use crate::turns::Turns;
+use crate::loops::Loops;
+use crate::messages::ShardHandle;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
@@ -24,9 +23,7 @@ pub(crate) struct NodeShared {
     /// Counts the starts on this data directory.
     pub(crate) incarnation: u64,
     pub(crate) clock: ClusterClock,
-    pub(crate) consensus: Mailbox<ToConsensus>,
-    /// Of the loop that has this mailbox.
-    pub(crate) turns: Turns<ToConsensus>,
+    pub(crate) consensus: Loops,
     pub(crate) links: LinkTable,
     pub(crate) shards: Registry,
     pub(crate) log: LogWriterHandle,

@@ -15,8 +15,9 @@ use crate::executor::{self, Executor};
 use crate::heartbeat;
 use crate::host::{HAND_OVER_TIMEOUT, spread};
 use crate::link_server::{Reader, take_hello, welcome};
-use crate::links::{Link, LinkTable, Replies};
+use crate::links::{Link, LinkTable};
 use crate::lock::lock;
+use crate::loops::Loops;
 use crate::mailbox::Mailbox;
 use crate::mark::{self, Life, Mark};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
@@ -24,7 +25,7 @@ use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
 use crate::shard_shared::ShardShared;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::turns::{Turn as _, Turns};
+use crate::turns::Turn as _;
 use anyhow::Context;
 use bytes::BytesMut;
 use crossbeam_channel::Receiver;
@@ -269,8 +270,6 @@ impl Peers for Outbox {
             (node, shard, message)
         }));
     }
-
-    fn set_peers(&self, _addrs: &BTreeMap<u64, String>) {}
 }
 
 /// What a node starts with.
@@ -280,6 +279,8 @@ pub struct SimStart {
     pub node: u64,
     pub incarnation: u64,
     pub seed: u64,
+    /// Consensus loops.
+    pub loops: usize,
     /// The machine's disk, which outlives the process.
     pub store: MemoryStore,
     pub checkpoints: SimCheckpoints,
@@ -293,7 +294,7 @@ pub struct SimStart {
 /// A part of the process with a thread of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    Consensus,
+    Consensus(usize),
     Host,
     Executor(ShardId),
 }
@@ -389,7 +390,7 @@ impl Hosted {
 /// One node process.
 pub struct SimNode {
     shared: Arc<NodeShared>,
-    consensus: ConsensusLoop,
+    consensus: Vec<ConsensusLoop>,
     hosted: BTreeMap<ShardId, Hosted>,
     hosting: Hosting,
     topology: Arc<v1::Topology>,
@@ -419,7 +420,6 @@ impl SimNode {
         let stored = stored_replicas(&mut start.store.clone()).expect("memory does not fail");
         let marks: Vec<Mark> = lock(&start.checkpoints.marks).values().cloned().collect();
         mark::judge(&marks);
-        let consensus = Mailbox::new();
         let shared = Arc::new(NodeShared {
             mtls: Mtls::default(),
             cluster_id: start.cluster_id,
@@ -427,11 +427,10 @@ impl SimNode {
             node: NodeId(start.node),
             incarnation: start.incarnation,
             clock: ClusterClock::default(),
-            turns: Turns::new(consensus.clone()),
-            consensus,
+            consensus: Loops::new(start.loops),
             links: LinkTable::default(),
             shards: Registry::default(),
-            log: log_handle.clone(),
+            log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
             trial: Mutex::default(),
             persistence: AtomicI32::default(),
@@ -440,18 +439,9 @@ impl SimNode {
         });
         let (host_events, events) = mpsc::unbounded_channel();
         let outbox = Outbox { node: Arc::clone(&shared), messages: Arc::default() };
-        let shell = Shell {
-            node: Arc::clone(&shared),
-            transport: Box::new(outbox.clone()),
-            log: log_handle,
-            writes: Vec::new(),
-            events: host_events,
-            replies: Replies::default(),
-            places: BTreeMap::new(),
-            level: 1,
-        };
+        let begin = |_| Shell::new(&shared, Box::new(outbox.clone()), host_events.clone());
         Self {
-            consensus: ConsensusLoop::new(shell),
+            consensus: (0..start.loops).map(begin).map(ConsensusLoop::new).collect(),
             hosted: BTreeMap::new(),
             hosting: Hosting::new(shared.node, stored),
             topology: Arc::default(),
@@ -588,15 +578,16 @@ impl SimNode {
 
     /// The parts there are.
     pub fn parts(&self) -> impl Iterator<Item = Part> + '_ {
-        [Part::Consensus, Part::Host]
-            .into_iter()
+        (0..self.consensus.len())
+            .map(Part::Consensus)
+            .chain([Part::Host])
             .chain(self.hosted.keys().map(|s| Part::Executor(*s)))
     }
 
     /// Something waits for this part.
     pub fn has_input(&self, part: Part) -> bool {
         match part {
-            Part::Consensus => !self.shared.consensus.is_empty(),
+            Part::Consensus(index) => !self.shared.consensus.all()[index].inbox.is_empty(),
             Part::Host => !self.events.is_empty(),
             Part::Executor(shard) => self
                 .hosted
@@ -608,7 +599,7 @@ impl SimNode {
     /// How long this part sleeps at most, from now on; `None`: until something comes.
     pub fn sleeps_for(&self, part: Part) -> Option<Duration> {
         let deadline = match part {
-            Part::Consensus => self.consensus.deadline(),
+            Part::Consensus(index) => self.consensus[index].deadline(),
             Part::Host => {
                 let look = (!self.closing.is_empty()).then_some(CLOSING_LOOK);
                 let wake = self.hosting.next_wake();
@@ -627,10 +618,10 @@ impl SimNode {
     pub fn turn(&mut self, part: Part, disk_is_free: bool) {
         self.disk_is_free.store(disk_is_free, Ordering::Relaxed);
         match part {
-            Part::Consensus => {
+            Part::Consensus(index) => {
                 let mut inputs = Vec::new();
-                self.shared.consensus.take(&mut inputs);
-                self.consensus.turn(&mut inputs);
+                self.shared.consensus.all()[index].inbox.take(&mut inputs);
+                self.consensus[index].turn(&mut inputs);
             }
             Part::Host => {
                 self.take_host_events();
@@ -833,19 +824,23 @@ impl SimNode {
         self.hosted.get(&shard).map(|hosted| hosted.executor.state())
     }
 
+    fn loop_of(&self, shard: ShardId) -> &ConsensusLoop {
+        &self.consensus[self.shared.consensus.index_of(shard)]
+    }
+
     /// A replica's status as of now.
     pub fn status(&self, shard: ShardId) -> Option<v1::ReplicaStatus> {
-        self.consensus.replica(shard).map(Replica::status)
+        self.loop_of(shard).replica(shard).map(Replica::status)
     }
 
     /// What a replica waits for whose executor does not go on.
     pub fn impasse(&self, shard: ShardId) -> Option<String> {
-        self.consensus.impasse(shard)
+        self.loop_of(shard).impasse(shard)
     }
 
     /// A replica's id, term and role.
     pub fn role(&self, shard: ShardId) -> Option<(RaftId, u64, Role)> {
-        let replica = self.consensus.replica(shard)?;
+        let replica = self.loop_of(shard).replica(shard)?;
         let role = replica.role();
         Some((replica.config().raft_id, role.term.0, role.role))
     }

@@ -298,7 +298,7 @@ impl<'a> Configs<'a> {
     }
 
     fn node(&self, name: &str, folder: &Path) -> serde_json::Value {
-        json!({
+        let mut node = json!({
             "cluster-id": self.cluster_id,
             "secret": self.secret,
             "sentinels": self.sentinel_apis,
@@ -308,7 +308,12 @@ impl<'a> Configs<'a> {
             "heartbeat-listen": self.at(name, NODE_HEARTBEAT),
             "control-listen": self.at(name, NODE_CONTROL),
             "metrics-listen": self.at(name, ADMIN),
-        })
+        });
+        // Every other node is as on a large machine, unless an earlier build has to understand the file.
+        if name.ends_with(['2', '4', '6', '8']) && self.shape.builds[0] == self.shape.builds[1] {
+            node["loops"] = json!(2);
+        }
+        node
     }
 
     fn proxy(&self, name: &str) -> serde_json::Value {

@@ -31,6 +31,9 @@ pub struct SimArgs {
     /// With any kind: archive the logs meanwhile, restore random moments, and compare them with the replicas.
     #[arg(long)]
     archived: bool,
+    /// With any kind: each node has so many consensus loops.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
+    loops: u8,
     /// All machines lose power at once, with what was not synced.
     #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved"])]
     blackout: bool,
@@ -141,7 +144,7 @@ fn one(seed: u64, args: &SimArgs) -> bool {
 }
 
 fn plan(args: &SimArgs, seed: u64) -> Plan {
-    Plan { archived: args.archived, ..kind(args).plan(seed) }
+    Plan { archived: args.archived, loops: args.loops.into(), ..kind(args).plan(seed) }
 }
 
 fn describe(plan: &Plan) {

@@ -68,6 +68,7 @@ impl World {
             node: at as u64 + 1,
             incarnation: machine.incarnation,
             seed,
+            loops: self.plan.loops,
             store: machine.store.clone(),
             checkpoints: machine.checkpoints.clone(),
             room: Arc::clone(&machine.room),

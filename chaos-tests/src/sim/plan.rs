@@ -379,6 +379,8 @@ pub struct Plan {
     pub starved: bool,
     /// Logs and checkpoints go to a store, and moments are restored from it at the end.
     pub archived: bool,
+    /// Consensus loops of each node.
+    pub loops: usize,
     /// Every write is synced before it is acknowledged.
     pub synced: bool,
     /// Seconds without a node until it is copied, and until it is replaced; `None`: beyond the run.
@@ -429,6 +431,7 @@ impl Plan {
             listeners: 0,
             starved: false,
             archived: false,
+            loops: 1,
             synced: rng.chance(60),
             patience_s: None,
             ambush_percent: None,

@@ -37,6 +37,15 @@ fn moments_are_restored_from_what_was_archived_under_faults() {
     }
 }
 
+#[test]
+fn shards_on_several_loops_keep_every_promise() {
+    for kind in [PlanKind::Plain, PlanKind::Blackout] {
+        let found =
+            search(0, 2, 1, 3, None, |seed| Plan { loops: 2, shards: 3, ..kind.plan(seed) });
+        assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
+    }
+}
+
 /// The invariant of [`Plan::starved`] sees a failover.
 #[test]
 fn a_death_in_a_starved_cluster_is_noticed() {

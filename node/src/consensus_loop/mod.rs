@@ -1,4 +1,4 @@
-//! The consensus loop: it owns the replicas of all shards on this node.
+//! A consensus loop: it owns the replicas of its shards on this node ([`crate::loops`]).
 //!
 //! One turn: take everything that waits in the mailbox, step the replicas with it, propose what the
 //! links brought as one entry per shard, tick if it is time, then carry out each replica's outputs
@@ -16,6 +16,7 @@ mod shard_clock;
 pub(crate) use group::{Group, recovery_of};
 
 use crate::links::Replies;
+use crate::loops::Told;
 use crate::messages::{HostEvent, ToConsensus};
 use crate::shared::NodeShared;
 use crate::turns::Turn;
@@ -45,8 +46,6 @@ pub(crate) trait Peers: Send {
     fn send(&self, node: u64, messages: &mut dyn Iterator<Item = (ShardId, v1::RaftMessage)>);
     /// Has what was taken leave.
     fn flush(&self) {}
-    /// The nodes of the cluster and where they listen.
-    fn set_peers(&self, addrs: &BTreeMap<u64, String>);
 }
 
 impl Peers for TransportHandle {
@@ -56,10 +55,6 @@ impl Peers for TransportHandle {
 
     fn flush(&self) {
         TransportHandle::flush(self);
-    }
-
-    fn set_peers(&self, addrs: &BTreeMap<u64, String>) {
-        TransportHandle::set_peers(self, addrs);
     }
 }
 
@@ -80,6 +75,23 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
+    pub(crate) fn new(
+        node: &Arc<NodeShared>,
+        transport: Box<dyn Peers>,
+        events: UnboundedSender<HostEvent>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            transport,
+            log: node.log.clone(),
+            writes: Vec::new(),
+            events,
+            replies: Replies::default(),
+            places: BTreeMap::new(),
+            level: 1,
+        }
+    }
+
     pub(crate) fn node_of(&self, shard: ShardId, replica: RaftId) -> NodeId {
         self.places.get(&(shard, replica)).copied().unwrap_or_default()
     }
@@ -315,8 +327,6 @@ impl ConsensusLoop {
         self.retired = group::retired(topology);
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.clamp(1, holdfast_engine::LEVEL);
-        let addrs = topology.nodes.iter().map(|node| (node.id, node.peer_addr.clone()));
-        self.shell.transport.set_peers(&addrs.collect());
     }
 }
 
@@ -325,8 +335,9 @@ pub(crate) struct FromPeers(pub(crate) Arc<NodeShared>);
 
 impl TransportEvents for FromPeers {
     fn received(&self, _from_node: u64, messages: Vec<(ShardId, v1::RaftMessage)>) {
-        self.0.consensus.send_quietly(ToConsensus::Peer(messages));
-        self.0.turns.help();
+        let mut told = Told::default();
+        self.0.consensus.send_quietly(ToConsensus::Peer(messages), &mut told);
+        self.0.consensus.help(told);
     }
 
     /// Also told in the middle of a turn.

@@ -24,6 +24,7 @@ mod trials;
 use crate::allocator::{GROWTH_BYTES, grow_ahead};
 use crate::core::hosting;
 use crate::links::Replies;
+use crate::loops::Told;
 use crate::mailbox::Mailbox;
 use crate::mark::{Mark, Place};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
@@ -334,7 +335,7 @@ impl Executor {
         if awaited || (self.primary && !self.shared.is_serving()) {
             self.node.consensus.send(applied);
         } else {
-            self.node.consensus.send_quietly(applied);
+            self.node.consensus.send_quietly(applied, &mut Told::default());
         }
     }
 

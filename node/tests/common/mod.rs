@@ -128,6 +128,8 @@ impl Cluster {
                 metrics_listen: free_addr(),
                 advertise_host: None,
                 zone: String::new(),
+                // Nodes of both kinds work together.
+                loops: Some(if id % 2 == 0 { 2 } else { 1 }),
                 log_level: "info".to_owned(),
                 backup: None,
             };
