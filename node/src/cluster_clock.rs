@@ -25,7 +25,7 @@ pub(crate) struct ClusterClock {
     heard: Mutex<(Duration, Duration)>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
-    /// See [`Self::cause_ms`]. Only the links' thread writes it.
+    /// See [`Self::cause_ms`].
     cause_ms: AtomicU64,
 }
 
@@ -67,10 +67,12 @@ impl ClusterClock {
 
     /// A proxy has seen the state of this moment, on whatever shard.
     pub(crate) fn note_cause(&self, unix_ms: u64) {
-        let believable = self.unix_us() / 1000 + CAUSE_AHEAD_MAX_MS;
-        // The one before is beyond belief too when the clock was set back since.
-        let latest = [unix_ms, self.cause_ms()].into_iter().filter(|ms| *ms <= believable).max();
-        self.cause_ms.store(latest.unwrap_or(0), Ordering::Relaxed);
+        // Links have several threads.
+        self.cause_ms.update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+            let believable = self.unix_us() / 1000 + CAUSE_AHEAD_MAX_MS;
+            // The one before is beyond belief too when the clock was set back since.
+            [unix_ms, before].into_iter().filter(|ms| *ms <= believable).max().unwrap_or(0)
+        });
     }
 
     /// The latest moment of anything that may have caused the writes which came so far.
