@@ -54,7 +54,7 @@ pub struct ReplicaConfig {
     /// Committed payload handed over in one step; default 16 MiB.
     pub max_committed_size_per_ready: u64,
     /// Entries kept in memory although they are stored and applied, for followers that lag a
-    /// little; default 16 MiB. A sixteenth of it where nobody is known to lack them.
+    /// little; default 16 MiB. A follower keeps a sixteenth, and so does a leader of what all have.
     pub cache_bytes: usize,
     /// Log kept behind a checkpoint so that a short absence does not need a snapshot; default
     /// 64 MiB.

@@ -5,7 +5,7 @@
 //! threads of their own: a value of some hundred megabytes is copied for as long as a lease lasts.
 //! Connections carry messages one way, from the dialer. Every connection has an epoch; the receiver
 //! drops the connections that a newer one of the same process has superseded, so that messages of
-//! one sender never arrive twice or in the wrong order.
+//! one sender never arrive twice. Only a last batch of the old connection may come behind the first of the new one.
 //!
 //! A few small messages are written to an idle connection by whoever sends them: to wake its thread would cost more.
 //!

@@ -1,5 +1,5 @@
 //! The consensus loops of a node, and the way to each. A shard belongs to one loop for as long as the process lives, so
-//! all that is sent about it keeps its order. Loops share the log and the connections, and nothing else.
+//! all that is sent about it keeps its order. Loops share the log, the connections and the clock.
 
 use crate::mailbox::Mailbox;
 use crate::messages::ToConsensus;
@@ -35,9 +35,11 @@ impl Loops {
         &self.0
     }
 
-    /// Shards are numbered in a row, so the loops get equally many.
+    /// By Fibonacci hashing, which spreads a row of numbers evenly, and also every third or fourth of them: primaries
+    /// are dealt to the nodes in turn, so that by a remainder all of a node's could be on one loop.
     pub(crate) fn index_of(&self, shard: ShardId) -> usize {
-        shard.0 as usize % self.0.len()
+        let fraction = u64::from(shard.0.wrapping_mul(0x9e37_79b9));
+        ((fraction * self.0.len() as u64) >> 32) as usize
     }
 
     /// To the loops that it concerns.
@@ -130,16 +132,28 @@ mod tests {
         let (loops, mut told) = (Loops::new(3), Told::default());
         let message =
             |(shard, index)| (ShardId(shard), v1::RaftMessage { index, ..Default::default() });
-        let messages = [(1, 10), (2, 20), (4, 40), (1, 11)].map(message).into();
+        let messages = [(1, 10), (3, 30), (4, 40), (1, 11)].map(message).into();
         loops.send_quietly(ToConsensus::Peer(messages), &mut told);
-        loops.send(ToConsensus::Persisted { shard: ShardId(5), number: 7 });
+        loops.send(ToConsensus::Persisted { shard: ShardId(3), number: 7 });
         loops.send(ToConsensus::Unreachable(NodeId(1)));
         let expected = [
             vec!["for all"],
             vec!["[(1, 10), (4, 40), (1, 11)]", "for all"],
-            vec!["[(2, 20)]", "persisted 7", "for all"],
+            vec!["[(3, 30)]", "persisted 7", "for all"],
         ];
         assert_eq!(taken(&loops), expected);
         assert_eq!(told.0, 0b110);
+    }
+
+    #[test]
+    fn every_loop_gets_some_of_the_shards_that_a_node_leads() {
+        for count in 2..=4 {
+            let loops = Loops::new(count);
+            for nodes in 1..=5 {
+                let led = (1..=64).step_by(nodes).map(|shard| loops.index_of(ShardId(shard)));
+                let used: std::collections::BTreeSet<usize> = led.collect();
+                assert_eq!(used.len(), count, "{nodes} nodes");
+            }
+        }
     }
 }
