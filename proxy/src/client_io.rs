@@ -213,18 +213,24 @@ pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
     task: Waker,
     /// The task will be woken by the client's next bytes.
     is_reading: Cell<bool>,
+    /// Of a write. It is not tried again: TLS may have taken bytes that are still in the output.
+    failure: RefCell<Option<io::Error>>,
     stream: RefCell<S>,
 }
 
 impl Connection {
     /// Writes what there is for the client. Its task is woken only if something is left to do.
     pub(crate) fn write(&self, shell: &Rc<Shell>) {
-        let cx = &mut Context::from_waker(&self.task);
-        let written = poll_write(shell, self.key, &mut *self.stream.borrow_mut(), cx);
-        if !(matches!(written, Poll::Ready(Ok(false))) && self.is_reading.get()) {
-            // It will come upon the same end or error.
-            self.task.wake_by_ref();
+        if self.failure.borrow().is_some() {
+            return;
         }
+        let cx = &mut Context::from_waker(&self.task);
+        match poll_write(shell, self.key, &mut *self.stream.borrow_mut(), cx) {
+            Poll::Ready(Ok(false)) if self.is_reading.get() => return,
+            Poll::Ready(Err(error)) => *self.failure.borrow_mut() = Some(error),
+            _ => {}
+        }
+        self.task.wake_by_ref();
     }
 }
 
@@ -245,6 +251,7 @@ where
         key,
         task,
         is_reading: Cell::new(false),
+        failure: RefCell::default(),
         stream: RefCell::new(stream),
     });
     shell.set_connection(key.index, Some(connection.clone()));
@@ -276,6 +283,9 @@ fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Poll<io::Result<()>> {
     let (key, stream) = (connection.key, &mut *connection.stream.borrow_mut());
     connection.is_reading.set(false);
+    if let Some(error) = connection.failure.take() {
+        return Poll::Ready(Err(error));
+    }
     for _ in 0..READS_PER_TURN {
         // Not being able to write must not keep from reading: a client may send a long pipeline
         // before it reads the first reply.

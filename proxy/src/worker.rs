@@ -24,7 +24,6 @@ use holdfast_platform::usage::Usage;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
@@ -34,9 +33,6 @@ use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::LocalSet;
-
-/// Clients that are written to before other tasks get their turn.
-const WRITES_PER_TURN: usize = 32;
 
 /// What the control thread tells a worker.
 pub(crate) enum ToWorker {
@@ -128,7 +124,7 @@ pub(crate) struct Shell {
     /// By client index.
     client_connections: RefCell<Vec<Option<Rc<Connection>>>>,
     /// Clients whose output is to be looked at, and the task that does so.
-    unwritten: RefCell<VecDeque<ClientIndex>>,
+    unwritten: RefCell<Vec<ClientIndex>>,
     writer: RefCell<Waker>,
     /// Tasks by link.
     link_wakers: RefCell<Vec<Option<Waker>>>,
@@ -262,20 +258,20 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
     }
 }
 
-/// One task does it for all: to run each client's own for a reply would cost more than its encryption.
+/// One task does it for all, which is cheaper than to run each client's own. A turn is for all who wait: with fewer,
+/// links and busy clients would bring more than leaves.
 async fn write_to_clients(shell: Rc<Shell>) {
+    let mut turn = Vec::new();
     poll_fn(|cx| {
         shell.writer.borrow_mut().clone_from(cx.waker());
-        for _ in 0..WRITES_PER_TURN {
-            let Some(index) = shell.unwritten.borrow_mut().pop_front() else {
-                return Poll::Pending;
-            };
+        // Who comes meanwhile wakes this task again.
+        std::mem::swap(&mut turn, &mut *shell.unwritten.borrow_mut());
+        for index in turn.drain(..) {
             let connection = shell.client_connections.borrow().get(index.index()).cloned();
             if let Some(connection) = connection.flatten() {
                 connection.write(&shell);
             }
         }
-        cx.waker().wake_by_ref();
         Poll::Pending
     })
     .await
@@ -344,7 +340,7 @@ async fn ask_workers(shell: Rc<Shell>, ask: usize, request: Bytes) {
 }
 
 impl Shell {
-    /// Wakes whoever has something to write and carries out what the core asks for. `running` is
+    /// Wakes the tasks that have something to write and carries out what the core asks for. `running` is
     /// the client whose task this is called from: it looks at its own output anyway.
     pub(crate) fn settle(self: &Rc<Self>, running: Option<ClientIndex>) {
         let mut clients = self.dirty_clients.borrow_mut();
