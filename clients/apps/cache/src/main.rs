@@ -99,6 +99,7 @@ fn main() {
         shop.open.store(false, Ordering::Relaxed);
     });
     let (hits, misses) = (shop.hits.into_inner(), shop.misses.into_inner());
-    assert!(hits > misses && misses > 0, "{hits} hits, {misses} misses");
+    // Entries live for 300 ms: which of the two is more depends on the speed of the machine.
+    assert!(hits > 0 && misses > 0, "{hits} hits, {misses} misses");
     println!("{hits} hits, {misses} misses, nothing outdated");
 }
