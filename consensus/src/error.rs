@@ -24,13 +24,16 @@ pub enum OpenError {
     Raft(#[from] raft::Error),
 }
 
-/// Why a message was not processed. Only `Amnesia` needs an action.
+/// Why a message was not processed. Only those that [`StepError::is_final`] need an action.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum StepError {
     /// The leader knows of entries that this replica acknowledged and no longer has. The replica
     /// has stopped for good; see [`OpenError::Amnesia`].
     #[error("the leader has commit {commit} acknowledged by us, our log ends at {last}")]
     Amnesia { commit: LogIndex, last: LogIndex },
+    /// A recovery goes on from a log that lacks what this replica knows to be committed. It has stopped for good.
+    #[error("the group recovers without entry {0}, which is committed here")]
+    Contradicted(LogIndex),
     /// The replica has stopped after such an error.
     #[error("the replica has stopped")]
     Stopped,
@@ -46,6 +49,13 @@ pub enum StepError {
     /// A message of a replica that is not in the membership: dropped.
     #[error("unknown peer {0}")]
     UnknownPeer(RaftId),
+}
+
+impl StepError {
+    /// The replica must never run again, and has to be replaced.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Self::Amnesia { .. } | Self::Contradicted(_))
+    }
 }
 
 /// Why a proposal was not taken: it surely did not enter the log.

@@ -20,12 +20,15 @@
 //! an entry of the leader's own term on a majority, and the first one of each term is synced before it
 //! is acknowledged, in every mode. So among those who take part somebody's log still ends in that term
 //! or a later one, and the best log has all that was committed before. (Without that sync an old
-//! leader's uncommitted tail could beat it: Raft, figure 8.)
+//! leader's uncommitted tail could beat it: Raft, figure 8.) The floor comes from what replicas said a
+//! moment ago, though. One that has learnt of more since, from a leader that the sentinels cannot reach,
+//! stops when the new leader contradicts it, and is replaced.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::ids::{LogIndex, Term};
+use raft::eraftpb::Message;
 use raft::{INVALID_ID, StateRole};
 
 use crate::error::ProposeError;
@@ -112,6 +115,18 @@ impl Replica {
         if number > self.recovered() {
             self.recoveries.push_back((entry.index, number));
         }
+    }
+
+    /// Where a leader's log differs from what is committed here. Raft takes that for impossible: it would acknowledge
+    /// entries that it does not have, and refuse all later ones for ever.
+    pub(crate) fn contradiction(&self, append: &Message) -> Option<LogIndex> {
+        let log = &self.raw.raft.raft_log;
+        let entries = append.entries.iter().map(|entry| (entry.index, entry.term));
+        let places = std::iter::once((append.index, append.log_term)).chain(entries);
+        let (index, term) = places.take_while(|(index, _)| *index <= log.committed).last()?;
+        // Term 0: it is not in the log any more.
+        let differs = log.term(index).is_ok_and(|own| own != 0 && own != term);
+        (differs && append.term >= self.raw.raft.term).then_some(LogIndex(index))
     }
 
     /// A log with this end may not lead yet.

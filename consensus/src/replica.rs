@@ -305,7 +305,7 @@ impl Replica {
         }
     }
 
-    /// A message from another member. Errors other than [`StepError::Amnesia`] mean that it was
+    /// A message from another member. Errors but for [`StepError::is_final`] ones mean that it was
     /// dropped and need no action.
     pub fn step(&mut self, now: Duration, message: v1::RaftMessage) -> Result<(), StepError> {
         if self.stopped {
@@ -342,6 +342,12 @@ impl Replica {
             // As if it were lost: the leader sends it again.
             MessageType::MsgAppend if !message.entries.is_empty() && self.is_written_slowly() => {
                 return Err(StepError::Invalid("too much waits for the disk"));
+            }
+            MessageType::MsgAppend if self.is_recovering() => {
+                if let Some(index) = self.contradiction(&message) {
+                    self.stopped = true;
+                    return Err(StepError::Contradicted(index));
+                }
             }
             MessageType::MsgAppendResponse
                 if message.index > self.raw.raft.raft_log.last_index() =>

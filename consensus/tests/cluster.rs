@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_consensus::testing::{Cluster, SHARD, World};
 use holdfast_consensus::{
     CampaignError, ChangeError, ForgetError, LogStore, MembershipChange, OpenError, Outputs,
-    ProposeError, Replica, ReplicaConfig, Role, StepError, TransferError,
+    ProposeError, Recovery, Replica, ReplicaConfig, Role, StepError, TransferError,
 };
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
@@ -789,6 +789,33 @@ fn all_machines_may_lose_power_at_any_step() {
             recovers(&mut cluster);
         }
     }
+}
+
+#[test]
+fn a_replica_stops_when_a_recovery_goes_on_without_what_it_knows_to_be_committed() {
+    let mut cluster = Cluster::new(3, World::calm(1));
+    let leader = cluster.elect();
+    let (term, index) = cluster.propose(leader, "only here").unwrap();
+    cluster.run(ms(200));
+    let [id, other] = others(&cluster, leader)[..] else { panic!() };
+    assert_eq!(cluster.status(id).commit_index, index.0);
+    let recovery = Recovery { number: 1, floor: (term, LogIndex(index.0 - 1)) };
+    cluster.with(id, |replica, now| replica.recover(now, recovery));
+    let append = |entry_term| v1::RaftMessage {
+        kind: MessageType::MsgAppend as u32,
+        to: id.0,
+        from: other.0,
+        term: term.0 + 1,
+        log_term: term.0,
+        index: index.0 - 1,
+        entries: vec![v1::RaftEntry { term: entry_term, index: index.0, ..Default::default() }],
+        recovery: 1,
+        ..Default::default()
+    };
+    let mut step = |message| cluster.with(id, |replica, now| replica.step(now, message));
+    assert_eq!(step(append(term.0)), Ok(()));
+    assert_eq!(step(append(term.0 + 1)), Err(StepError::Contradicted(index)));
+    assert_eq!(step(append(term.0)), Err(StepError::Stopped));
 }
 
 #[test]

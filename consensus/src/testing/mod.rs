@@ -18,7 +18,7 @@ use crate::log::memory::MemoryStore;
 use crate::log::{LogStore, LogWrite};
 use crate::output::{EntryKind, Role};
 use crate::state::{Recovery, StoredState};
-use crate::{OpenError, Outputs, ProposeError, Replica, ReplicaConfig, StepError};
+use crate::{OpenError, Outputs, ProposeError, Replica, ReplicaConfig};
 use oracle::Oracle;
 
 /// The group that all replicas of a cluster belong to.
@@ -379,7 +379,7 @@ impl Cluster {
             }
             Event::Deliver(message) => {
                 let result = self.with(id, |replica, now| replica.step(now, message));
-                if let Err(StepError::Amnesia { .. }) = result {
+                if result.is_err_and(|error| error.is_final()) {
                     let machine = self.machine(id);
                     machine.amnesiac = true;
                     machine.replica = None;

@@ -16,9 +16,7 @@ use crate::records::{InternalRecord, WriteChunk, answer_chunk};
 use crate::shard_shared::Follower;
 use bytes::Bytes;
 use holdfast_consensus::deputy;
-use holdfast_consensus::{
-    Committed, Outputs, ProposeError, Recovery, Replica, Role, RoleChange, StepError,
-};
+use holdfast_consensus::{Committed, Outputs, ProposeError, Recovery, Replica, Role, RoleChange};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
@@ -255,7 +253,7 @@ impl Group {
                 }
             }
             Ok(()) => {}
-            Err(error @ StepError::Amnesia { .. }) => {
+            Err(error) if error.is_final() => {
                 shell.log.condemn(shard);
                 let raft_id = self.handle.shared.raft_id;
                 let lost = hosting::Input::Amnesia { raft_id, reason: error.to_string() };

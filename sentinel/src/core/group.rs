@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_consensus::{
     Committed, EntryKind, LogReader, LogWrite, OpenError, Outputs,
     ProposeError as RaftProposeError, Replica, ReplicaConfig, Role, RoleChange, SnapshotToInstall,
-    StepError, StoredState,
+    StoredState,
 };
 use holdfast_platform::faults;
 use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
@@ -226,7 +226,7 @@ impl<T> Group<T> {
     pub fn receive(&mut self, now: Now, message: v1::RaftMessage) {
         match self.replica.step(now.monotonic, message) {
             Ok(()) => {}
-            Err(error @ StepError::Amnesia { .. }) => self.lost = Some(error.to_string()),
+            Err(error) if error.is_final() => self.lost = Some(error.to_string()),
             Err(error) => tracing::debug!(%error, "message dropped"),
         }
     }
