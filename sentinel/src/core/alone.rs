@@ -15,14 +15,12 @@ use holdfast_proto::v1::order_request::Order;
 use super::metadata::command::GoOnAlone;
 use super::metadata::copies::{other_of_two, places};
 use super::observer::NodeOrder;
-use super::view::ClusterView;
+use super::view::{ClusterView, HEARD_WITHIN, is_left_out};
 
 /// A process that died may be back by then. The other copy would not lead earlier anyway: a lease may hold.
 const PATIENCE: Duration = Duration::from_millis(300);
 /// Both are there, and do not elect: they cannot hear each other. Twice their own election timeout, and more.
 const APART_PATIENCE: Duration = Duration::from_secs(5);
-/// What was heard of the copy that is left must be so new: no machine loses power and is back in less.
-const HEARD_WITHIN: Duration = Duration::from_millis(500);
 /// Between two orders that may have been refused, or lost.
 const AGAIN: Duration = Duration::from_millis(100);
 
@@ -96,7 +94,7 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         let (left, status) = intact(now, view, shard, RaftId(lost.raft_id))?;
         let leads = status.role() == v1::RaftRole::Leader;
         let step = if leads || status.leader_raft_id == 0 {
-            Step::Record(command(shard, RaftId(left.raft_id), false))
+            Step::Record(command(shard, left.raft_id(), is_left_out(shard, lost.raft_id())))
         } else {
             // It refuses while a lease may hold, or while it hears that leader itself.
             let (term, leader_raft_id) = (status.term, status.leader_raft_id);
@@ -225,7 +223,12 @@ mod tests {
         assert_eq!(next(&mut alone, 1000, &mut view), []);
         assert_eq!(next(&mut alone, 5999, &mut view), []);
         let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 12, data_lost: false };
-        assert_eq!(next(&mut alone, 6000, &mut view), [Step::Record(decided)]);
+        assert_eq!(next(&mut alone, 6000, &mut view), [Step::Record(decided.clone())]);
+
+        let recovery = v1::ShardRecovery { left_out: vec![11], ..Default::default() };
+        topology_mut(&mut view).shards[0].recovery = Some(recovery);
+        let anew = GoOnAlone { data_lost: true, ..decided };
+        assert_eq!(next(&mut alone, 6100, &mut view), [Step::Record(anew)], "its log is of no use");
     }
 
     #[test]

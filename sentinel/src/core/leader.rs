@@ -367,9 +367,14 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         // Who slept heard nobody; as with a new leader, everybody then gets the full time.
-        let slept = now > std::mem::replace(&mut self.last_round, now) + 3 * ROUND;
-        if slept && !bugs::active(Bug::SleeperRetires) {
-            self.proxies.clear();
+        let away = now.saturating_sub(std::mem::replace(&mut self.last_round, now));
+        if !bugs::active(Bug::SleeperRetires) {
+            if away > 3 * ROUND {
+                self.proxies.clear();
+            } else if away > ROUND + ROUND / 4 {
+                // After a nap, what was written meanwhile is still to be read.
+                return;
+            }
         }
         self.proxies.retain(|id, _| topology.proxies.iter().any(|p| p.id() == *id));
         for proxy in topology.proxies.iter().map(|p| p.id) {
@@ -680,11 +685,9 @@ fn place_shards(topology: &v1::Topology, founding_nodes: usize) -> Option<Comman
 fn replicas_of_gone(
     view: &ClusterView,
 ) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo, NodeId)> {
-    let nodes = &view.topology.nodes;
-    let gone = |id: NodeId| nodes.iter().any(|n| n.id() == id && n.heartbeat_addr.is_empty());
     let mut traffic = Traffic::of(view);
     view.topology.shards.iter().filter_map(move |shard| {
-        let lost = places(shard).find(|r| gone(r.node()))?;
+        let lost = places(shard).find(|r| view.is_gone(r.node()))?;
         let has_reserve = shard.replicas.iter().any(|r| r.role() == v1::ReplicaRole::Reserve);
         let node =
             sites::choose(view, shard, Some(RaftId(lost.raft_id))).ok().filter(|_| !has_reserve)?;

@@ -170,6 +170,19 @@ fn a_leader_that_slept_takes_no_proxy_for_silent() {
 }
 
 #[test]
+fn a_late_round_retires_nobody() {
+    let mut view = settled();
+    topology_mut(&mut view).proxies = vec![v1::ProxyInfo { id: 1, ..Default::default() }];
+    let mut leader = Leader::new(ms(0));
+    for at in 0..=59 {
+        step(&mut leader, at * 1000, &view);
+    }
+    assert_eq!(step(&mut leader, 61_500, &view), []);
+    let effects = step(&mut leader, 62_500, &view);
+    assert!(matches!(effects[..], [Effect::Propose(Command::RetireProxy(_))]), "{effects:?}");
+}
+
+#[test]
 fn a_membership_is_changed_once_and_again_when_the_order_was_lost() {
     let mut view = settled();
     let replica = &mut topology_mut(&mut view).shards[0].replicas[1];

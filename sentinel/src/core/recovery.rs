@@ -13,7 +13,7 @@ use std::time::Duration;
 use holdfast_proto::v1;
 
 use super::metadata::command::RecoverShard;
-use super::view::ClusterView;
+use super::view::{ClusterView, HEARD_WITHIN};
 
 /// For how long a recovery waits for voters that may still come.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl Recoveries {
         view: &ClusterView,
         shard: &v1::ShardInfo,
     ) -> Option<Step> {
-        let group = Group { view, shard, last: shard.recovery.clone().unwrap_or_default() };
+        let group = Group::new(view, shard);
         // Who stands still votes all the same, and may be needed for that. Its time counts from when another one serves.
         let (live, all) =
             (view.live_voters(shard).count(), super::metadata::copies::places(shard).count());
@@ -101,11 +101,19 @@ fn end(status: &v1::ReplicaStatus) -> (u64, u64) {
 }
 
 impl<'a> Group<'a> {
+    fn new(view: &'a ClusterView, shard: &'a v1::ShardInfo) -> Self {
+        Self { view, shard, last: shard.recovery.clone().unwrap_or_default() }
+    }
+
     /// Of a replica that runs and can be reached. One that is still being opened says nothing of its log
     /// yet, not even a membership.
     fn status(&self, raft_id: RaftId) -> Option<&'a v1::ReplicaStatus> {
         let replica = self.shard.replicas.iter().find(|r| r.raft_id() == raft_id)?;
-        let live = self.view.is_live(replica.node());
+        // If only others hear it, its log has gone on since it last told us.
+        let heard =
+            |replica: &v1::ReplicaInfo| Some(self.view.nodes.get(&replica.node())?.last_reply);
+        let latest = self.shard.replicas.iter().filter_map(heard).max()?;
+        let live = self.view.is_live(replica.node()) && latest < heard(replica)? + HEARD_WITHIN;
         let status = self.view.status(replica.node(), self.shard.id(), raft_id);
         status.filter(|status| live && status.membership.is_some())
     }
@@ -146,10 +154,15 @@ impl<'a> Group<'a> {
         status.recovery < self.last.number
     }
 
+    /// One of the shard's, on a node that is not gone for good.
+    fn exists(&self, raft_id: RaftId) -> bool {
+        let replica = self.shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
+        replica.is_some_and(|replica| !self.view.is_gone(replica.node()))
+    }
+
     /// There, or may still come, and would vote then.
     fn may_vote(&self, raft_id: RaftId) -> bool {
-        let listed = self.shard.replicas.iter().any(|replica| replica.raft_id() == raft_id);
-        let takes_part = listed && !self.last.left_out.contains(&raft_id.0);
+        let takes_part = self.exists(raft_id) && !self.last.left_out.contains(&raft_id.0);
         // One that has not heard of the last recovery will, and is held no more then.
         let votes = |status: &v1::ReplicaStatus| !status.held || self.is_late(status);
         takes_part && self.status(raft_id).is_none_or(votes)
@@ -169,14 +182,18 @@ impl<'a> Group<'a> {
     /// so somebody here has it.
     fn has_begun(&self) -> bool {
         let floor = (self.last.floor_term, self.last.floor_index);
-        let begun = |status: &v1::ReplicaStatus| !self.is_late(status) && end(status) > floor;
+        // A learner's log had no say in the floor.
+        let is_old = |status: &v1::ReplicaStatus| !votes(status) && status.last_term == floor.0;
+        let begun = |status: &v1::ReplicaStatus| {
+            !self.is_late(status) && end(status) > floor && !is_old(status)
+        };
         self.last.number > 0 && self.present().any(begun)
     }
 
     /// Whoever missed the last recovery may take part in the next one if nothing came of the last: its log
     /// could contradict that.
-    fn is_fit(&self, status: &v1::ReplicaStatus) -> bool {
-        let raft_id = &status.raft_id;
+    fn is_fit(&self, raft_id: RaftId) -> bool {
+        let raft_id = &raft_id.0;
         let outdated = self.last.outdated.contains(raft_id);
         !self.last.left_out.contains(raft_id) || !(outdated || self.has_begun())
     }
@@ -191,20 +208,31 @@ impl<'a> Group<'a> {
     }
 
     fn recover(&self, patient: bool) -> Option<Step> {
-        let fit = || self.present().filter(|status| self.is_fit(status));
+        let fit = || self.present().filter(|status| self.is_fit(status.raft_id()));
         let best = fit().filter(|status| votes(status)).max_by_key(|status| end(status))?;
         let members = &self.without_given_up(best.membership.clone()?);
         let is_there = |raft_id: RaftId| fit().any(|status| status.raft_id() == raft_id);
         let elect = is_majority(members, |raft_id| self.may_vote(raft_id))
             && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
-        let mut listed = self.shard.replicas.iter().map(|replica| replica.raft_id);
-        let complete =
-            listed.all(|id| !members.voters.contains(&id) || self.status(RaftId(id)).is_some());
+        let awaited = |id: &u64| self.exists(RaftId(*id)) && self.status(RaftId(*id)).is_none();
+        let complete = !members.voters.iter().any(awaited);
         if elect || !is_majority(members, is_there) || !(complete || patient) {
             return None;
         }
         let all = members.voters.iter().chain(&members.voters_outgoing);
         let mut participants: Vec<u64> = all.copied().filter(|id| is_there(RaftId(*id))).collect();
+        // Who is to get a vote may have it when the best log is committed.
+        participants
+            .extend(fit().map(|status| status.raft_id).filter(|id| self.learns(RaftId(*id))));
+        let ahead = |id: &u64| self.status(RaftId(*id)).filter(|status| is_ahead(status, best));
+        // What it says of the members is as old as what it has applied: it may turn out to be the best voter.
+        let replays = |status: &v1::ReplicaStatus| status.applied_index < status.commit_index;
+        if !patient && participants.iter().filter_map(ahead).any(replays) {
+            return None;
+        }
+        // Where its vote is needed, nobody with less than its log is elected.
+        let is_spared = is_majority(members, |id| is_there(id) && ahead(&id.0).is_none());
+        participants.retain(|id| ahead(id).is_none() || !is_spared && is_member(members, *id));
         participants.sort_unstable();
         participants.dedup();
         let (floor_term, floor_index) = end(best);
@@ -220,13 +248,24 @@ impl<'a> Group<'a> {
     }
 }
 
+/// A replica that missed a recovery which came to something: it can never vote again.
+pub(super) fn is_outdated(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
+    !Group::new(view, shard).is_fit(raft_id)
+}
+
 /// Whether a replica is a voter as far as it knows itself.
 fn votes(status: &v1::ReplicaStatus) -> bool {
-    let members = status.membership.as_ref();
-    members.is_some_and(|members| {
-        members.voters.contains(&status.raft_id)
-            || members.voters_outgoing.contains(&status.raft_id)
-    })
+    status.membership.as_ref().is_some_and(|members| is_member(members, status.raft_id))
+}
+
+fn is_member(members: &v1::Membership, raft_id: u64) -> bool {
+    members.voters.contains(&raft_id) || members.voters_outgoing.contains(&raft_id)
+}
+
+/// It may know of a committed entry that the `best` voter lacks, and must not follow that one then.
+fn is_ahead(status: &v1::ReplicaStatus, best: &v1::ReplicaStatus) -> bool {
+    let same = if status.last_term == best.last_term { best.last_index } else { best.commit_index };
+    end(status) > end(best) && status.commit_index > same
 }
 
 /// Of both sets in a joint state.
@@ -317,6 +356,58 @@ mod tests {
     }
 
     #[test]
+    fn a_new_voter_with_the_best_log_is_waited_for_while_it_replays() {
+        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+        let new = status_mut(&mut view, 2);
+        let members = new.membership.replace(v1::Membership::default());
+        (new.applied_index, new.commit_index) = (20, 47);
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 13], 45)], "without it");
+
+        let mut needed = view.clone();
+        down(&mut needed, 3);
+        assert_eq!(recoveries.plan(PATIENCE, &needed), [recover(&[11, 12], 45)]);
+
+        let mut uninformed = view.clone();
+        status_mut(&mut uninformed, 2).commit_index = 30;
+        assert_eq!(Recoveries::default().plan(ms(0), &uninformed), [recover(&[11, 12, 13], 45)]);
+
+        status_mut(&mut view, 2).membership = members;
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12, 13], 48)]);
+    }
+
+    #[test]
+    fn a_learner_takes_part_unless_it_knows_more_than_the_voters() {
+        let mut view = cut(45, 48);
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[1].role = v1::ReplicaRole::Learner.into();
+        for node in 1..=2 {
+            status_mut(&mut view, node).membership.as_mut().unwrap().voters = vec![11];
+        }
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
+        // The entry that gives it a vote may be among the last of the best log.
+        status_mut(&mut view, 2).commit_index = 44;
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 45)]);
+    }
+
+    #[test]
+    fn what_a_node_said_before_this_sentinel_lost_it_makes_no_floor() {
+        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+        view.nodes.get_mut(&NodeId(3)).unwrap().last_reply -= HEARD_WITHIN;
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 12], 48)]);
+    }
+
+    #[test]
+    fn a_node_that_was_removed_is_not_waited_for() {
+        let mut view = cut(45, 48);
+        status_mut(&mut view, 2).held = false;
+        topology_mut(&mut view).nodes[2].heartbeat_addr.clear();
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 48)]);
+    }
+
+    #[test]
     fn while_the_others_serve_it_is_replaced() {
         let (mut recoveries, mut view) = (Recoveries::default(), three_nodes());
         status_mut(&mut view, 2).held = true;
@@ -404,6 +495,17 @@ mod tests {
             }
         }
         view
+    }
+
+    #[test]
+    fn the_longer_log_of_a_learner_is_not_the_beginning_of_a_recovery() {
+        let mut view = recovering(&[13]);
+        let learner = status_mut(&mut view, 1);
+        (learner.membership, learner.last_index) = (Some(v1::Membership::default()), 49);
+        let outdated = |view: &ClusterView| is_outdated(view, &view.topology.shards[0], RaftId(13));
+        assert!(!outdated(&view));
+        status_mut(&mut view, 1).last_term = 6;
+        assert!(outdated(&view));
     }
 
     fn down(view: &mut ClusterView, node: u64) {

@@ -2,7 +2,7 @@
 //! from that. Everything that can heal by itself, or by starting a node, must not end here: it loses what only
 //! the others had.
 
-use super::recovery::is_majority;
+use super::recovery::{is_majority, is_outdated};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -39,9 +39,16 @@ pub fn examine(
     let members = copies.first().and_then(|best| {
         view.status(NodeId(best.node), shard.id(), RaftId(best.raft_id))?.membership.as_ref()
     });
-    let is_left = |id| shard.replicas.iter().any(|r| r.raft_id() == id && !gone(&r));
-    let may_elect =
-        left.len() >= quorum(shard) && members.is_none_or(|members| is_majority(members, is_left));
+    let may_vote = |r: &&v1::ReplicaInfo| !gone(r) && !is_outdated(view, shard, r.raft_id());
+    let is_left = |id| shard.replicas.iter().filter(may_vote).any(|r| r.raft_id() == id);
+    let voters = || shard.replicas.iter().filter(may_vote).filter(voter);
+    // One that is only stopped has what an outdated one lacks.
+    let is_awaited =
+        copies.first().is_some_and(|best| is_outdated(view, shard, RaftId(best.raft_id)))
+            && voters().any(|replica| !view.is_live(replica.node()));
+    let may_elect = is_awaited
+        || voters().count() >= quorum(shard)
+            && members.is_none_or(|members| is_majority(members, is_left));
     let gone = shard
         .replicas
         .iter()
@@ -223,6 +230,27 @@ mod tests {
         assert_eq!((both_gone.refusal.as_str(), &both_gone.gone[..]), ("", &[1, 2][..]));
         let reported = look(&broken(&[1]), &[12]);
         assert_eq!((reported.refusal.as_str(), &reported.gone[..]), ("", &[1, 2][..]));
+    }
+
+    #[test]
+    fn a_copy_that_missed_a_recovery_makes_no_majority() {
+        let mut view = broken(&[1]);
+        verdict(&mut view, 2, Verdict::Up);
+        assert!(look(&view, &[]).refusal.contains("by itself"));
+        let (number, floor_term, floor_index) = (1, 5, 40);
+        topology_mut(&mut view).shards[0].recovery = Some(v1::ShardRecovery {
+            number,
+            floor_term,
+            floor_index,
+            left_out: vec![12],
+            outdated: vec![],
+        });
+        status_mut(&mut view, 3).recovery = number;
+        assert_eq!(look(&view, &[]).refusal, "");
+
+        topology_mut(&mut view).shards[0].recovery.as_mut().unwrap().outdated = vec![12];
+        verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+        assert!(look(&view, &[]).refusal.contains("start node 3"), "nor is it gone on from");
     }
 
     #[test]

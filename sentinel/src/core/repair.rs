@@ -10,7 +10,8 @@ use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
-use super::view::ClusterView;
+use super::metadata::copies::places;
+use super::view::{ClusterView, is_left_out};
 
 /// The next step for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +115,21 @@ fn can_do_without(
     stray: RaftId,
 ) -> bool {
     let left = || membership.voters.iter().filter(|id| **id != stray.0);
-    let lives = |id: &&u64| view.live_voters(shard).any(|(replica, _)| replica.raft_id == **id);
+    // One of two places that takes no part cannot be replaced while a third copy leaves. Once that one is gone the
+    // primary goes on alone, so it is enough that the other one is there.
+    let is_pair = left().count() == 2 && places(shard).count() == 2;
+    let lives = |id: &&u64| {
+        let id = RaftId(**id);
+        if is_left_out(shard, id) {
+            return false;
+        }
+        if is_pair {
+            let voter = places(shard).find(|r| r.raft_id() == id && r.role() == ReplicaRole::Voter);
+            let node = voter.map(|voter| voter.node()).filter(|node| view.is_live(*node));
+            return node.is_some_and(|node| view.status(node, shard.id(), id).is_some());
+        }
+        view.live_voters(shard).any(|(r, _)| r.raft_id() == id)
+    };
     left().filter(lives).count() > left().count() / 2
 }
 
@@ -271,6 +286,20 @@ mod tests {
         replicas[1].role = ReplicaRole::Leaving.into();
         membership(&mut view, &[11, 12], &[]);
         assert_eq!(plan(&view), [change(&[], &[], &[12])]);
+    }
+
+    #[test]
+    fn a_third_copy_leaves_although_the_second_has_lost_power() {
+        let mut view = three_nodes();
+        topology_mut(&mut view).shards[0].replicas[2].role = ReplicaRole::Leaving.into();
+        status_mut(&mut view, 2).held = true;
+        assert_eq!(plan(&view), [change(&[], &[], &[13])]);
+        let mut outdated = view.clone();
+        let recovery = v1::ShardRecovery { left_out: vec![12], ..Default::default() };
+        topology_mut(&mut outdated).shards[0].recovery = Some(recovery);
+        assert_eq!(plan(&outdated), [], "no recovery would help if the primary gave up first");
+        verdict(&mut view, 2, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
+        assert_eq!(plan(&view), []);
     }
 
     #[test]

@@ -23,6 +23,9 @@ const LAG_ENTRIES_MAX: u64 = 1024;
 /// Beyond every pause that a process recovers from in time.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
+/// What was heard of a copy must be so new to decide about its log: no machine loses power and is back in less.
+pub const HEARD_WITHIN: Duration = Duration::from_millis(500);
+
 /// A node as last heard of.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeView {
@@ -196,9 +199,12 @@ impl ClusterView {
     /// Heard of, and not known to be down or gone for good. (Nobody watches a node that is gone, so nobody finds it
     /// down.)
     pub fn is_live(&self, node: NodeId) -> bool {
-        let is_gone = |n: &v1::NodeInfo| n.id() == node && n.heartbeat_addr.is_empty();
-        self.nodes.get(&node).is_some_and(|n| !n.verdict.is_down())
-            && !self.topology.nodes.iter().any(is_gone)
+        self.nodes.get(&node).is_some_and(|n| !n.verdict.is_down()) && !self.is_gone(node)
+    }
+
+    /// An operator has removed it, or another node has its address.
+    pub fn is_gone(&self, node: NodeId) -> bool {
+        self.topology.nodes.iter().any(|n| n.id() == node && n.heartbeat_addr.is_empty())
     }
 
     pub fn has_wrong_clock(&self, node: NodeId) -> bool {
@@ -288,6 +294,11 @@ impl ClusterView {
             })
             .filter(|(_, status)| !status.held)
     }
+}
+
+/// It took no part in the shard's last recovery: the others do not hear it, and its log may contradict theirs.
+pub fn is_left_out(shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
+    shard.recovery.as_ref().is_some_and(|recovery| recovery.left_out.contains(&raft_id.0))
 }
 
 /// How many voters make a majority of a shard.
