@@ -167,8 +167,14 @@ fn check_target(
     Ok(())
 }
 
+/// A new primary serves when it has applied its whole log, and clients wait until then.
+fn has_much_to_apply(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
+    let status = view.status(replica.node(), shard.id(), replica.raft_id());
+    status.is_some_and(|s| s.stands_still || s.applied_index + LAG_ENTRIES_MAX < s.commit_index)
+}
+
 /// The fit replica with the most applied entries on the node that leads the fewest shards; one in trouble
-/// only if there is no other.
+/// or with much to apply only if there is no other.
 fn best_target(
     view: &ClusterView,
     shard: &v1::ShardInfo,
@@ -182,7 +188,8 @@ fn best_target(
     let best = fit.min_by_key(|r| {
         let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
         let troubled = trouble(view, r.node()).is_some();
-        (troubled, leads.get(&r.node()).copied().unwrap_or(0), std::cmp::Reverse(applied), r.node)
+        let leads = leads.get(&r.node()).copied().unwrap_or(0);
+        (troubled, has_much_to_apply(view, shard, r), leads, std::cmp::Reverse(applied), r.node)
     });
     best.map(|r| (r.node(), r.raft_id()))
 }
@@ -210,6 +217,7 @@ fn towards_balance(view: &ClusterView) -> Option<Transfer> {
             // A difference of one would only move the difference.
             if gain >= 2
                 && trouble(view, replica.node()).is_none()
+                && !has_much_to_apply(view, shard, replica)
                 && check_target(view, shard, primary.node, replica).is_ok()
             {
                 moves.push((std::cmp::Reverse(gain), shard.id, primary.node, replica));
@@ -285,6 +293,19 @@ mod tests {
             }
         }
         view
+    }
+
+    #[test]
+    fn balance_waits_for_a_replica_that_has_much_to_apply() {
+        let mut view = unbalanced();
+        let mut lag = |node| {
+            for status in &mut view.nodes.get_mut(&NodeId(node)).unwrap().replicas {
+                status.commit_index = status.applied_index + LAG_ENTRIES_MAX + 1;
+            }
+            towards_balance(&view).map(|transfer| transfer.to_node)
+        };
+        assert_eq!(lag(2), Some(NodeId(3)));
+        assert_eq!(lag(3), None);
     }
 
     #[test]
