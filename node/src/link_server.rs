@@ -6,7 +6,7 @@
 //! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
 //! allocated per request.
 
-use crate::links::{Link, Replies};
+use crate::links::{self, Link, Replies};
 use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
 use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, refused};
@@ -198,10 +198,7 @@ async fn write_link(link: Arc<Link>, write: WriteHalf) {
         }
         faults::reach(Point::AfterReply);
         spare = frames;
-        spare.clear();
-        if spare.capacity() > 4 * 1024 * 1024 {
-            spare = Vec::new();
-        }
+        links::empty(&mut spare);
     }
 }
 

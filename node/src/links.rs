@@ -60,6 +60,14 @@ pub(crate) struct Link {
     changed: Notify,
 }
 
+/// Empties a buffer that is used again. It does not keep what one long answer has taken.
+pub(crate) fn empty(buffer: &mut Vec<u8>) {
+    if buffer.capacity() > 4 << 20 {
+        *buffer = Vec::new();
+    }
+    buffer.clear();
+}
+
 impl Link {
     fn new(id: u64, worker: WorkerId) -> Arc<Self> {
         Arc::new(Self {
@@ -106,7 +114,7 @@ impl Link {
         let backlog = out.len();
         self.backlog.store(backlog, Ordering::Relaxed);
         drop(output);
-        frames.clear();
+        empty(frames);
         if backlog > BACKLOG_BYTES_MAX {
             self.close();
         } else if was_empty {
@@ -372,6 +380,15 @@ mod tests {
     fn drain(link: &Link) -> Vec<Response> {
         let mut bytes = BytesMut::from(&link.try_take().0[..]);
         std::iter::from_fn(|| Response::decode(&mut bytes).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_long_answer_behind_others_leaves_no_large_buffer() {
+        let link = LinkTable::default().open(WorkerId(1));
+        link.push(&mut vec![0; 10]);
+        let mut long = vec![0; 8 << 20];
+        link.push(&mut long);
+        assert_eq!(long.capacity(), 0);
     }
 
     #[test]

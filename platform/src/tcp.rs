@@ -42,8 +42,13 @@ pub fn delay_acknowledgements(stream: &Stream) {
 /// Makes room for the next read of a connection, in pieces of `piece` bytes.
 ///
 /// Frames are used where they were received, and some (the entries of a log) for long. So one piece
-/// serves several reads: with a new one for each, a frame of some bytes would hold all of it.
+/// serves several reads: with a new one for each, a frame of some bytes would hold all of it. What a
+/// very long frame has taken is given back once it is used up.
 pub fn make_room(buffer: &mut BytesMut, piece: usize) {
+    const KEPT_BYTES_MAX: usize = 16 << 20;
+    if buffer.is_empty() && buffer.try_reclaim(KEPT_BYTES_MAX) {
+        *buffer = BytesMut::new();
+    }
     if buffer.capacity() - buffer.len() < piece / 8 {
         buffer.reserve(piece);
     }
@@ -52,6 +57,14 @@ pub fn make_room(buffer: &mut BytesMut, piece: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_room_of_a_long_frame_is_given_back() {
+        let mut buffer = BytesMut::zeroed(32 << 20);
+        drop(buffer.split());
+        make_room(&mut buffer, 65_536);
+        assert!(!buffer.try_reclaim(1 << 20), "{}", buffer.capacity());
+    }
 
     #[test]
     fn frames_that_are_kept_share_a_buffer() {

@@ -23,7 +23,7 @@ mod trials;
 
 use crate::allocator::{GROWTH_BYTES, grow_ahead};
 use crate::core::hosting;
-use crate::links::Replies;
+use crate::links::{self, Replies};
 use crate::loops::Told;
 use crate::mailbox::Mailbox;
 use crate::mark::{Mark, Place};
@@ -432,6 +432,7 @@ impl Executor {
             }
         }
         self.outcomes.clear();
+        links::empty(&mut self.outcomes.buf);
     }
 
     /// Executing something else than the other replicas would be worse than stopping. The process and its
