@@ -172,7 +172,9 @@ impl Clients {
         self.get(key.index).is_some_and(|client| {
             client.generation == key.generation
                 && !client.closing
-                && client.parked.is_none()
+                // What a client sent before it left is executed, as by Redis; but not after a pause, which
+                // may last until somebody gets its place and ends it.
+                && (client.parked.is_none() || client.stall == Stall::Paused)
                 && (client.stall == Stall::None || client.input.len() < UNPROCESSED_BYTES_MAX)
         })
     }

@@ -212,6 +212,35 @@ fn a_split_write_that_is_dropped_with_its_client_leaves_nothing_behind() {
     assert!(world.core.scatters.slab.is_empty());
 }
 
+#[test]
+fn reads_of_several_shards_that_were_put_off_end_with_their_client() {
+    let both = format!("MGET {} {}", key_of_shard(1, 2), key_of_shard(2, 2));
+    for command in ["KEYS *", &both] {
+        let mut world = World::new(2);
+        let client = world.client();
+        world.send(client, command);
+        let parts = [0, 1].map(|link| world.received_one(link));
+        world.core.client_gone(client, world.now());
+        for (link, part) in parts.iter().enumerate() {
+            world.answer(link, part.tag(), AnswerStatus::Busy, b"");
+        }
+        world.pass(100, &[0, 1, 2]);
+        assert!(world.received(0).is_empty() && world.received(1).is_empty(), "{command}");
+        assert!(world.core.scatters.slab.is_empty());
+    }
+}
+
+#[test]
+fn a_client_that_leaves_in_a_pause_is_heard_leaving() {
+    let mut world = World::new(1);
+    let (admin, client) = (world.client(), world.client());
+    world.send(admin, "CLIENT PAUSE 10000 WRITE");
+    world.send(client, "INCR a");
+    assert_eq!(world.core.stats().clients_blocked, 1);
+    assert!(world.core.wants_input(client));
+    assert!(pour(&mut world, client, &b"PING\r\n".repeat(100 * KIB)) < 100 * KIB);
+}
+
 /// All of it would be processed in one turn when the element comes.
 #[test]
 fn little_is_read_behind_a_command_that_waits_for_an_element() {

@@ -263,6 +263,11 @@ impl Upstream {
                 self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
             }
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),
+            (Kind::Read(ReadOp::Command), Owner::Scatter { .. })
+            | (Kind::Read(_), Owner::Snapshot { .. }) => {
+                let ended = Box::new(self.take_out(index));
+                self.events.push(Event::GivenUp(ended, respond::SHARD_DOWN));
+            }
             _ => {}
         }
     }
