@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
@@ -297,7 +297,15 @@ impl Lane {
             FaultKind::HandOver => {
                 let shard = 1 + self.random.below(u64::from(target.shards())) as u32;
                 episode.detail = format!("shard {shard}");
-                target.hand_over(shard)?;
+                // The sentinels move primaries too, and refuse an order for a shard that is between two.
+                let deadline = Instant::now() + self.shared.plan.recovery_limit;
+                while let Err(error) = target.hand_over(shard) {
+                    let is_between = format!("{error:#}").contains("has no primary now");
+                    if !is_between || Instant::now() > deadline {
+                        return Err(error);
+                    }
+                    ensure!(self.shared.wait_healthy().is_none(), "{error:#}");
+                }
             }
             FaultKind::Reshard => {
                 for shards in [target.shards() + 1, target.shards()] {

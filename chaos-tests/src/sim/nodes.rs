@@ -568,6 +568,11 @@ impl World {
         if !always && !is_wanted && !index.0.is_multiple_of(DIGEST_EVERY) {
             return;
         }
+        // An executor takes many turns at one index, and a digest costs more than most of them.
+        let state = (self.machines[at].incarnation, index);
+        if self.digested.insert((at, shard), state) == Some(state) && !always && !is_wanted {
+            return;
+        }
         let id = process.replicas().find(|(s, _)| *s == shard).map(|(_, id)| id);
         if let (Some(id), Some((index, digest))) = (id, process.digest(shard)) {
             let recovery = process.status(shard).map_or(0, |status| status.recovery);

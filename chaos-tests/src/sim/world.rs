@@ -246,6 +246,8 @@ pub(crate) struct World {
     pub(crate) next_conn: u64,
     pub(crate) clients: Clients,
     pub(crate) oracle: Oracle,
+    /// The last state of each machine's replicas whose digest was taken: the process's incarnation, and the index.
+    pub(crate) digested: BTreeMap<(usize, ShardId), (u64, LogIndex)>,
     pub(crate) archive: Archive,
     pub(crate) totals: Totals,
     /// How many faults cut each direction.
@@ -294,6 +296,7 @@ impl World {
             conns: BTreeMap::new(),
             next_conn: 0,
             oracle: Oracle::default(),
+            digested: BTreeMap::new(),
             archive: Archive::default(),
             totals: Totals::default(),
             cuts: BTreeMap::new(),
