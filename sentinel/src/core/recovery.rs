@@ -224,15 +224,14 @@ impl<'a> Group<'a> {
         // Who is to get a vote may have it when the best log is committed.
         participants
             .extend(fit().map(|status| status.raft_id).filter(|id| self.learns(RaftId(*id))));
-        let ahead = |id: &u64| self.status(RaftId(*id)).filter(|status| is_ahead(status, best));
-        // What it says of the members is as old as what it has applied: it may turn out to be the best voter.
-        let replays = |status: &v1::ReplicaStatus| status.applied_index < status.commit_index;
-        if !patient && participants.iter().filter_map(ahead).any(replays) {
+        let ahead = |id: u64| self.status(RaftId(id)).is_some_and(|status| is_ahead(status, best));
+        // What it says of the members is as old as its replay: it may turn out to be the best voter.
+        if !patient && participants.iter().any(|id| ahead(*id)) {
             return None;
         }
         // Where its vote is needed, nobody with less than its log is elected.
-        let is_spared = is_majority(members, |id| is_there(id) && ahead(&id.0).is_none());
-        participants.retain(|id| ahead(id).is_none() || !is_spared && is_member(members, *id));
+        let is_spared = is_majority(members, |id| is_there(id) && !ahead(id.0));
+        participants.retain(|id| !ahead(*id) || !is_spared && is_member(members, *id));
         participants.sort_unstable();
         participants.dedup();
         let (floor_term, floor_index) = end(best);
@@ -360,7 +359,7 @@ mod tests {
         let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
         let new = status_mut(&mut view, 2);
         let members = new.membership.replace(v1::Membership::default());
-        (new.applied_index, new.commit_index) = (20, 47);
+        new.commit_index = 47;
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 13], 45)], "without it");
 
@@ -385,7 +384,9 @@ mod tests {
         for node in 1..=2 {
             status_mut(&mut view, node).membership.as_mut().unwrap().voters = vec![11];
         }
-        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
+        let mut recoveries = Recoveries::default();
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11], 45)]);
         // The entry that gives it a vote may be among the last of the best log.
         status_mut(&mut view, 2).commit_index = 44;
         assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 45)]);
