@@ -10,6 +10,8 @@ use holdfast_proto::v1;
 pub const OPINION_REPEAT: Duration = Duration::from_secs(1);
 /// An opinion not repeated for this long no longer counts.
 const OPINION_AGE_MAX: Duration = Duration::from_secs(3);
+/// Every sentinel that can reach a process has heard it so long after another one did.
+const HEARD_BY_ALL: Duration = Duration::from_millis(1500);
 
 /// What the group thinks of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,19 +85,25 @@ impl Opinions {
     }
 
     /// Judges a node whose current incarnation (as far as the judge knows) is given: hard evidence
-    /// against an earlier process says nothing about this one.
+    /// against an earlier process says nothing about this one. But a process may end before most sentinels have heard
+    /// it: when those who did have missed it for a while, the silence counts that the others hear.
     pub fn judge(&self, now: Duration, node: NodeId, incarnation: u64) -> Verdict {
         let (mut up, mut down, mut hard) = (0, 0, 0);
-        for heard in self.by_sentinel.values() {
-            if heard.is_old(now) {
-                continue;
-            }
-            let Some(opinion) = heard.nodes.get(&node) else { continue };
+        let fresh = self.by_sentinel.values().filter(|heard| !heard.is_old(now));
+        let opinions = fresh.filter_map(|heard| Some((heard, heard.nodes.get(&node)?)));
+        let is_missed = opinions.clone().any(|(heard, opinion)| {
+            let silence =
+                Duration::from_micros(opinion.silent_for_us) + now.saturating_sub(heard.at);
+            opinion.incarnation >= incarnation
+                && opinion.health() != v1::NodeHealth::Up
+                && silence >= HEARD_BY_ALL
+        });
+        for (heard, opinion) in opinions {
             let about_former = opinion.incarnation != 0 && opinion.incarnation < incarnation;
             match opinion.health() {
                 v1::NodeHealth::Up => up += 1,
-                _ if about_former => {}
-                _ if opinion.hard_evidence => {
+                _ if about_former && !is_missed => {}
+                _ if opinion.hard_evidence && !about_former => {
                     hard += 1;
                     down += 1;
                 }
@@ -186,6 +194,16 @@ mod tests {
     fn evidence_against_a_former_process_does_not_hurt_the_new_one() {
         let group = group(&[down(1, true), down(2, true), opinion(3, v1::NodeHealth::Up, false)]);
         assert_eq!(group.judge(NOW, NodeId(7), 6), Verdict::Up);
+    }
+
+    #[test]
+    fn a_process_that_only_one_sentinel_ever_heard_is_found_down() {
+        let mut latest = down(3, true);
+        latest.nodes[0].incarnation = 6;
+        let group = group(&[down(1, true), down(2, true), latest]);
+        assert_eq!(group.judge(NOW, NodeId(7), 6), Verdict::SubjectivelyDown);
+        let verdict = group.judge(NOW + HEARD_BY_ALL, NodeId(7), 6);
+        assert_eq!(verdict, Verdict::ObjectivelyDown { hard: false });
     }
 
     #[test]
