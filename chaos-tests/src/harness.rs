@@ -272,7 +272,7 @@ pub(crate) fn unhealthy(status: &StatusReply, replicas: usize) -> Option<String>
     if topology.shards.is_empty() {
         return Some("no shard is known".to_owned());
     }
-    // The others are gone: nobody expects them back.
+    // The others are gone: nobody expects them back, and what they said last counts for nothing.
     let expected = |id| topology.nodes.iter().any(|n| n.id == id && !n.link_addr.is_empty());
     for node in status.nodes.iter().filter(|node| expected(node.node)) {
         if node.health() != NodeHealth::Up {
@@ -287,6 +287,7 @@ pub(crate) fn unhealthy(status: &StatusReply, replicas: usize) -> Option<String>
         let states: Vec<_> = status
             .nodes
             .iter()
+            .filter(|node| expected(node.node))
             .flat_map(|node| &node.replicas)
             .filter(|state| state.shard == shard.id && votes(state.raft_id) && state.takes_part())
             .collect();
@@ -351,5 +352,43 @@ pub(crate) async fn replan(
     match up.find(|node| node.persistence() != mode) {
         Some(node) => bail!("node {} has another persistence mode", node.node),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::v1;
+
+    #[test]
+    fn the_last_word_of_a_node_that_is_gone_makes_no_copy() {
+        let mut status = StatusReply::default();
+        let (mut topology, mut shard) = (v1::Topology::default(), v1::ShardInfo::default());
+        for id in 1..=3 {
+            let link_addr = format!("db{id}:7000");
+            topology.nodes.push(v1::NodeInfo { id, link_addr, ..Default::default() });
+            let role = ReplicaRole::Voter.into();
+            shard.replicas.push(v1::ReplicaInfo {
+                raft_id: id,
+                node: id,
+                role,
+                ..Default::default()
+            });
+            let membership = Some(v1::Membership::default());
+            let replica = v1::ReplicaStatus {
+                raft_id: id,
+                serving: id == 1,
+                membership,
+                ..Default::default()
+            };
+            let (health, replicas) = (NodeHealth::Up.into(), vec![replica]);
+            status.nodes.push(v1::NodeStatus { node: id, health, replicas, ..Default::default() });
+        }
+        topology.shards.push(shard);
+        status.topology = Some(topology.clone());
+        assert_eq!(unhealthy(&status, 3), None);
+        topology.nodes[2].link_addr.clear();
+        status.topology = Some(topology);
+        assert_eq!(unhealthy(&status, 3).as_deref(), Some("2 replicas of shard 0 take part"));
     }
 }
