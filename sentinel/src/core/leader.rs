@@ -69,6 +69,8 @@ pub struct Leader {
     /// When each proxy was last heard.
     proxies: BTreeMap<ProxyId, Duration>,
     hand_overs: BTreeMap<ShardId, HandOver>,
+    /// The term that each shard's last hand-over led to.
+    handed_over: BTreeMap<ShardId, u64>,
     /// Shards whose membership is being changed or was just changed, and until when they are left alone.
     repairs: BTreeMap<ShardId, Duration>,
     /// Changes that were asked for, and when.
@@ -92,6 +94,8 @@ struct HandOver {
     ordered: Duration,
     /// After a refusal.
     again_at: Option<Duration>,
+    /// What the policy took for a failover meanwhile, and when the old primary was last alive.
+    suspected: Option<(v1::FailoverReport, Duration)>,
 }
 
 impl Leader {
@@ -106,6 +110,7 @@ impl Leader {
             recoveries: Recoveries::default(),
             proxies: BTreeMap::new(),
             hand_overs: BTreeMap::new(),
+            handed_over: BTreeMap::new(),
             repairs: BTreeMap::new(),
             asked: Vec::new(),
             hopeless: BTreeSet::new(),
@@ -279,8 +284,7 @@ impl Leader {
                 node: primary.node.0,
             }),
             policy::Effect::RecordFailover { report, ago } => {
-                tracing::warn!("{}", failover_text(&report));
-                record_failover(now, report, ago)
+                return self.note_failover(now, report, ago, out);
             }
             policy::Effect::RecordHealth { node, up, incarnation, reason } => {
                 tracing::info!(%node, up, reason, "node health");
@@ -293,6 +297,30 @@ impl Leader {
             }
         };
         out.push(Effect::Propose(command));
+    }
+
+    /// A hand-over from a primary whose heartbeats are late looks like a failover, and only the first record of a term
+    /// counts: the old primary's answer decides which it was.
+    fn note_failover(
+        &mut self,
+        now: Now,
+        report: v1::FailoverReport,
+        ago: Duration,
+        out: &mut Vec<Effect>,
+    ) {
+        let shard = ShardId(report.shard);
+        if self.handed_over.get(&shard) == Some(&report.term) {
+            return;
+        }
+        if let Some(HandOver { transfer, suspected: suspected @ None, .. }) =
+            self.hand_overs.get_mut(&shard)
+            && (transfer.from_node.0, transfer.to_node.0) == (report.old_node, report.new_node)
+        {
+            *suspected = Some((report, now.monotonic.saturating_sub(ago)));
+            return;
+        }
+        tracing::warn!("{}", failover_text(&report));
+        out.push(Effect::Propose(record_failover(now, report, ago)));
     }
 
     fn propose(&mut self, now: Duration, command: Command, out: &mut Vec<Effect>) {
@@ -576,7 +604,8 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let (began, ordered) = (now, now);
-        let mut hand_over = HandOver { transfer, ticket, began, ordered, again_at: Some(now) };
+        let mut hand_over =
+            HandOver { transfer, ticket, began, ordered, again_at: Some(now), suspected: None };
         hand_over.repeat(now, out);
         self.hand_overs.insert(transfer.shard, hand_over);
     }
@@ -609,8 +638,12 @@ impl Leader {
             let new = PrimaryIs { shard: shard.0, term, node: report.new_node };
             out.push(Effect::Propose(Command::PrimaryIs(new)));
             out.push(Effect::Propose(record_failover(now, report, took)));
+            self.handed_over.insert(shard, term);
             report
         });
+        if let Some((report, last_alive)) = hand_over.suspected {
+            self.note_failover(now, report, now.monotonic.saturating_sub(last_alive), out);
+        }
         hand_over.end(result, out);
     }
 }

@@ -301,3 +301,43 @@ fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
         assert_eq!(replaced(&step(&mut leader, 9000, &view)), [], "not again and again");
     }
 }
+
+/// The term of each failover that is recorded, and whether it was planned.
+fn failovers(effects: &[Effect]) -> Vec<(u64, bool)> {
+    let reports = effects.iter().filter_map(|effect| match effect {
+        Effect::Propose(Command::RecordFailover(record)) => record.report,
+        _ => None,
+    });
+    reports.map(|report| (report.term, report.planned)).collect()
+}
+
+#[test]
+fn a_hand_over_from_a_primary_with_late_heartbeats_is_no_failover() {
+    for answer_first in [false, true] {
+        let mut view = settled();
+        let mut leader = Leader::new(ms(1000));
+        let mut effects = step(&mut leader, 1000, &view);
+        let order = hand_over(&mut leader, 1300, &view, 2);
+        if answer_first {
+            effects.extend(answer(&mut leader, 1305, &order[0], done(6)));
+        }
+        view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
+        effects.extend(step(&mut leader, 1310, &view));
+        if !answer_first {
+            effects.extend(answer(&mut leader, 1320, &order[0], done(6)));
+        }
+        assert_eq!(failovers(&effects), [(6, true)], "answer first: {answer_first}");
+    }
+}
+
+#[test]
+fn a_primary_that_is_lost_during_a_hand_over_is_a_failover() {
+    let mut view = settled();
+    let mut leader = Leader::new(ms(1000));
+    let mut effects = step(&mut leader, 1000, &view);
+    let order = hand_over(&mut leader, 1300, &view, 2);
+    view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
+    effects.extend(step(&mut leader, 1900, &view));
+    effects.extend(answer(&mut leader, 6300, &order[0], None));
+    assert_eq!(failovers(&effects), [(6, false)]);
+}
