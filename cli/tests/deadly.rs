@@ -106,6 +106,32 @@ async fn a_single_copy_goes_on_as_well() {
     assert_eq!(set_aside(&cluster).await.len(), 2);
 }
 
+/// Such as one that meets a value whose digest never ends.
+#[tokio::test]
+async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    for node in cluster.names("node") {
+        cluster.set_faults(&node, "deadly abort:audit\n").unwrap();
+    }
+    let begun = Instant::now();
+    while set_aside(&cluster).await.is_empty() {
+        assert!(begun.elapsed() < 2 * SERVES_WITHIN);
+        // Replicas are compared when something has changed. The answer may be lost with the primary.
+        call(&mut cluster.connect().await.unwrap(), &["SET", "changed", "1"]).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+    let pids = cluster.pids("node");
+    for _ in 0..3 {
+        fill(&cluster).await;
+        // A comparison is due each second.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(cluster.pids("node"), pids);
+}
+
 /// Once it is in their log it would end all of them, at each start.
 #[tokio::test]
 async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {

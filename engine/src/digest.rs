@@ -9,6 +9,16 @@ pub(crate) struct Digest {
     high: u64,
 }
 
+/// All that a digest takes from a string.
+#[derive(Clone, Copy)]
+pub(crate) struct Summary([u64; 3]);
+
+impl Summary {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self([bytes.len() as u64, hash(1, bytes), hash(2, bytes)])
+    }
+}
+
 impl Digest {
     pub(crate) fn new() -> Self {
         Self::default()
@@ -22,9 +32,12 @@ impl Digest {
 
     /// Length and content, so that neighbours cannot trade bytes.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.number(hash(1, bytes));
-        self.number(hash(2, bytes));
+        self.summary(Summary::of(bytes));
+    }
+
+    /// As [`Digest::bytes`], for a string that comes again and again.
+    pub(crate) fn summary(&mut self, summary: Summary) {
+        summary.0.into_iter().for_each(|number| self.number(number));
     }
 
     /// A double by value: all zeros are one, as they compare equal.

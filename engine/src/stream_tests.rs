@@ -278,3 +278,15 @@ fn groups_that_are_gone_play_no_part_in_trimming() {
         assert_eq!(client.run("XTRIM s MAXLEN ~ 1 ACKED"), ":0\r\n");
     }
 }
+
+/// With the name hashed for each entry this is 2.7 TB of work, and does not end.
+#[test]
+fn a_long_name_is_digested_once_however_many_entries_it_owns() {
+    let mut client = Client::new();
+    client.run("XGROUP CREATE s g 0 MKSTREAM");
+    (0..20_000).for_each(|_| drop(client.run("XADD s * f v")));
+    let before = client.engine.audit(crate::AuditPosition::default(), 4000);
+    let read = client.run(&format!("XREADGROUP GROUP g {} STREAMS s >", "n".repeat(64 << 20)));
+    assert!(read.starts_with("*1\r\n*2\r\n$1\r\ns\r\n*20000\r\n"), "{read:.40}");
+    assert_ne!(client.engine.audit(crate::AuditPosition::default(), 4000), before);
+}

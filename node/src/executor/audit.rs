@@ -7,7 +7,7 @@ use super::duties::may_propose;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::AuditPosition;
-use holdfast_platform::clock;
+use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::LogIndex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,6 +25,8 @@ pub(super) struct Audits {
     /// Records applied when this round began, and audits since.
     began_at: u64,
     own: u64,
+    /// One has ended processes, and the next round would.
+    given_up: bool,
 }
 
 impl Executor {
@@ -34,7 +36,7 @@ impl Executor {
         let first = audits.next == AuditPosition::default();
         let changed = writes > audits.began_at + audits.own;
         let due = audits.last.is_none_or(|last| clock::since(last) >= PERIOD);
-        if !due || (first && !changed) || !may_propose(audits.proposed) {
+        if audits.given_up || !due || (first && !changed) || !may_propose(audits.proposed) {
             return;
         }
         if first {
@@ -47,10 +49,17 @@ impl Executor {
         self.node.consensus.send(ToConsensus::Internal { shard, records });
     }
 
+    /// For an audit that is set aside.
+    pub(super) fn give_up_audits(&mut self) {
+        tracing::error!(shard = %self.shared.shard, "replicas are not compared until this one restarts");
+        self.audits.given_up = true;
+    }
+
     pub(super) fn audit(&mut self, index: LogIndex, body: &[u8]) {
         let from = AuditPosition::from_bytes(body);
         let elements = body.get(12..).and_then(<[u8]>::first_chunk::<4>);
         let Some((from, elements)) = from.zip(elements) else { return };
+        faults::strike(b"audit", || true);
         let (digest, next) = self.engine.audit(from, u32::from_le_bytes(*elements) as usize);
         self.shared.publish_audit(index, digest);
         self.audits.next = next.unwrap_or_default();

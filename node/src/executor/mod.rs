@@ -395,6 +395,7 @@ impl Executor {
                 self.duties.applied(&header);
                 match header.op {
                     RecordOp::Evict => self.memory.applied(),
+                    RecordOp::Audit if treatment.refuses(position) => self.give_up_audits(),
                     RecordOp::Audit => self.audit(entry.index, body),
                     _ => {}
                 }

@@ -3,7 +3,7 @@
 use super::id::StreamId;
 use super::log::{Log, digest_id};
 use super::released::Released;
-use crate::digest::Digest;
+use crate::digest::{Digest, Summary};
 use crate::memory::allocated;
 use crate::value::ordered::Ordered;
 
@@ -342,11 +342,14 @@ impl Group {
         digest_id(digest, self.last_id);
         digest.number(self.entries_read.unwrap_or(u64::MAX));
         digest.number(self.pending.len() as u64);
+        // A name may be long, and own any number of entries.
+        let mut owners = vec![None; self.consumers.len() + 1];
         self.pending.visit(0, usize::MAX, |pending| {
             digest_id(digest, pending.id);
             digest.number(pending.delivered_ms);
             digest.number(pending.deliveries);
-            digest.bytes(self.owner(pending));
+            let owner = &mut owners[pending.consumer.map_or(0, |index| index as usize + 1)];
+            digest.summary(*owner.get_or_insert_with(|| Summary::of(self.owner(pending))));
             true
         });
         self.released().for_each(|id| digest_id(digest, id));
