@@ -5,6 +5,7 @@
 //! of them saw a key used, and a generator.
 
 use crate::entry::{Deadline, Entry};
+use crate::expire::NAMES_BYTES_MAX;
 use crate::keyspace::{Db, Keyspace};
 use crate::random::Rng;
 use crate::table::Keyed;
@@ -149,8 +150,8 @@ pub(crate) fn choose(
     let mut chosen = BTreeSet::new();
     let mut pool = Pool { samples: Vec::new() };
     // Samples may repeat: with few keys left a search must end.
-    let mut misses = 0;
-    while freed < bytes && chosen.len() < count && misses < 64 {
+    let (mut misses, mut names) = (0, 0);
+    while freed < bytes && chosen.len() < count && misses < 64 && names < NAMES_BYTES_MAX {
         for _ in 0..config.samples.clamp(1, 64) {
             match sample(space, config, now_ms, rng) {
                 None => return freed,
@@ -163,6 +164,7 @@ pub(crate) fn choose(
             continue;
         };
         freed += best.bytes;
+        names += best.victim.key.len();
         chosen.insert(best.victim.clone());
         victims.push(best.victim);
     }

@@ -15,6 +15,9 @@ const RETRY_MS: u64 = 1000;
 /// A slot whose visit was interrupted is visited again by then: keys may have come where the search had been.
 const RESCAN_MS: u64 = 60_000;
 
+/// What one search finds becomes one log entry: its names are no longer than this, and one more.
+pub const NAMES_BYTES_MAX: usize = 4 << 20;
+
 /// Where the search is.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryCycle {
@@ -33,18 +36,18 @@ impl ExpiryCycle {
         budget: usize,
         due: &mut Vec<(u16, Slot, Vec<u8>)>,
     ) -> bool {
-        let mut left = budget;
+        let (mut left, mut room) = (budget, NAMES_BYTES_MAX);
         // One pass over the databases at most, from where the last call stopped.
         for _ in 0..=space.dbs.len() {
             while let Some(slot) = space.dbs[self.db].next_due_slot(self.slot, now_ms) {
                 if slot != self.slot {
                     (self.slot, self.cursor, self.earliest) = (slot, 0, None);
                 }
-                if left == 0 {
+                if left == 0 || room == 0 {
                     self.earliest = self.earliest.map(|at| at.min(now_ms + RESCAN_MS));
                     return true;
                 }
-                left = left.saturating_sub(self.step(space, now_ms, due));
+                left = left.saturating_sub(self.step(space, now_ms, &mut room, due));
             }
             self.db = (self.db + 1) % space.dbs.len();
             (self.slot, self.cursor, self.earliest) = (0, 0, None);
@@ -57,6 +60,7 @@ impl ExpiryCycle {
         &mut self,
         space: &mut Keyspace,
         now_ms: u64,
+        room: &mut usize,
         due: &mut Vec<(u16, Slot, Vec<u8>)>,
     ) -> usize {
         let db = &mut space.dbs[self.db];
@@ -68,7 +72,10 @@ impl ExpiryCycle {
                 seen += 1;
                 let at = entry.expire_at().ms();
                 if at <= now_ms {
-                    due.push((self.db as u16, name, entry.key().to_vec()));
+                    if *room > 0 {
+                        *room = room.saturating_sub(entry.key().len());
+                        due.push((self.db as u16, name, entry.key().to_vec()));
+                    }
                     earliest = earliest.min(now_ms + RETRY_MS);
                 } else {
                     earliest = earliest.min(at);

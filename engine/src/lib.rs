@@ -51,6 +51,7 @@ pub use config::{EncodingLimits, EngineConfig, SCRIPT_BUDGET_DEFAULT};
 pub use effect::{Effect, Watched};
 pub use engine::{Engine, ReadOutcome, Stats, visit_loaded_code};
 pub use evict::{EvictionConfig, Victim};
+pub use expire::NAMES_BYTES_MAX;
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use keyspace::DueFields;
 pub use level::LEVEL;

@@ -3,6 +3,7 @@
 use super::{Clock, Keys, Keyspace};
 use crate::entry::{Entry, EntryRef};
 use crate::error::CommandError;
+use crate::expire::NAMES_BYTES_MAX;
 use crate::hash;
 use crate::table::Keyed;
 use crate::value::bounds::NEVER;
@@ -81,15 +82,17 @@ impl Keyspace {
 
     /// Finds about `limit` fields that are due, for the primary to propose.
     pub(crate) fn due_fields(&mut self, now_ms: u64, limit: usize, due: &mut Vec<DueFields>) {
-        let mut left = limit;
+        let (mut left, mut room) = (limit, NAMES_BYTES_MAX);
         for db in 0..self.dbs.len() as u16 {
             for key in self.dbs[usize::from(db)].dated.due(now_ms, left) {
-                if left == 0 {
+                if left == 0 || room == 0 {
                     return;
                 }
                 let fields = self.due_fields_of(db, &key, now_ms, left);
                 left = left.saturating_sub(fields.len().max(1));
                 if !fields.is_empty() {
+                    room =
+                        room.saturating_sub(key.len() + fields.iter().map(Vec::len).sum::<usize>());
                     due.push(DueFields { db, slot: Slot::of_key(&key), key, fields });
                 }
             }

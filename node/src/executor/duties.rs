@@ -5,6 +5,7 @@ use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use crate::shard_shared::{Follower, ShardShared};
 use crate::shared::NodeShared;
+use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
@@ -131,7 +132,9 @@ impl Executor {
         let budget = EXPIRE_BUDGET * self.settings.active_expire_effort;
         self.engine.due_expired(now_ms, budget, &mut due);
         let mut fields = Vec::new();
-        self.engine.due_fields(now_ms, EXPIRE_FIELDS, &mut fields);
+        if due.iter().map(|(_, _, key)| key.len()).sum::<usize>() < NAMES_BYTES_MAX {
+            self.engine.due_fields(now_ms, EXPIRE_FIELDS, &mut fields);
+        }
         if due.is_empty() && fields.is_empty() {
             return;
         }
