@@ -16,9 +16,10 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::time::{Sleep, sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -33,6 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 128;
 /// How long closing a connection may take; a tenth of it if the client is silent.
 const LINGER: Duration = Duration::from_secs(1);
+/// How often it is looked whether a blocked client, which is not read from, has left.
+const HANG_UP_PERIOD: Duration = Duration::from_secs(1);
 /// Linux refuses more.
 const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 /// First byte of a TLS connection: a record of type "handshake".
@@ -183,27 +186,47 @@ async fn secure(
     Ok(Box::new(stream))
 }
 
-/// Streams that know their own address.
-pub(crate) trait LocalAddr {
-    fn local_addr(&self) -> Option<SocketAddr>;
+/// Streams over a socket.
+pub(crate) trait OverTcp {
+    fn tcp(&self) -> Option<&TcpStream>;
 }
 
-impl LocalAddr for ClientSocket {
-    fn local_addr(&self) -> Option<SocketAddr> {
-        self.0.local_addr().ok()
+impl OverTcp for ClientSocket {
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(&self.0)
     }
 }
 
-impl LocalAddr for Box<TlsStream<ClientSocket>> {
-    fn local_addr(&self) -> Option<SocketAddr> {
-        self.get_ref().0.local_addr()
+impl OverTcp for Box<TlsStream<ClientSocket>> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().0.tcp()
     }
 }
 
 /// Streams of the process's own have none.
-impl LocalAddr for DuplexStream {
-    fn local_addr(&self) -> Option<SocketAddr> {
+impl OverTcp for DuplexStream {
+    fn tcp(&self) -> Option<&TcpStream> {
         None
+    }
+}
+
+/// Ready when the other end has closed or is lost, though input is unread. Such a socket is readable all the time, so
+/// no event can be waited for.
+fn poll_hang_up(
+    socket: Option<&TcpStream>,
+    timer: &mut Option<Pin<Box<Sleep>>>,
+    cx: &mut Context<'_>,
+) -> Poll<()> {
+    let Some(socket) = socket else { return Poll::Pending };
+    loop {
+        ready!(timer.get_or_insert_with(|| Box::pin(sleep(HANG_UP_PERIOD))).as_mut().poll(cx));
+        *timer = None;
+        let state = pin!(socket.ready(Interest::READABLE | Interest::ERROR)).poll(cx);
+        if let Poll::Ready(state) = state
+            && state.is_ok_and(|state| state.is_read_closed() || state.is_error())
+        {
+            return Poll::Ready(());
+        }
     }
 }
 
@@ -236,9 +259,9 @@ impl Connection {
 
 pub(crate) async fn serve<S>(shell: Rc<Shell>, mut stream: S, addr: SocketAddr)
 where
-    S: AsyncRead + AsyncWrite + LocalAddr + Unpin + 'static,
+    S: AsyncRead + AsyncWrite + OverTcp + Unpin + 'static,
 {
-    let local = LocalAddr::local_addr(&stream).unwrap_or(addr);
+    let local = stream.tcp().and_then(|socket| socket.local_addr().ok()).unwrap_or(addr);
     let key = shell.core.borrow_mut().client_connected(addr, local, clock::now());
     let Some(key) = key else {
         let _ = stream.write_all(TOO_MANY_CLIENTS).await;
@@ -255,7 +278,8 @@ where
         stream: RefCell::new(stream),
     });
     shell.set_connection(key.index, Some(connection.clone()));
-    let end = poll_fn(|cx| poll_client(&shell, &connection, cx)).await;
+    let mut timer = None;
+    let end = poll_fn(|cx| poll_client(&shell, &connection, &mut timer, cx)).await;
     shell.set_connection(key.index, None);
     let mut stream = Rc::into_inner(connection).expect("nobody else keeps it").stream.into_inner();
     shell.core.borrow_mut().client_gone(key, clock::now());
@@ -276,9 +300,10 @@ async fn close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
 }
 
 /// Ready when the connection is to be closed (`Ok`) or broke.
-fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
+fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
     shell: &Rc<Shell>,
     connection: &Connection<S>,
+    timer: &mut Option<Pin<Box<Sleep>>>,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
     let (key, stream) = (connection.key, &mut *connection.stream.borrow_mut());
@@ -295,6 +320,10 @@ fn poll_client<S: AsyncRead + AsyncWrite + Unpin>(
             return Poll::Ready(Ok(()));
         }
         if !shell.core.borrow().wants_input(key) {
+            // Any other wait ends by itself, and what was sent is executed then.
+            if shell.core.borrow().is_blocked(key) {
+                return poll_hang_up(stream.tcp(), timer, cx).map(Ok);
+            }
             return Poll::Pending;
         }
         let read = poll_read(shell, stream, cx);

@@ -154,3 +154,16 @@ async fn a_replaced_certificate_is_used() {
     ask(&mut new, "PING\r\n", "+PONG\r\n").await;
     ask(&mut old, "PING\r\n", "+PONG\r\n").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_client_that_is_not_read_from_is_heard_leaving() {
+    let cluster = Cluster::start("pw").await;
+    let (mut admin, mut client) = (connect(cluster.plain).await, cluster.secure().await);
+    ask(&mut client, "AUTH pw\r\nCLIENT SETNAME leaver\r\n", "+OK\r\n+OK\r\n").await;
+    ask(&mut admin, "AUTH pw\r\nCLIENT PAUSE 600000 WRITE\r\n", "+OK\r\n+OK\r\n").await;
+    let pipeline = format!("INCR a\r\n{}", "PING\r\n".repeat(24_000));
+    client.write_all(pipeline.as_bytes()).await.unwrap();
+    client.shutdown().await.unwrap();
+    let closed = tokio::time::timeout(Duration::from_secs(60), client.read(&mut [0])).await;
+    assert!(!matches!(closed.expect("the proxy lets it go"), Ok(1)), "nothing is executed");
+}

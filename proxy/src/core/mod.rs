@@ -396,6 +396,12 @@ impl WorkerCore {
         self.clients.mark(index);
     }
 
+    /// Whether the client waits for something to take, or for the end of a pause.
+    pub fn is_blocked(&self, key: ClientKey) -> bool {
+        let client = self.clients.get(key.index);
+        client.is_some_and(|client| client.generation == key.generation && client.is_blocked())
+    }
+
     /// May the shell read more from this client?
     pub fn wants_input(&self, key: ClientKey) -> bool {
         self.clients.wants_input(key)
