@@ -64,6 +64,8 @@ pub(crate) struct Listeners {
     sessions: BTreeMap<usize, Vec<Session>>,
     /// Tokens of messages that a primary handed out after their `PUBLISH` was sent again.
     resent: BTreeSet<u64>,
+    /// What transactions publish is in order for each shard, not across a move (docs/scaling.md).
+    slots_move: bool,
 }
 
 /// A message that is answered this long before a connection ends, or after it is subscribed, ought to be
@@ -156,7 +158,7 @@ impl Listeners {
                     found.add("refused means not executed", text);
                 }
                 let before = last.insert((channel, message.publisher), at);
-                if before.is_some_and(|before| before > at) {
+                if before.is_some_and(|before| before > at) && self.has_order(channel) {
                     let text = format!("subscriber {client}: {token} on {channel:?} comes late");
                     found.add("a publisher's messages keep their order", text);
                 }
@@ -176,6 +178,10 @@ impl Listeners {
         (due, lost)
     }
 
+    fn has_order(&self, channel: Channel) -> bool {
+        !(channel.logged && self.slots_move)
+    }
+
     /// What two subscribers both heard on a channel, they heard in the same order. A message that was sent again has
     /// two places: whoever missed it at the first hears it at the second.
     fn check_one_order(&self, found: &mut Violations) {
@@ -192,7 +198,9 @@ impl Listeners {
                 for message in other.heard.iter().filter(|(_, token)| !self.resent.contains(token))
                 {
                     let Some(&place) = places.get(message) else { continue };
-                    if last.insert(message.0, place).is_some_and(|before| before > place) {
+                    if last.insert(message.0, place).is_some_and(|before| before > place)
+                        && self.has_order(message.0)
+                    {
                         let text = format!("two subscribers heard {message:?} in different orders");
                         found.add("a channel has one order", text);
                     }
@@ -209,6 +217,7 @@ fn token_of(payload: &[u8]) -> Option<u64> {
 impl World {
     /// A subscriber is connected: it subscribes, once per connection.
     pub(crate) fn subscribe(&mut self, client: usize, session: u64) {
+        self.clients.listeners.slots_move = self.plan.ambush_percent.is_some();
         self.clients.listeners.begin(client);
         let mut bytes = BytesMut::new();
         let names: Vec<String> = Channel::all().map(Channel::name).collect();

@@ -9,8 +9,8 @@
 //!   node that was stopped and wakes up;
 //! - of a shard's log, the last position: its messages come in order.
 //!
-//! A repetition of what this worker has missed is not new either if its client's next message was delivered: it is
-//! lost, like others that came while there was no link, rather than out of order.
+//! Nor is a message new whose client's next one was delivered: a repetition of what this worker has missed, or one that
+//! was held up while its slot moved. It is lost, like others that came while there was no link, rather than out of order.
 
 use holdfast_proto::frame::push::{Message, Source};
 use holdfast_proto::ids::ShardId;
@@ -31,8 +31,8 @@ pub(super) struct Seen {
     publishers: BTreeMap<u64, Publisher>,
     /// With the time at which each came.
     repeated: BTreeMap<(u64, u64), u64>,
-    /// By worker, client and slot: the last number that was delivered while earlier ones may be sent again. Messages
-    /// of other slots may go by other shards, and have no order.
+    /// By worker, client and slot: the last number that was delivered. Messages of other slots may go by other shards,
+    /// and have no order.
     latest: BTreeMap<(u64, u32, Slot), u64>,
     logs: BTreeMap<ShardId, (u64, u64)>,
 }
@@ -68,13 +68,13 @@ impl Seen {
         if message.resent {
             self.repeated.insert(id, now_us);
         }
-        if client == 0 || oldest == number && !message.resent {
+        if client == 0 {
             return true;
         }
         let latest =
             self.latest.entry((worker, client, Slot::of_key(message.channel))).or_default();
         *latest = number.max(*latest);
-        *latest == number || !message.resent
+        *latest == number
     }
 
     fn rotate(&mut self, now_us: u64) {
@@ -132,7 +132,20 @@ mod tests {
             new(&mut seen, second * 1000, second * 1000, false, second);
         }
         assert!(seen.young.len() + seen.old.len() <= 3);
-        assert!(seen.latest.is_empty());
+        assert!(seen.latest.len() <= 3);
+    }
+
+    /// It was answered, its slot moved, and the new owner's link was quicker.
+    #[test]
+    fn a_message_that_was_held_up_does_not_come_behind_its_clients_next() {
+        let mut seen = Seen::default();
+        let delivered = [2, 1, 3].map(|number| {
+            let source = Source::Worker { worker: 1, client: 7, number, oldest: number };
+            let message =
+                Message { source, sharded: false, resent: false, channel: b"c", payload: b"" };
+            seen.is_new(&message, 0)
+        });
+        assert_eq!(delivered, [true, false, true]);
     }
 
     #[test]
