@@ -439,14 +439,19 @@ fn find(
     Ok(Found { engine, applied: recorded, stored, reader, last_entry_ms, cut_in })
 }
 
+/// The members that a replica without a log begins with; none: it joins.
+fn founding_voters(info: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> Vec<RaftId> {
+    // Founders that have left are not listed any more: one that comes late would found a group of its own.
+    if !replica.founding || (info.term > 0 && info.epoch > 1) {
+        return Vec::new();
+    }
+    let founding = |r: &&v1::ReplicaInfo| r.founding && r.role() != v1::ReplicaRole::Learner;
+    info.replicas.iter().filter(founding).map(|r| RaftId(r.raft_id)).collect()
+}
+
 fn replica_config(what: &Opening, seed: u64) -> ReplicaConfig {
     let Opening { info, replica, .. } = what;
-    let founding = |r: &&v1::ReplicaInfo| r.founding && r.role() != v1::ReplicaRole::Learner;
-    let founding_voters = if replica.founding {
-        info.replicas.iter().filter(founding).map(|r| RaftId(r.raft_id)).collect()
-    } else {
-        Vec::new()
-    };
+    let founding_voters = founding_voters(info, replica);
     let raft_id = what.raft_id();
     let config = ReplicaConfig::new(what.shard(), raft_id, clock::monotonic(), seed);
     let recovery = recovery_of(info, raft_id).unwrap_or_default();
@@ -510,6 +515,18 @@ mod tests {
         fn remove_old(&self, _: ShardId, _: LogIndex, _: usize) -> anyhow::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn a_founder_that_comes_after_others_have_left_joins() {
+        let founder = |raft_id| v1::ReplicaInfo { raft_id, founding: true, ..Default::default() };
+        let voters = |epoch, replicas| {
+            let info =
+                v1::ShardInfo { id: SHARD.0, term: 2, epoch, replicas, ..Default::default() };
+            founding_voters(&info, &founder(6))
+        };
+        assert_eq!(voters(1, [4, 5, 6].map(founder).to_vec()), [4, 5, 6].map(RaftId));
+        assert_eq!(voters(7, vec![founder(6)]), []);
     }
 
     /// A node may start with an old topology, or hear one from a sentinel that lags.
