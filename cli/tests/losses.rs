@@ -145,6 +145,40 @@ async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
     assert!(status.status.success(), "{status:?}");
 }
 
+#[tokio::test]
+async fn a_sentinel_that_missed_a_resharding_learns_it_from_the_nodes() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    let knows_nodes = || {
+        let said = holdfast(&cluster, &["--json", "recover", "sentinels"]).stdout;
+        let said: serde_json::Value = serde_json::from_slice(&said).unwrap();
+        said["sentinels"][0]["last_index"] == said["sentinels"][2]["last_index"]
+    };
+    while !knows_nodes() {}
+    cluster.signal("sentinel-3", Signal::STOP).unwrap();
+    let begun = Instant::now();
+    while !holdfast(&cluster, &["shard", "add"]).status.success() {
+        assert!(begun.elapsed() < LIMIT, "no shard is added");
+    }
+    let others = ["sentinel-1".to_owned(), "sentinel-2".to_owned()];
+    lose_disks(&cluster, &others);
+    // Or it would read what waits in its connections.
+    cluster.signal("sentinel-3", Signal::KILL).unwrap();
+    recoverable(&cluster, "sentinels").await;
+    let done = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
+    assert!(done.status.success(), "{done:?}");
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    assert_eq!(cluster.status().await.unwrap().topology.unwrap().shards.len(), 2);
+    let events = cluster.access().events_after(0).await.unwrap();
+    assert!(events.iter().any(|event| event.text.contains("taken from the nodes")), "{events:?}");
+
+    let folder = cluster.kill_all();
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
 /// Ends with the test.
 struct Process(Child);
 

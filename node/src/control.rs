@@ -79,6 +79,14 @@ impl NodeControl for Handlers {
         }
     }
 
+    async fn known_topology(
+        &self,
+        request: Request<v1::KnownTopologyRequest>,
+    ) -> Result<Response<v1::Topology>, Status> {
+        self.check(&request.into_inner().secret)?;
+        Ok(Response::new(v1::Topology::clone(&self.topology.borrow())))
+    }
+
     async fn restart_replica(
         &self,
         request: Request<v1::NodeRestartReplicaRequest>,

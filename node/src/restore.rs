@@ -58,7 +58,7 @@ pub(crate) fn run(
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
-            !backups.is_empty() || !is_archived(&what.spec),
+            !backups.is_empty() || !is_archived(&what.spec) || shard.slots.is_empty(),
             "the store has nothing of it. To go on without its keys: `holdfast parameters set backup-log-interval=0`"
         );
         Replay::new(Engine::new(empty))

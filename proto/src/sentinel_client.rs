@@ -333,26 +333,32 @@ impl SentinelClient {
     pub async fn introduction(&self, addr: &str) -> Result<v1::SentinelIntroduction, ClientError> {
         let (cluster_id, secret) = (self.shared.cluster_id.clone(), self.shared.secret.clone());
         let request = v1::SentinelIntroduction { cluster_id, secret, ..Default::default() };
-        self.ask_one(addr, |mut stub| async move { stub.introduce(request).await }).await
+        self.ask_one(addr, ATTEMPT_TIMEOUT, |mut stub| async move { stub.introduce(request).await })
+            .await
     }
 
     /// Has the sentinel at an address found the sentinels' group anew from its data.
     pub async fn refound_sentinels(&self, addr: &str, raft_id: u64) -> Result<(), ClientError> {
         let request = v1::RefoundSentinelsRequest { secret: self.shared.secret.clone(), raft_id };
-        self.ask_one(addr, |mut stub| async move { stub.refound_sentinels(request).await }).await?;
+        // It asks the nodes first.
+        self.ask_one(addr, FAILOVER_TIMEOUT, |mut stub| async move {
+            stub.refound_sentinels(request).await
+        })
+        .await?;
         Ok(())
     }
 
     async fn ask_one<A, Fut>(
         &self,
         addr: &str,
+        patience: Duration,
         ask: impl FnOnce(Stub<Channel>) -> Fut,
     ) -> Result<A, ClientError>
     where
         Fut: Future<Output = Result<tonic::Response<A>, Status>>,
     {
         let stub = self.stub(addr).map_err(ClientError::Refused)?;
-        match timeout(ATTEMPT_TIMEOUT, ask(stub)).await {
+        match timeout(patience, ask(stub)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) if status.source().is_none() => Err(ClientError::Refused(status)),
             Ok(Err(status)) => {

@@ -99,8 +99,8 @@ impl Driver {
         for input in std::iter::once(first).chain(more.try_iter()).take(INPUTS_PER_TURN) {
             let input = match input {
                 Input::Stop => return true,
-                Input::Refound(raft_id, asker) => {
-                    let _ = asker.send(self.refound(raft_id));
+                Input::Refound(raft_id, heard, asker) => {
+                    let _ = asker.send(self.refound(raft_id, heard.map(|heard| *heard)));
                     continue;
                 }
                 input => input,
@@ -251,7 +251,7 @@ impl Driver {
     }
 
     /// By order of an operator, who knows that the others' data are gone.
-    fn refound(&mut self, raft_id: RaftId) -> Result<(), String> {
+    fn refound(&mut self, raft_id: RaftId, heard: Option<v1::Topology>) -> Result<(), String> {
         let place = self.folder.place();
         if self.published.borrow().leader.is_some() {
             return Err("the sentinels have a leader".to_owned());
@@ -263,7 +263,7 @@ impl Driver {
         tracing::warn!(former = %raft_id, now = %own, "the sentinels' group is founded anew");
         // The former member says nothing more.
         self.part = Part::Outside(entrance(self.own, &self.sentinels, &self.folder, &self.disk));
-        must(self.disk.found_anew(own, now().unix_ms), "found the sentinels' group anew");
+        must(self.disk.found_anew(own, heard, now().unix_ms), "found the sentinels' group anew");
         must(self.join(own), "found the sentinels' group anew");
         Ok(())
     }

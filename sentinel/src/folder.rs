@@ -34,6 +34,7 @@ use crate::config::Config;
 use crate::core::cipher::Cipher;
 use crate::core::entrance::{Place, sentinel_of};
 use crate::core::group::stored_snapshot;
+use crate::core::metadata::backups::{BackupChange, BackupStep, EndBackup};
 use crate::core::metadata::command::RecordEvent;
 use crate::core::metadata::{Command, LogRecord, Metadata};
 use crate::snapshots::Snapshots;
@@ -231,8 +232,14 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes everything in the log the start of a new group, whose only member is `own`.
-    pub(crate) fn found_anew(&mut self, own: RaftId, now_ms: u64) -> anyhow::Result<()> {
+    /// Makes everything in the log the start of a new group, whose only member is `own`. `heard`: the newest
+    /// topology of the nodes.
+    pub(crate) fn found_anew(
+        &mut self,
+        own: RaftId,
+        heard: Option<v1::Topology>,
+        now_ms: u64,
+    ) -> anyhow::Result<()> {
         let stored = self.store.load(ShardId::METADATA)?.context("there is no log")?;
         let mut metadata = match stored_snapshot(Some(&stored)) {
             Some(index) => self.snapshots.load(index, &self.cipher)?,
@@ -242,11 +249,27 @@ impl Disk {
             // What was refused then is refused again.
             let _ = metadata.apply(&self.cipher.read(&data)?);
         }
+        let nodes = match heard {
+            None => "no node answered, so what it has missed is not known".to_owned(),
+            Some(heard) => match metadata.adopt(heard) {
+                0 => "the nodes know nothing newer".to_owned(),
+                missed => format!(
+                    "{missed} changes that it had missed are taken from the nodes, but not those of users, passwords and backups"
+                ),
+            },
+        };
+        // Slots may have moved since its first parts were stored.
+        if let Some(number) = metadata.backups().under_way().map(|backup| backup.number) {
+            let error = "the sentinels' group was founded anew".to_owned();
+            let step = Some(BackupStep::End(EndBackup { number, error }));
+            let command = Some(Command::Backup(BackupChange { step }));
+            let _ = metadata.apply(&LogRecord { time_ms: now_ms, command, ..Default::default() });
+        }
         let text =
             "the sentinels' group was founded anew by an operator, from the data of sentinel";
         let event = RecordEvent {
             kind: "sentinels-refounded".to_owned(),
-            text: format!("{text} {}", sentinel_of(own)),
+            text: format!("{text} {}: {nodes}", sentinel_of(own)),
             ..Default::default()
         };
         let command = Some(Command::RecordEvent(event));

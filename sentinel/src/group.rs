@@ -16,8 +16,8 @@ pub(crate) enum Input {
     Introduced(v1::SentinelIntroduction, oneshot::Sender<v1::SentinelIntroduction>),
     /// Another one has answered this one's introduction.
     Answered(v1::SentinelIntroduction),
-    /// An operator has the group founded anew from this member's data.
-    Refound(RaftId, oneshot::Sender<Result<(), String>>),
+    /// An operator has the group founded anew from this member's data, and what nodes have heard.
+    Refound(RaftId, Option<Box<v1::Topology>>, oneshot::Sender<Result<(), String>>),
     Unreachable(SentinelId),
     Stop,
 }
@@ -65,10 +65,14 @@ impl MetadataGroup {
     }
 
     /// Founds the group anew, with this sentinel alone.
-    pub(crate) async fn refound(&self, raft_id: RaftId) -> Result<(), String> {
+    pub(crate) async fn refound(
+        &self,
+        raft_id: RaftId,
+        heard: Option<Box<v1::Topology>>,
+    ) -> Result<(), String> {
         let (asker, done) = oneshot::channel();
         let busy = |_| "this sentinel is busy".to_owned();
-        self.inputs.try_send(Input::Refound(raft_id, asker)).map_err(busy)?;
+        self.inputs.try_send(Input::Refound(raft_id, heard, asker)).map_err(busy)?;
         done.await.unwrap_or_else(|_| Err("this sentinel ends".to_owned()))
     }
 

@@ -76,6 +76,15 @@ impl Orders {
         .await
     }
 
+    /// The newest topology that a node has heard.
+    pub(crate) async fn known_topology(&self, addr: &str) -> Result<v1::Topology, Status> {
+        let request = v1::KnownTopologyRequest { secret: self.secret.clone() };
+        self.ask(Role::Node, addr, INTRODUCTION, request, |channel, request| async move {
+            NodeControlClient::new(channel).known_topology(request).await
+        })
+        .await
+    }
+
     /// What the primary of a shard has applied.
     pub(crate) async fn served_index(
         &self,

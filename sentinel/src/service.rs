@@ -453,7 +453,10 @@ impl Api for Service {
             // It goes in any case.
             _ => v1::DrainNodeReply::default(),
         };
-        if reply.obstacles.is_empty() && !request.dry_run {
+        // A drain outlasts a restart.
+        let is_moot =
+            incarnation != 0 && checks::is_drained(self.sentinel.observer().view(), NodeId(node));
+        if reply.obstacles.is_empty() && !request.dry_run && !is_moot {
             let duty = duty.into();
             let command = Command::SetDuty(SetDuty { node, duty, incarnation });
             self.propose_for(request.author, command).await?;
@@ -647,7 +650,8 @@ impl Api for Service {
     ) -> Answer<v1::RefoundSentinelsReply> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let refounded = self.sentinel.group.refound(RaftId(request.raft_id)).await;
+        let heard = self.sentinel.newest_of_nodes().await.map(Box::new);
+        let refounded = self.sentinel.group.refound(RaftId(request.raft_id), heard).await;
         refounded.map_err(Status::failed_precondition)?;
         Ok(Response::new(v1::RefoundSentinelsReply {}))
     }

@@ -247,6 +247,13 @@ impl NodeControl for FakeNode {
         unused()
     }
 
+    async fn known_topology(
+        &self,
+        _: Request<v1::KnownTopologyRequest>,
+    ) -> Result<Response<v1::Topology>, Status> {
+        unused()
+    }
+
     async fn verify_backup(
         &self,
         _: Request<v1::VerifyBackupRequest>,

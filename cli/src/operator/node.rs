@@ -118,7 +118,7 @@ async fn wait(
     let mut told: Vec<String> = Vec::new();
     loop {
         let status = access.status().await?;
-        if is_done(&status, node, duty).context("the node is not there any more")? {
+        if is_done(&status, node, duty)? {
             return Ok(());
         }
         let progress: Vec<String> = status
@@ -135,12 +135,18 @@ async fn wait(
     }
 }
 
-fn is_done(status: &StatusReply, node: u64, duty: NodeDuty) -> Option<bool> {
-    let topology = status.topology.as_ref()?;
-    let info = topology.nodes.iter().find(|info| info.id == node)?;
+fn is_done(status: &StatusReply, node: u64, duty: NodeDuty) -> anyhow::Result<bool> {
+    let topology = status.topology.as_ref().context("the sentinels know no topology")?;
+    let info = topology.nodes.iter().find(|info| info.id == node);
+    let info = info.context("the node is not there any more")?;
     if info.duty() != duty {
-        // It was cancelled, or has restarted already.
-        return Some(true);
+        let mut replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
+        if duty == NodeDuty::Drained && replicas.any(|replica| replica.node == node) {
+            bail!("the drain was cancelled, and the node has copies");
+        }
+        // It has restarted already.
+        return Ok(true);
     }
-    Some(jobs::drain(status, topology, info)?.state == jobs::State::Done)
+    Ok(jobs::drain(status, topology, info).context("the node is not drained")?.state
+        == jobs::State::Done)
 }

@@ -24,6 +24,13 @@ pub fn drain(view: &ClusterView, node: NodeId, duty: NodeDuty) -> DrainNodeReply
     if info.duty() == duty {
         return reply;
     }
+    if duty == NodeDuty::Restarts && is_drained(view, node) {
+        let text = format!(
+            "node {node:#} is drained, which goes on after a restart: `--cancel` ends that"
+        );
+        reply.obstacles.push(text);
+        return reply;
+    }
     if duty != NodeDuty::Serves && view.verdict(node) != Verdict::Up {
         let text = format!(
             "node {node:#} is not up: if it will not come back, `holdfast node remove {node:#}` has its copies made anew"
@@ -41,6 +48,12 @@ pub fn drain(view: &ClusterView, node: NodeId, duty: NodeDuty) -> DrainNodeReply
         }
     }
     reply
+}
+
+/// Whether copies are still to leave a node.
+pub fn is_drained(view: &ClusterView, node: NodeId) -> bool {
+    let is_it = |info: &v1::NodeInfo| info.id() == node && info.duty() == NodeDuty::Drained;
+    view.hosts(node) && view.topology.nodes.iter().any(is_it)
 }
 
 /// The others must be a majority, also without those that may go at any time.
@@ -152,6 +165,17 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
     if copies > present && copies as usize > nodes {
         let text = format!("{copies} copies need {copies} nodes, and {nodes} are up: start more");
         return reply.obstacles.push(text);
+    }
+    for shard in view.topology.shards.iter().filter(|_| copies < present) {
+        // Only a copy that votes can be given up.
+        let is_unmade =
+            |r: &v1::ReplicaInfo| r.role() == ReplicaRole::Learner && !view.is_live(r.node());
+        if places(shard).any(is_unmade) && choose(view, shard, None).is_err() {
+            let id = shard.id;
+            reply.obstacles.push(format!(
+                "shard {id} misses a copy, which has to be made before one can go: start a node"
+            ));
+        }
     }
     for shard in view.topology.shards.iter().filter(|_| copies > present) {
         let id = shard.id;
@@ -299,6 +323,23 @@ mod tests {
         verdict(&mut view, 2, Verdict::ObjectivelyDown { hard: true });
         assert!(drain(&view, NodeId(2), NodeDuty::Restarts).obstacles[0].contains("node remove"));
         assert!(drain(&view, NodeId(9), NodeDuty::Restarts).obstacles[0].contains("no node 9"));
+    }
+
+    #[test]
+    fn a_restart_does_not_end_a_drain() {
+        let mut view = with_spare("a");
+        duty(&mut view, 3, NodeDuty::Drained);
+        assert!(drain(&view, NodeId(3), NodeDuty::Restarts).obstacles[0].contains("--cancel"));
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_made_is_not_given_up() {
+        let mut view = three_nodes();
+        verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+        topology_mut(&mut view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
+        let mut reply = SetPlanReply::default();
+        copies(&view, 3, 2, &mut reply);
+        assert!(reply.obstacles[0].contains("start a node"), "{reply:?}");
     }
 
     #[test]

@@ -251,7 +251,12 @@ impl Round<'_> {
 
     fn need(&self, shard: &v1::ShardInfo, reserve: Option<&v1::ReplicaInfo>) -> Option<Need> {
         let wanted = self.view.topology.spec.as_ref().map_or(0, |spec| spec.replicas) as usize;
-        if places(shard).count() > wanted && wanted > 0 {
+        // Only a copy that votes can be given up: one that never will is replaced first.
+        let is_unmade = |r: &v1::ReplicaInfo| {
+            r.role() == ReplicaRole::Learner
+                && (self.is_gone(r.node()) || self.patience(r.node()).is_some())
+        };
+        if places(shard).count() > wanted && wanted > 0 && !places(shard).any(is_unmade) {
             return Some(Need::Fewer);
         }
         let replace = |replica: &v1::ReplicaInfo| {
@@ -374,8 +379,12 @@ impl Round<'_> {
             return Next::Wait("its primary is to go, and hands over first".to_owned());
         };
         // What is left must serve without it.
-        let mut left = places(shard).filter(|r| r.raft_id != least.raft_id);
-        if !left.all(|r| self.view.has_caught_up(shard, r)) {
+        let left = || places(shard).filter(|r| r.raft_id != least.raft_id);
+        let needed = match self.away.contains_key(&least.node()) {
+            true => left().count() / 2 + 1,
+            false => left().count(),
+        };
+        if left().filter(|r| self.view.has_caught_up(shard, r)).count() < needed {
             return Next::Wait("a copy is to go when all others are there".to_owned());
         }
         let (id, expected_epoch, raft_id) = (shard.id, shard.epoch, least.raft_id);

@@ -362,3 +362,16 @@ fn a_lost_folder_is_not_waited_for() {
     );
     assert_eq!(cluster.replica(4).vote_from(), v1::VoteFrom::Lost);
 }
+
+#[test]
+fn two_of_five_copies_that_are_away_can_be_given_up() {
+    let mut cluster = cluster(2);
+    for node in [4, 5] {
+        let role = ReplicaRole::Voter.into();
+        let replica = v1::ReplicaInfo { raft_id: 10 + node, node, role, ..Default::default() };
+        topology_mut(&mut cluster.view).shards[0].replicas.push(replica);
+        cluster.down(node);
+    }
+    let (_, fewer) = cluster.until(5).expect("one goes");
+    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 14), "{fewer:?}");
+}

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use holdfast_proto::v1;
+use holdfast_proto::v1::ReplicaRole;
 use holdfast_proto::v1::order_request::Order;
 
 use super::metadata::command::RefoundShard;
@@ -32,7 +33,7 @@ pub fn examine(
         present.filter_map(|replica| copy(view, shard.id(), replica)).collect();
     copies.sort_by_key(|copy| Reverse((copy.last_term, copy.last_index)));
     // A learner took the place of one that is gone, and never had its vote.
-    let voter = |replica: &&v1::ReplicaInfo| replica.role() == v1::ReplicaRole::Voter;
+    let voter = |replica: &&v1::ReplicaInfo| replica.role() == ReplicaRole::Voter;
     let left: Vec<NodeId> =
         shard.replicas.iter().filter(|r| voter(r) && !gone(r)).map(|r| r.node()).collect();
     // A copy that was to leave may still count.
@@ -98,18 +99,31 @@ pub fn command(view: &ClusterView, shard: &v1::ShardInfo, from: v1::ShardCopy) -
 }
 
 /// The order to restore a shard from its backups, if its only copy is gone for good. A node that is merely away is
-/// waited for: it has writes that are not archived.
+/// waited for: it has writes that are not archived. A shard without slots has nothing to lose, and would hold up backups
+/// and its own removal: it goes on when all that voted are gone.
 pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard> {
     let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
     let is_gone = |replica: &v1::ReplicaInfo| {
         node(replica.node()).is_none_or(|node| node.heartbeat_addr.is_empty())
     };
+    // It took the place of the first that went, and has nobody to learn from.
+    let is_unmade = |replica: &&v1::ReplicaInfo| {
+        shard.slots.is_empty()
+            && [ReplicaRole::Learner, ReplicaRole::Reserve].contains(&replica.role())
+    };
+    let is_lost = shard.replicas.iter().all(|replica| is_gone(replica) || is_unmade(&replica))
+        && (places(shard).count() == 1
+            || shard.slots.is_empty() && view.serving(shard.id()).is_none());
     // Builds of the first level would reject the order, and their metadata would differ.
-    if view.topology.level < 2 || places(shard).count() != 1 || !shard.replicas.iter().all(is_gone)
-    {
+    if view.topology.level < 2 || !is_lost {
         return None;
     }
-    let heir = node(sites::choose(view, shard, None).ok()?).filter(|node| node.stores_backups)?;
+    let learners = shard.replicas.iter().filter(is_unmade).map(v1::ReplicaInfo::node);
+    let heirs =
+        learners.filter(|id| view.is_live(*id)).chain(sites::choose(view, shard, None).ok());
+    let heir = heirs
+        .filter_map(node)
+        .find(|node| node.stores_backups && !node.heartbeat_addr.is_empty())?;
     // How far the backups go is for the node to find out; any log reaches this far.
     let from = v1::ShardCopy { node: heir.id, last_term: 1, last_index: 1, ..Default::default() };
     Some(command(view, shard, from))
@@ -251,6 +265,26 @@ mod tests {
         topology_mut(&mut view).shards[0].recovery.as_mut().unwrap().outdated = vec![12];
         verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
         assert!(look(&view, &[]).refusal.contains("start node 3"), "nor is it gone on from");
+    }
+
+    #[test]
+    fn a_shard_without_slots_goes_on_without_any_of_its_copies() {
+        let mut view = broken(&[1, 2, 3]);
+        let topology = topology_mut(&mut view);
+        topology.level = 2;
+        topology.shards[0].slots = vec![v1::SlotRange { first: 0, last: 9 }];
+        let heartbeat_addr = "db4:7003".to_owned();
+        let spare =
+            v1::NodeInfo { id: 4, heartbeat_addr, stores_backups: true, ..Default::default() };
+        topology.nodes.push(spare);
+        view.heartbeat(ms(1000), v1::HeartbeatReply { node: 4, ..Default::default() });
+        verdict(&mut view, 4, Verdict::Up);
+        assert_eq!(restore(&view, &view.topology.shards[0]), None);
+        topology_mut(&mut view).shards[0].slots.clear();
+        assert_eq!(restore(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 4);
+        let learner = &mut topology_mut(&mut view).shards[0].replicas[0];
+        (learner.node, learner.role) = (4, ReplicaRole::Learner.into());
+        assert_eq!(restore(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 4);
     }
 
     #[test]

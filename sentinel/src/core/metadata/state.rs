@@ -142,6 +142,27 @@ impl Metadata {
         self.topology().map_or(0, |t| t.version)
     }
 
+    /// For a sentinel that is left alone: takes a node's topology if that is newer, and says by how many versions.
+    /// Shards have acted on it, and no id in it may be given again.
+    pub fn adopt(&mut self, mut heard: v1::Topology) -> u64 {
+        let Some(own) = self.topology_field.take_if(|own| own.version < heard.version) else {
+            return 0;
+        };
+        let missed = heard.version - own.version;
+        // Nodes are not told those.
+        let v1::ClusterSpec { password, users, .. } = own.spec.unwrap_or_default();
+        heard.spec = Some(v1::ClusterSpec { password, users, ..heard.spec.unwrap_or_default() });
+        let workers = heard.proxies.iter().flat_map(|proxy| proxy.workers.iter().copied());
+        let workers = workers.chain(heard.retired_workers.iter().map(|range| range.last));
+        self.last_worker_id = workers.fold(self.last_worker_id, u64::max);
+        // Each change gives one id at most, also to those that have gone again.
+        self.last_proxy_id += missed;
+        self.last_node_id += missed;
+        self.last_raft_id = self.last_raft_id.max(heard.last_raft_id);
+        self.topology_field = Some(heard);
+        missed
+    }
+
     pub fn backups(&self) -> &Backups {
         &self.backups
     }
