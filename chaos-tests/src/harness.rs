@@ -6,7 +6,7 @@ use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::faults;
 use holdfast_proto::v1::reshard_request::Order;
 use holdfast_proto::v1::{
-    NodeHealth, PersistenceMode, ReplicaRole, ReshardRequest, SetPlanRequest, ShardList,
+    NodeDuty, NodeHealth, PersistenceMode, ReplicaRole, ReshardRequest, SetPlanRequest, ShardList,
     StatusReply,
 };
 use holdfast_sentinel::core::metadata::copies::mode_name;
@@ -353,6 +353,17 @@ pub(crate) async fn replan(
         Some(node) => bail!("node {} has another persistence mode", node.node),
         None => Ok(()),
     }
+}
+
+/// See [`crate::target::Target::drain`].
+pub(crate) async fn drain(access: ClusterAccess, node: u64, duty: NodeDuty) -> anyhow::Result<()> {
+    let status = access.status().await?;
+    let topology =
+        status.topology.filter(|_| status.sentinel_leader != 0).context("no sentinel leads")?;
+    if topology.nodes.iter().any(|info| info.id == node && info.duty() == duty) {
+        return Ok(());
+    }
+    bail!("ordered: {:?}", access.client().drain_node(node, duty, false).await?)
 }
 
 #[cfg(test)]

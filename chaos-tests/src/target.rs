@@ -122,6 +122,11 @@ pub trait Target: Send + Sync {
         Some("there are no plans".to_owned())
     }
 
+    /// Orders that a node is to have no copies, or takes that back; says why the order is not recorded yet.
+    fn drain(&self, name: &str, _drained: bool) -> Option<String> {
+        Some(format!("{name} cannot be drained"))
+    }
+
     /// A planned hand-over.
     fn hand_over(&self, shard: u32) -> anyhow::Result<()>;
 

@@ -100,11 +100,13 @@ pub enum Bug {
     OrderLostInMove = 69,
     /// A read over several shards is answered although its keys changed between the rounds.
     SnapshotNotValidated = 70,
+    /// A commit of a move that is proposed twice takes effect twice.
+    CommitTwice = 71,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -150,6 +152,7 @@ impl Bug {
         Self::MoveNotSynced,
         Self::OrderLostInMove,
         Self::SnapshotNotValidated,
+        Self::CommitTwice,
     ];
 }
 

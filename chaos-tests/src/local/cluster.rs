@@ -473,6 +473,14 @@ impl Target for LocalCluster {
         result.err().map(|error| format!("{error:#}"))
     }
 
+    fn drain(&self, name: &str, drained: bool) -> Option<String> {
+        let duty = if drained { v1::NodeDuty::Drained } else { v1::NodeDuty::Serves };
+        let result = self.node_id(name).and_then(|node| {
+            self.ask(move |access| Box::pin(crate::harness::drain(access, node, duty)))
+        });
+        result.err().map(|error| format!("{error:#}"))
+    }
+
     fn hand_over(&self, shard: u32) -> anyhow::Result<()> {
         self.ask(move |access| {
             Box::pin(async move { access.failover(shard, 0).await.map(|_report| ()) })

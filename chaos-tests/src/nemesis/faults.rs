@@ -61,6 +61,8 @@ pub enum FaultKind {
     Reshard,
     /// The plan becomes one of two copies and another persistence mode, then what it was.
     Replan,
+    /// A node's copies move to others; then it may have some again.
+    Drain,
     /// Most nodes die at once. Not part of the mix.
     Majority,
     /// All sentinels die, then a node. Not part of the mix, but no excuse for an error either: the
@@ -87,7 +89,7 @@ const CLOCK_RATE_PPM_MAX: u64 = 20_000;
 
 impl FaultKind {
     /// All that a run may do without taking more than a minority.
-    pub const MIX: [Self; 31] = [
+    pub const MIX: [Self; 32] = [
         Self::Kill,
         Self::PowerCut,
         Self::MachineLost,
@@ -119,6 +121,7 @@ impl FaultKind {
         Self::Reshard,
         Self::DiskLost,
         Self::Replan,
+        Self::Drain,
     ];
 
     pub(super) fn lane(self) -> &'static str {
@@ -143,7 +146,7 @@ impl FaultKind {
             Self::Isolate | Self::SentinelIsolate => target.can(Ability::Isolate),
             Self::Reshard => target.can(Ability::Reshard),
             Self::PowerCut => target.can(Ability::CutPower),
-            Self::MachineLost => target.can(Ability::LoseMachine),
+            Self::MachineLost | Self::Drain => target.can(Ability::LoseMachine),
             Self::DiskLost | Self::Replan => target.can(Ability::LoseCopy),
             Self::Slow | Self::Lossy => target.can(Ability::SlowLinks),
             Self::ReplicaRestart | Self::HandOver => target.can(Ability::HandOver),
@@ -226,6 +229,17 @@ impl Lane {
                 let up = self.shared.wait_until_none(|| target.replan(false));
                 if let Some(missing) = down.or(up) {
                     anyhow::bail!("not as planned: {missing}");
+                }
+            }
+            FaultKind::Drain => {
+                let name = self.pick_node()?;
+                episode.detail.clone_from(&name);
+                let shared = &self.shared;
+                let drained = shared
+                    .wait_until_none(|| target.drain(&name, true).or_else(|| target.misses(&name)));
+                let back = shared.wait_until_none(|| target.drain(&name, false));
+                if let Some(missing) = drained.or(back) {
+                    anyhow::bail!("not as ordered: {missing}");
                 }
             }
             FaultKind::Pause | FaultKind::SentinelPause | FaultKind::ProxyPause => {

@@ -129,6 +129,7 @@ const fn known(bug: Bug) -> Run {
         Bug::WaitersLeftBehind | Bug::FrozenSlotServes | Bug::MoveNotInCheckpoint => {
             Cluster(Reshard, 2)
         }
+        Bug::CommitTwice => Cluster(Reshard, 1),
         Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
         Bug::TimerThaws => Cluster(Reshard, 4),
         Bug::MoveNotSynced => Cluster(Reshard, 15),

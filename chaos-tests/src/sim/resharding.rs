@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
-use holdfast_proto::migration::SlotSet;
+use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -171,6 +171,21 @@ impl World {
                 self.soon(delay + ms(100), Fault::Kill { proc: Proc::Node(node), down: length });
             }
             _ => self.soon(delay, Fault::Kill { proc, down: length }),
+        }
+    }
+
+    /// What is still to move is its source's.
+    pub(crate) fn check_transfers(&mut self, sentinel: usize) {
+        let topology = self.sentinels[sentinel].topology();
+        let is_owned = |transfer: &&v1::SlotTransfer| {
+            topology.shards.iter().filter(|shard| shard.id == transfer.from).any(|source| {
+                let owned = SlotSet::of(&source.slots);
+                slots(transfer.first..=transfer.last).all(|slot| owned.contains(slot))
+            })
+        };
+        let mut transfers = topology.resharding.iter().flat_map(|job| job.transfers.first());
+        if let Some(wrong) = transfers.find(|transfer| !is_owned(transfer)) {
+            self.oracle.report("a shard gives only what it owns", format!("{wrong:?} is next"));
         }
     }
 

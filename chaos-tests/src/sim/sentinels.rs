@@ -410,7 +410,15 @@ impl World {
                 match &command {
                     Command::RetireProxy(retired) => self.check_retirement(at, retired.proxy),
                     Command::TakePlace(taken) => self.check_take_place(taken),
-                    Command::Reshard(_) => self.check_undecided_move(at),
+                    Command::Reshard(_) => {
+                        self.check_transfers(at);
+                        self.check_undecided_move(at);
+                        // As a leader does whose group is slow.
+                        if self.rng.chance(20) {
+                            let twin = command.clone();
+                            self.with_sentinel(at, |p, now| p.propose(now, twin, Asker::Nobody));
+                        }
+                    }
                     _ => {}
                 }
                 self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
