@@ -110,11 +110,9 @@ async fn a_single_copy_goes_on_as_well() {
 #[tokio::test]
 async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
-    fill(&cluster).await;
-    for node in cluster.names("node") {
-        cluster.set_faults(&node, "deadly abort:audit\n").unwrap();
-    }
+    // From the start: a replay would meet those that were harmless before.
+    let environment = [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_DEADLY", "abort:audit")];
+    let cluster = Cluster::start_in(folder.path(), &options(1, 3), &environment).await.unwrap();
     let begun = Instant::now();
     while set_aside(&cluster).await.is_empty() {
         assert!(begun.elapsed() < 2 * SERVES_WITHIN);
