@@ -102,7 +102,7 @@ const fn known(bug: Bug) -> Run {
         Bug::VoteNotStored => Cluster(Staged, 20),
         Bug::ReadContextReused => Cluster(Staged, 298),
         Bug::LeaseNotChecked | Bug::DuplicateExecutes => Cluster(Staged, 1),
-        Bug::GapIgnored | Bug::OrderLostInMove => Cluster(Reshard, 3),
+        Bug::GapIgnored | Bug::WaitersLeftBehind => Cluster(Reshard, 3),
         Bug::LanesNotInCheckpoint | Bug::RepairedOnce | Bug::AmnesiaIgnored => Cluster(Plain, 2),
         Bug::ReplyBeforeCommit | Bug::RepliesOutOfOrder | Bug::ExpiryByLocalClock => {
             Cluster(Plain, 0)
@@ -126,14 +126,13 @@ const fn known(bug: Bug) -> Run {
         Bug::VoteBeforeCopy => Cluster(Moves, 7),
         Bug::NoMassGuard => Cluster(Moves, 57),
         Bug::LanesLeftBehind => Cluster(Reshard, 63),
-        Bug::WaitersLeftBehind | Bug::FrozenSlotServes | Bug::MoveNotInCheckpoint => {
-            Cluster(Reshard, 2)
+        Bug::FrozenSlotServes | Bug::MoveNotInCheckpoint => Cluster(Reshard, 2),
+        Bug::CommitTwice => Cluster(Reshard, 17),
+        Bug::TimerThaws | Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => {
+            Cluster(Reshard, 0)
         }
-        Bug::CommitTwice => Cluster(Reshard, 1),
-        Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => Cluster(Reshard, 0),
-        Bug::TimerThaws => Cluster(Reshard, 4),
-        Bug::MoveNotSynced => Cluster(Reshard, 15),
-        Bug::ReadOvertakesRound => Cluster(Reshard, 13),
+        Bug::MoveNotSynced => Cluster(Reshard, 11),
+        Bug::ReadOvertakesRound | Bug::OrderLostInMove => Cluster(Reshard, 13),
         Bug::SnapshotNotValidated => Cluster(Reshard, 21),
     }
 }
