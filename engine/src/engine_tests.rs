@@ -529,6 +529,18 @@ fn long_names_are_given_up_a_few_at_a_time() {
 }
 
 #[test]
+fn a_huge_name_that_eviction_meets_goes_first() {
+    let mut client = Client::new();
+    client.run("SET {b}a v PX 5000");
+    client.run(&format!("SET {{b}}{} v PX 9000", "k".repeat(crate::NAMES_BYTES_MAX)));
+    let policy = holdfast_proto::parameters::EvictPolicy::VolatileTtl;
+    client.engine.set_eviction(crate::EvictionConfig { policy, samples: 64, ..Default::default() });
+    let mut victims = Vec::new();
+    client.engine.choose_victims(client.time_ms, 1, 1024, &mut victims);
+    assert_eq!(victims[0].key.len(), 3 + crate::NAMES_BYTES_MAX);
+}
+
+#[test]
 fn a_read_refuses_writes() {
     let mut client = Client::new();
     assert_eq!(client.read(0, "SET k 1").0, ReadOutcome::NotReadOnly);

@@ -136,6 +136,9 @@ impl Pool {
     }
 }
 
+/// Of the names that one search looks at.
+const SAMPLED_BYTES_MAX: usize = 64 << 20;
+
 /// Chooses keys that free at least `bytes` together, at most `count`. Adds to `victims` and returns
 /// about how many bytes they free: 0 if no key may go.
 pub(crate) fn choose(
@@ -150,13 +153,21 @@ pub(crate) fn choose(
     let mut chosen = BTreeSet::new();
     let mut pool = Pool { samples: Vec::new() };
     // Samples may repeat: with few keys left a search must end.
-    let (mut misses, mut names) = (0, 0);
+    let (mut misses, mut names, mut copied) = (0, 0, 0);
     while freed < bytes && chosen.len() < count && misses < 64 && names < NAMES_BYTES_MAX {
         for _ in 0..config.samples.clamp(1, 64) {
-            match sample(space, config, now_ms, rng) {
-                None => return freed,
-                Some(sample) if chosen.contains(&sample.victim) => {}
-                Some(sample) => pool.offer(sample),
+            let Some(mut sample) = sample(space, config, now_ms, rng) else { return freed };
+            let len = sample.victim.key.len();
+            if len >= NAMES_BYTES_MAX {
+                // Each search that meets it would copy the name again.
+                sample.rank = u64::MAX;
+            }
+            copied += len;
+            if !chosen.contains(&sample.victim) {
+                pool.offer(sample);
+            }
+            if copied >= SAMPLED_BYTES_MAX {
+                break;
             }
         }
         let Some(best) = pool.samples.pop() else {
@@ -167,6 +178,9 @@ pub(crate) fn choose(
         names += best.victim.key.len();
         chosen.insert(best.victim.clone());
         victims.push(best.victim);
+        if copied >= SAMPLED_BYTES_MAX {
+            break;
+        }
     }
     freed
 }

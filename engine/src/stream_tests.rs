@@ -289,4 +289,5 @@ fn a_long_name_is_digested_once_however_many_entries_it_owns() {
     let read = client.run(&format!("XREADGROUP GROUP g {} STREAMS s >", "n".repeat(64 << 20)));
     assert!(read.starts_with("*1\r\n*2\r\n$1\r\ns\r\n*20000\r\n"), "{read:.40}");
     assert_ne!(client.engine.audit(crate::AuditPosition::default(), 4000), before);
+    assert_eq!(client.run("COPY s {s}copy"), ":1\r\n");
 }

@@ -217,7 +217,8 @@ impl Checkpoint {
         while self.pending.len() < budget {
             if let Some((open, at)) = &self.open {
                 let (entry, at) = (open.find(&space.dbs).expect(OPEN_IS_THERE), *at);
-                self.write_open(entry, at, budget);
+                // To find it has cost as much as its name is long.
+                self.write_open(entry, at, budget.max(entry.key().len()));
                 continue;
             }
             if let Some(large) = self.large.pop() {

@@ -49,10 +49,15 @@ impl DatedKeys {
         }
     }
 
-    /// Keys with fields that may be due.
-    fn due(&self, now_ms: u64, limit: usize) -> Vec<Box<[u8]>> {
-        let due = self.0.iter().take_while(|(at, _)| *at <= now_ms);
-        due.take(limit).map(|(_, entry)| Box::from(entry.key())).collect()
+    /// Keys with fields that may be due, until their names have taken `room` bytes.
+    fn due(&self, now_ms: u64, limit: usize, mut room: usize) -> Vec<Box<[u8]>> {
+        let due = self.0.iter().take_while(|(at, _)| *at <= now_ms).take(limit);
+        let fits = |key: &&[u8]| {
+            let has_room = room > 0;
+            room = room.saturating_sub(key.len());
+            has_room
+        };
+        due.map(|(_, entry)| entry.key()).take_while(fits).map(Box::from).collect()
     }
 }
 
@@ -67,6 +72,8 @@ pub struct DueFields {
 
 /// Names of fields in one [`DueFields`] take no more bytes than this, unless it is one field.
 const DUE_BYTES_MAX: usize = 1 << 20;
+/// A field whose name is longer together with its key's fits into no log entry. It stays, and reads do not see it.
+const PAIR_BYTES_MAX: usize = 768 << 20;
 
 impl Keyspace {
     /// A hash was changed: its place in the index, and whether it needs one.
@@ -84,7 +91,7 @@ impl Keyspace {
     pub(crate) fn due_fields(&mut self, now_ms: u64, limit: usize, due: &mut Vec<DueFields>) {
         let (mut left, mut room) = (limit, NAMES_BYTES_MAX);
         for db in 0..self.dbs.len() as u16 {
-            for key in self.dbs[usize::from(db)].dated.due(now_ms, left) {
+            for key in self.dbs[usize::from(db)].dated.due(now_ms, left, room) {
                 if left == 0 || room == 0 {
                     return;
                 }
@@ -107,6 +114,9 @@ impl Keyspace {
         value.look_for_due(now_ms);
         let mut bytes = 0;
         value.visit_due(now_ms, |field, _| {
+            if key.len() + field.text_len() > PAIR_BYTES_MAX {
+                return true;
+            }
             fields.push(field.to_vec());
             bytes += field.text_len();
             fields.len() < limit && bytes < DUE_BYTES_MAX

@@ -32,6 +32,8 @@ pub(crate) struct Duties {
     unblock: Option<Instant>,
     expire: Option<Instant>,
     limits: Option<Instant>,
+    /// No fields are looked for before.
+    fields_at: Option<Instant>,
     /// Since when there are too few replicas.
     short_since: Option<Instant>,
 }
@@ -132,8 +134,13 @@ impl Executor {
         let budget = EXPIRE_BUDGET * self.settings.active_expire_effort;
         self.engine.due_expired(now_ms, budget, &mut due);
         let mut fields = Vec::new();
-        if due.iter().map(|(_, _, key)| key.len()).sum::<usize>() < NAMES_BYTES_MAX {
+        let has_room = due.iter().map(|(_, _, key)| key.len()).sum::<usize>() < NAMES_BYTES_MAX;
+        if has_room && self.duties.fields_at.is_none_or(|at| at <= clock::instant()) {
             self.engine.due_fields(now_ms, EXPIRE_FIELDS, &mut fields);
+            // A long name would go into the log again for each deadline: a second for each MiB of it.
+            let longest = fields.iter().map(|due| due.key.len()).max().unwrap_or(0);
+            self.duties.fields_at =
+                Some(clock::instant() + Duration::from_secs(longest as u64 >> 20));
         }
         if due.is_empty() && fields.is_empty() {
             return;

@@ -139,7 +139,9 @@ impl Group {
         let consumer =
             Consumer { name: name.into(), seen_ms, active_ms: None, pending: Ordered::new() };
         self.consumers_memory += consumer.memory();
-        let free = self.consumers.iter().position(Option::is_none).unwrap_or_else(|| {
+        let has_gap = self.by_name.len() < self.consumers.len();
+        let gap = has_gap.then(|| self.consumers.iter().position(Option::is_none)).flatten();
+        let free = gap.unwrap_or_else(|| {
             self.consumers.push(None);
             self.consumers.len() - 1
         });
@@ -365,12 +367,15 @@ impl Group {
 impl Clone for Group {
     fn clone(&self) -> Self {
         let mut copy = Self::new(&self.name, self.last_id, self.entries_read);
-        for consumer in self.consumers() {
+        let mut indexes = vec![0; self.consumers.len()];
+        for &own in &self.by_name {
+            let consumer = self.consumer(own);
             let (index, _) = copy.see_consumer(&consumer.name, consumer.seen_ms);
+            indexes[own as usize] = index;
             copy.consumer_mut(index).active_ms = consumer.active_ms;
         }
         self.pending.visit(0, usize::MAX, |pending| {
-            let consumer = pending.consumer.and_then(|_| copy.find_consumer(self.owner(pending)));
+            let consumer = pending.consumer.map(|own| indexes[own as usize]);
             copy.set_pending(Pending { consumer, ..pending });
             true
         });
