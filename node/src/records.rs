@@ -13,7 +13,6 @@ use holdfast_proto::ids::{ShardId, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
-use holdfast_proto::v1::move_step::Action;
 use prost::Message;
 use std::sync::atomic::Ordering;
 
@@ -45,11 +44,7 @@ impl WriteChunk {
 }
 
 /// A record of [`WorkerId::SHARD`].
-pub(crate) struct InternalRecord {
-    pub(crate) bytes: Vec<u8>,
-    /// Another group acts on it: a loss of power must not take it back, as it may the last writes.
-    pub(crate) is_durable: bool,
-}
+pub(crate) struct InternalRecord(pub(crate) Vec<u8>);
 
 impl InternalRecord {
     pub(crate) fn tick() -> Self {
@@ -115,12 +110,14 @@ impl InternalRecord {
         Self::new(RecordOp::Recover, 0, Slot::default(), 0, &[])
     }
 
-    /// A step of a move of slots. Nothing is decided on a piece but the last, whose sync covers those before it.
+    /// A step of a move of slots.
     pub(crate) fn move_slots(tag: u64, step: &v1::MoveStep) -> Self {
-        let is_on_the_way = matches!(&step.action, Some(Action::Stage(piece)) if !piece.last);
-        let is_durable = !is_on_the_way && !bugs::active(Bug::MoveNotSynced);
-        let record = Self::new(RecordOp::MoveSlots, 0, Slot::default(), tag, &step.encode_to_vec());
-        Self { is_durable, ..record }
+        Self::new(RecordOp::MoveSlots, 0, Slot::default(), tag, &step.encode_to_vec())
+    }
+
+    /// Another shard acts on it: a loss of power must not take it back, as it may the last writes.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.0[0] == RecordOp::MoveSlots as u8 && !bugs::active(Bug::MoveNotSynced)
     }
 
     /// Deletes all data.
@@ -151,7 +148,7 @@ impl InternalRecord {
         let mut record = Vec::with_capacity(RECORD_HEADER_LEN + body.len());
         header.encode(&mut record);
         record.extend_from_slice(body);
-        Self { bytes: record, is_durable: false }
+        Self(record)
     }
 }
 
@@ -238,18 +235,6 @@ mod tests {
     use holdfast_proto::ids::RaftId;
 
     #[test]
-    fn only_steps_that_a_decision_rests_on_wait_for_the_disk() {
-        let piece = |last| Action::Stage(v1::MovePiece { last, ..Default::default() });
-        let (freeze, settle) =
-            (Action::Freeze(Default::default()), Action::Settle(Default::default()));
-        let durable = [piece(false), piece(true), freeze, settle].map(|action| {
-            let step = v1::MoveStep { action: Some(action), ..Default::default() };
-            InternalRecord::move_slots(1, &step).is_durable
-        });
-        assert_eq!(durable, [false, true, true, true]);
-    }
-
-    #[test]
     fn code_that_is_under_way_takes_its_room_once() {
         let shared = ShardShared::new(ShardId(1), RaftId(1), 0);
         shared.code_room.store(2500, Ordering::Relaxed);
@@ -257,7 +242,7 @@ mod tests {
             let (mut body, mut writes) = (Vec::new(), BytesMut::new());
             encode::command(&mut body, command.into_iter());
             let record = InternalRecord::new(RecordOp::Command, 0, Slot::default(), 0, &body);
-            add_record(&shared, &record.bytes, &mut writes).unwrap();
+            add_record(&shared, &record.0, &mut writes).unwrap();
             split_record(&mut writes.freeze()).unwrap().1 == TOO_MUCH_CODE
         };
         let long = [b' '; 1000];

@@ -27,12 +27,12 @@ impl Pending {
     }
 
     pub(crate) fn push_internal(&mut self, shard: ShardId, records: &[InternalRecord]) {
-        let len = records.iter().map(|record| record.bytes.len()).sum();
+        let len = records.iter().map(|record| record.0.len()).sum();
         let mut data = WriteChunk::begin(len);
         for record in records {
-            data.extend_from_slice(&record.bytes);
+            data.extend_from_slice(&record.0);
         }
-        if records.iter().any(|record| record.is_durable) {
+        if records.iter().any(InternalRecord::is_durable) {
             make_durable(&mut data);
         }
         self.push(WriteChunk { shard, data, count: records.len() as u32 });
