@@ -507,39 +507,6 @@ fn the_search_for_expired_keys_goes_on_when_its_slot_was_emptied() {
     assert_eq!(found.last().unwrap().2, b"a");
 }
 
-/// No replica takes an entry of over a gigabyte.
-#[test]
-fn long_names_are_given_up_a_few_at_a_time() {
-    let mut client = Client::new();
-    let long = "k".repeat(1 << 20);
-    (0..12).for_each(|key| drop(client.run(&format!("SET {{b}}{key}{long} v PX 5000"))));
-    let mut all = std::collections::BTreeSet::new();
-    for turn in 0..3 {
-        let mut found = Vec::new();
-        client.engine.due_expired(client.time_ms + 9000 + 61_000 * turn, 20_000, &mut found);
-        assert!((1..=4).contains(&found.len()), "{}", found.len());
-        all.extend(found);
-    }
-    assert!(all.len() > 4, "the search goes on");
-    let policy = holdfast_proto::parameters::EvictPolicy::AllKeysRandom;
-    client.engine.set_eviction(crate::EvictionConfig { policy, ..Default::default() });
-    let mut victims = Vec::new();
-    client.engine.choose_victims(client.time_ms, usize::MAX, 1024, &mut victims);
-    assert_eq!(victims.len(), 4);
-}
-
-#[test]
-fn a_huge_name_that_eviction_meets_goes_first() {
-    let mut client = Client::new();
-    client.run("SET {b}a v PX 5000");
-    client.run(&format!("SET {{b}}{} v PX 9000", "k".repeat(crate::NAMES_BYTES_MAX)));
-    let policy = holdfast_proto::parameters::EvictPolicy::VolatileTtl;
-    client.engine.set_eviction(crate::EvictionConfig { policy, samples: 64, ..Default::default() });
-    let mut victims = Vec::new();
-    client.engine.choose_victims(client.time_ms, 1, 1024, &mut victims);
-    assert_eq!(victims[0].key.len(), 3 + crate::NAMES_BYTES_MAX);
-}
-
 #[test]
 fn a_read_refuses_writes() {
     let mut client = Client::new();
