@@ -3,7 +3,8 @@
 use anyhow::Context;
 use holdfast_platform::socket::FOLDER_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -155,9 +156,13 @@ impl Process {
 }
 
 fn last_lines(log: &Path) -> String {
-    let text = std::fs::read(log).unwrap_or_default();
-    let tail = &text[text.len().saturating_sub(2048)..];
-    let text = String::from_utf8_lossy(tail);
+    let read_tail = || {
+        let (mut file, mut tail) = (File::open(log)?, Vec::new());
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(2048)))?;
+        file.read_to_end(&mut tail).map(|_| tail)
+    };
+    let tail = read_tail().unwrap_or_default();
+    let text = String::from_utf8_lossy(&tail);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(3)..].join("\n")
 }

@@ -73,6 +73,8 @@ struct Loader<R> {
     announced: u64,
     /// What was announced last: database, slot, keys.
     announcement: Option<(u16, (Slot, usize))>,
+    /// Of the libraries that are still to come, if the file says.
+    functions: std::vec::IntoIter<Vec<crate::script::Function>>,
 }
 
 impl<R: Read> Loader<R> {
@@ -99,6 +101,7 @@ impl<R: Read> Loader<R> {
             loaded: Totals::default(),
             announced: 0,
             announcement: None,
+            functions: Default::default(),
         })
     }
 
@@ -138,8 +141,11 @@ impl<R: Read> Loader<R> {
                 opcode::AUX => self.auxiliary()?,
                 opcode::FUNCTION_2 => {
                     let code = self.input.string()?;
-                    let loaded =
-                        self.engine.space.scripting.load_library(code, false, crate::level::FIRST);
+                    let scripting = &mut self.engine.space.scripting;
+                    let loaded = match self.functions.next() {
+                        Some(functions) => scripting.restore_library(code, functions),
+                        None => scripting.load_library(code, false, crate::level::FIRST).map(drop),
+                    };
                     loaded.map_err(LoadError::Library)?;
                 }
                 opcode::FUNCTION_PRE_GA => {
@@ -210,6 +216,7 @@ impl<R: Read> Loader<R> {
                     self.engine.space.scripting.cache.insert(&body, loaded);
                 }
             }
+            sections::FUNCTIONS => self.functions = Section::open(value)?.functions()?.into_iter(),
             sections::MIGRATION => {
                 self.engine.migration = Migration::read(Section::open(value)?, &self.engine.cfg)?;
             }

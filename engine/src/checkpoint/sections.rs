@@ -12,6 +12,7 @@ use crate::level::LEVEL;
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
+use crate::script::{Flags, Function};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -29,6 +30,8 @@ pub(super) const WATCH: &[u8] = b"holdfast-watch";
 pub(super) const RETIRED: &[u8] = b"holdfast-retired-workers";
 /// Scripts: count, then per script whether SCRIPT LOAD asked for it, and its body.
 pub(super) const SCRIPTS: &[u8] = b"holdfast-scripts";
+/// What each of the libraries that follow has registered: to find that out by running them may take seconds for each.
+pub(super) const FUNCTIONS: &[u8] = b"holdfast-functions";
 /// Blocked commands in the order in which they blocked.
 pub(super) const WAITERS: &[u8] = b"holdfast-waiters";
 /// Which slots are owned, frozen and staged, once the shard has taken part in a move.
@@ -104,7 +107,14 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
             plain_string(body, out);
         }
     });
-    engine.space.scripting.libraries.write(out);
+    let libraries = &engine.space.scripting.libraries;
+    if libraries.len() > 0 {
+        section(FUNCTIONS, out, |out| {
+            length(libraries.len() as u64, out);
+            libraries.iter().for_each(|(_, library)| write_functions(&library.functions, out));
+        });
+    }
+    libraries.write(out);
     if !engine.migration.is_unused() && !bugs::active(Bug::MoveNotInCheckpoint) {
         section(MIGRATION, out, |out| engine.migration.write(out));
     }
@@ -149,6 +159,17 @@ fn section(name: &[u8], out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let crc = crc32fast::hash(&content);
     content.extend_from_slice(&crc.to_le_bytes());
     encode::aux(name, &content, out);
+}
+
+fn write_functions(functions: &[Function], out: &mut Vec<u8>) {
+    length(functions.len() as u64, out);
+    for function in functions {
+        plain_string(&function.name, out);
+        out.extend([function.flags.0, function.description.is_some().into()]);
+        if let Some(description) = &function.description {
+            plain_string(description, out);
+        }
+    }
 }
 
 pub(crate) fn write_lane(lane: &Lane, out: &mut Vec<u8>) {
@@ -287,6 +308,20 @@ impl<'a> Section<'a> {
             Ok((section.bytes()?, loaded))
         };
         (0..self.0.count(2)?).map(|_| script(&mut self)).collect()
+    }
+
+    /// Of one library after the other.
+    pub(super) fn functions(mut self) -> Result<Vec<Vec<Function>>, LoadError> {
+        let library = |section: &mut Self| {
+            (0..section.0.count(3)?).map(|_| section.function()).collect::<Result<_, _>>()
+        };
+        (0..self.0.count(1)?).map(|_| library(&mut self)).collect()
+    }
+
+    fn function(&mut self) -> Result<Function, LoadError> {
+        let (name, flags) = (self.bytes()?.into(), Flags(self.0.byte()?));
+        let description = if self.0.byte()? == 0 { None } else { Some(self.bytes()?.into()) };
+        Ok(Function { name, flags, description })
     }
 
     pub(super) fn waiters(mut self) -> Result<Vec<Waiter>, LoadError> {

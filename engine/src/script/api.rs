@@ -5,11 +5,12 @@ use super::host::{Failure, Registered};
 use super::library;
 use super::shebang::Flags;
 use super::vm::{OWN_SOURCE, Raised, Shared, error_at_caller, raised_of};
-use super::{bits, json, meter, msgpack, strings, structs};
+use super::{bits, json, log, meter, msgpack, strings, structs};
 use holdfast_proto::command::{self as table, Edition};
 use holdfast_proto::sha1;
 use mlua::{Error, Function, Lua, MultiValue, Table, Value};
 use smallvec::SmallVec;
+use tracing::Level;
 
 /// What a redis.call costs of the budget, besides its reply.
 const CALL_COST: u64 = 100;
@@ -529,17 +530,16 @@ fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
         return Err(reply_error("First argument must be a number (log level)."));
     };
     let level = integer_arg(lua, &args, 1, "log")?;
-    let mut parts = Vec::new();
+    let mut line = log::Line::default();
     for position in 2..=args.len() {
         if let Ok(text) = string_arg(lua, &args, position, "log") {
-            parts.push(text.to_string_lossy());
+            line.add(&text.as_bytes());
         }
     }
-    let text = parts.join(" ");
     match level {
-        0 | 1 => tracing::debug!(target: "holdfast::script", "{text}"),
-        2 => tracing::info!(target: "holdfast::script", "{text}"),
-        3 => tracing::warn!(target: "holdfast::script", "{text}"),
+        0 | 1 => line.write(Level::DEBUG),
+        2 => line.write(Level::INFO),
+        3 => line.write(Level::WARN),
         _ => return Err(reply_error("Invalid debug level.")),
     }
     Ok(())

@@ -31,6 +31,7 @@ mod convert;
 mod host;
 mod json;
 mod library;
+mod log;
 mod meter;
 mod msgpack;
 mod number;
@@ -47,14 +48,14 @@ use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push::Denied;
 use holdfast_proto::sha1;
 use holdfast_proto::text;
+pub(crate) use shebang::Flags;
 use std::sync::Arc;
 
 pub use busy::{BusyScript, Kill};
 pub(crate) use cache::Cache;
-pub(crate) use library::Libraries;
+pub(crate) use library::{Function, Libraries};
 use queue::Queue;
 pub use queue::{may_run_script, reads_by_script};
-use shebang::Flags;
 use trial::{FIRST, Turns};
 pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;
@@ -233,6 +234,15 @@ impl Scripting {
         self.vm = Some(vm);
         self.libraries.insert(&name, code, registered?, replace)?;
         Ok(name)
+    }
+
+    /// Adds a library of which it is known what it registers.
+    pub(crate) fn restore_library(
+        &mut self,
+        code: &[u8],
+        functions: Vec<Function>,
+    ) -> Result<(), String> {
+        self.libraries.insert(&shebang::of_library(code)?.0, code, functions, false)
     }
 
     /// The interpreter, a new one if the last is used up. To be put back.

@@ -5,7 +5,7 @@ use holdfast_proto::text;
 
 /// What a script says about itself (`SCRIPT_FLAG_*` in Redis's `script.h`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Flags(u8);
+pub(crate) struct Flags(pub(crate) u8);
 
 impl Flags {
     pub(crate) const NO_WRITES: Self = Self(1);

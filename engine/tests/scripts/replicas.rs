@@ -86,6 +86,63 @@ fn run_on_both() {
     assert_eq!(first.engine.digest(), second.engine.digest());
 }
 
+/// A script that makes much garbage pays for a count of what it holds.
+#[test]
+fn what_earlier_scripts_have_left_costs_a_later_one_nothing() {
+    let costly =
+        "redis.call('del', 'k') local s = ('x'):rep(1e6) for i = 1, 140 do local t = s .. i end
+        return string.format('%.8f', os.clock())";
+    let fresh = Logged::new().text(costly);
+    for past in [
+        "pcall(string.rep)",
+        "for i = 1, 3000 do pcall(string.rep) end",
+        "redis.call('nothing')",
+        "redis.pcall('incr') pcall(cjson.decode, '{') pcall(cmsgpack.unpack, 'z') pcall(struct.pack, '?')",
+        "error({err = 'table'})",
+        "pcall(string.gsub, 'ab', '.', function() pcall(string.rep) error({}) end)",
+        "for word in ('a b'):gmatch('%a') do end coroutine.wrap(function() pcall(string.rep) coroutine.yield() end)()",
+    ] {
+        let mut old = Logged::new();
+        old.eval(&format!("redis.call('del', 'k') {past}"));
+        assert_eq!(old.text(costly), fresh, "{past}");
+    }
+}
+
+/// Errors of earlier scripts are finalized whenever the collector comes to them.
+#[test]
+fn a_collection_needs_no_room_on_a_scripts_stack() {
+    let deep = "redis.call('del', 'k')
+        local failed = 0
+        local function dive()
+            if not pcall(dive) then
+                for i = 1, 100000 do local garbage = {i} end
+                failed = failed + 1
+            end
+        end
+        dive()
+        return failed .. string.format(' %.8f', os.clock())";
+    super::on_large_stack(move || {
+        let mut old = Logged::new();
+        old.eval("redis.call('del', 'k') for i = 1, 3000 do pcall(string.rep) end");
+        assert_eq!(old.text(deep), Logged::new().text(deep));
+    });
+}
+
+#[test]
+fn a_checkpoint_is_loaded_without_running_its_libraries() {
+    let mut first = Logged::new();
+    let library =
+        "#!lua name=slow\nfor i = 1, 1e5 do end redis.register_function{function_name = 'f',
+        callback = function() return 1 end, flags = {'no-writes'}, description = 'one'}";
+    assert!(!first.call(&[b"FUNCTION", b"LOAD", library.as_bytes()]).is_error());
+    let too_little = EngineConfig { script_budget: 10_000, ..EngineConfig::default() };
+    let loaded = Engine::load(too_little, &checkpoint(&mut first.engine)[..]).expect("loads");
+    assert_eq!(
+        Logged::with(loaded).run("FUNCTION LIST WITHCODE"),
+        first.run("FUNCTION LIST WITHCODE")
+    );
+}
+
 /// Scripts end for want of budget or memory at the same place on all replicas, whatever ran before.
 #[test]
 fn replicas_with_different_pasts_stop_at_the_same_place() {
