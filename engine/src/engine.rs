@@ -268,7 +268,7 @@ impl Engine {
     }
 
     /// About `limit` fields of hashes that are due, for the primary to propose ExpireFields records. Those that
-    /// are not deleted are found again by the next call.
+    /// are not deleted are found again by the next call, or a later one if their key has a huge name.
     pub fn due_fields(&mut self, now_ms: u64, limit: usize, due: &mut Vec<DueFields>) {
         hash::enter(self.cfg.hash_seed);
         self.space.due_fields(now_ms, limit, due);

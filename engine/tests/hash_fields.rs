@@ -237,6 +237,22 @@ fn a_million_fields_are_found_and_deleted_when_they_are_due() {
 }
 
 #[test]
+fn a_huge_name_waits_its_turn_and_holds_no_other_up() {
+    let mut target = Local::new();
+    for (key, deadlines) in [("k".repeat(8 << 20), [100, 200]), ("short".to_owned(), [250, 300])] {
+        target.run(&format!("HSET {key} f x g x"));
+        for (field, after) in ["f", "g"].into_iter().zip(deadlines) {
+            target.run(&format!("HPEXPIREAT {key} {} FIELDS 1 {field}", TIME_MS + 1000 + after));
+        }
+    }
+    let deleted = [150, 400, 8100, 8200].map(|after| {
+        target.time_ms = TIME_MS + 1000 + after;
+        target.expire_fields()
+    });
+    assert_eq!(deleted, [1, 2, 0, 1]);
+}
+
+#[test]
 fn a_key_may_move_while_its_fields_expire() {
     let mut target = Local::new();
     target.run("HSETEX a PX 1000 FIELDS 2 f 1 g 2");

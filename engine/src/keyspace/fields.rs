@@ -49,9 +49,10 @@ impl DatedKeys {
         }
     }
 
-    /// Keys with fields that may be due, until their names have taken `room` bytes.
-    fn due(&self, now_ms: u64, limit: usize, mut room: usize) -> Vec<Box<[u8]>> {
-        let due = self.0.iter().take_while(|(at, _)| *at <= now_ms).take(limit);
+    /// Keys with fields that may be due and names below `name_max` bytes, until these have taken `room` bytes.
+    fn due(&self, now_ms: u64, limit: usize, name_max: usize, mut room: usize) -> Vec<Box<[u8]>> {
+        let due = self.0.iter().take_while(|(at, _)| *at <= now_ms);
+        let due = due.filter(|(_, entry)| entry.key().len() < name_max).take(limit);
         let fits = |key: &&[u8]| {
             let has_room = room > 0;
             room = room.saturating_sub(key.len());
@@ -75,6 +76,10 @@ const DUE_BYTES_MAX: usize = 1 << 20;
 /// A field whose name is longer together with its key's fits into no log entry. It stays, and reads do not see it.
 const PAIR_BYTES_MAX: usize = 768 << 20;
 
+/// A name goes into the log again for each deadline. After one of this length or more, such names are passed over for a
+/// second for each time that it has this length.
+const LONG_NAME_BYTES: usize = 1 << 20;
+
 impl Keyspace {
     /// A hash was changed: its place in the index, and whether it needs one.
     pub(super) fn index_fields(&mut self, db: u16, slot: usize, hash: u64, key: &[u8]) {
@@ -90,10 +95,15 @@ impl Keyspace {
     /// Finds about `limit` fields that are due, for the primary to propose.
     pub(crate) fn due_fields(&mut self, now_ms: u64, limit: usize, due: &mut Vec<DueFields>) {
         let (mut left, mut room) = (limit, NAMES_BYTES_MAX);
+        let name_max = if now_ms < self.long_names_at_ms { LONG_NAME_BYTES } else { usize::MAX };
         for db in 0..self.dbs.len() as u16 {
-            for key in self.dbs[usize::from(db)].dated.due(now_ms, left, room) {
+            for key in self.dbs[usize::from(db)].dated.due(now_ms, left, name_max, room) {
                 if left == 0 || room == 0 {
                     return;
+                }
+                if key.len() >= LONG_NAME_BYTES {
+                    let pause_ms = (key.len() / LONG_NAME_BYTES) as u64 * 1000;
+                    self.long_names_at_ms = self.long_names_at_ms.max(now_ms) + pause_ms;
                 }
                 let fields = self.due_fields_of(db, &key, now_ms, left);
                 left = left.saturating_sub(fields.len().max(1));

@@ -74,6 +74,8 @@ pub(crate) struct Keyspace {
     pub(crate) effects: Effects,
     /// Counts of HyperLogLogs that need not be computed again; not replicated.
     pub(crate) cardinalities: Cardinalities,
+    /// The search for fields that are due passes over huge names until then; not replicated.
+    long_names_at_ms: u64,
 }
 
 /// Counters of this replica since it started; not replicated.
@@ -142,6 +144,7 @@ impl Keyspace {
             checkpoint_number: 0,
             effects: Effects::default(),
             cardinalities: Cardinalities::default(),
+            long_names_at_ms: 0,
             clock_ahead_ms: 0,
             level: level::FIRST,
             growth: Growth::default(),

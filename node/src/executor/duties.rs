@@ -32,8 +32,6 @@ pub(crate) struct Duties {
     unblock: Option<Instant>,
     expire: Option<Instant>,
     limits: Option<Instant>,
-    /// No fields are looked for before.
-    fields_at: Option<Instant>,
     /// Since when there are too few replicas.
     short_since: Option<Instant>,
 }
@@ -134,13 +132,8 @@ impl Executor {
         let budget = EXPIRE_BUDGET * self.settings.active_expire_effort;
         self.engine.due_expired(now_ms, budget, &mut due);
         let mut fields = Vec::new();
-        let has_room = due.iter().map(|(_, _, key)| key.len()).sum::<usize>() < NAMES_BYTES_MAX;
-        if has_room && self.duties.fields_at.is_none_or(|at| at <= clock::instant()) {
+        if due.iter().map(|(_, _, key)| key.len()).sum::<usize>() < NAMES_BYTES_MAX {
             self.engine.due_fields(now_ms, EXPIRE_FIELDS, &mut fields);
-            // A long name would go into the log again for each deadline: a second for each MiB of it.
-            let longest = fields.iter().map(|due| due.key.len()).max().unwrap_or(0);
-            self.duties.fields_at =
-                Some(clock::instant() + Duration::from_secs(longest as u64 >> 20));
         }
         if due.is_empty() && fields.is_empty() {
             return;
