@@ -102,7 +102,13 @@ pub fn frames() -> Vec<Vec<u8>> {
     header(RecordOp::Command, 1, body.len()).encode(&mut record);
     record.extend_from_slice(&body);
     let requests = [
-        Request::Hello { version: 1, cluster_id: [1; 16], secret: [2; 32], worker: WorkerId(3) },
+        Request::Hello {
+            version: 1,
+            cluster_id: [1; 16],
+            secret: [2; 32],
+            worker: WorkerId(3),
+            origins: true,
+        },
         Request::Write { shard: ShardId(1), record: record.freeze() },
         Request::Read(ReadRequest {
             shard: ShardId(1),

@@ -47,8 +47,15 @@ pub(crate) struct Greeted {
     stream: Stream,
     /// What came behind the hello.
     buffer: BytesMut,
-    worker: WorkerId,
+    hello: Hello,
+}
+
+/// Who greets, and what it understands.
+#[derive(Clone, Copy)]
+pub(crate) struct Hello {
+    pub(crate) worker: WorkerId,
     version: u16,
+    origins: bool,
 }
 
 /// Accepts connections until the process stops, and passes them on to the threads that [`serve`].
@@ -82,7 +89,7 @@ pub(crate) async fn accept(
 /// A worker's links all go to one thread: so its new one takes the place of the old one in one step.
 fn pass_on(greeted: Greeted, threads: &[UnboundedSender<Greeted>]) {
     // A thread ends only when the node stops.
-    let _ = threads[greeted.worker.0 as usize % threads.len()].send(greeted);
+    let _ = threads[greeted.hello.worker.0 as usize % threads.len()].send(greeted);
 }
 
 async fn greet(node: &NodeShared, socket: Socket, stranger: Stranger) -> anyhow::Result<Greeted> {
@@ -95,7 +102,7 @@ async fn greet(node: &NodeShared, socket: Socket, stranger: Stranger) -> anyhow:
     let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
     drop(stranger);
     match hello.context("others came while it was silent")? {
-        Ok((worker, version)) => Ok(Greeted { stream, buffer, worker, version }),
+        Ok(hello) => Ok(Greeted { stream, buffer, hello }),
         Err(error) => {
             let mut refusal = BytesMut::new();
             let reason = Bytes::from(error.to_string());
@@ -119,9 +126,10 @@ pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver
 }
 
 async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
-    let Greeted { stream, buffer, worker, version } = greeted;
+    let Greeted { stream, buffer, hello } = greeted;
+    let worker = hello.worker;
     let (mut read, write) = stream.move_to_current_runtime()?.into_split();
-    let link = welcome(node, worker, version);
+    let link = welcome(node, hello);
     tracing::debug!(%worker, "link opened");
     let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), write));
     let mut reader = Reader::new(node, &link, worker);
@@ -134,10 +142,13 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
 }
 
 /// Opens the link of a worker and says which shards are served here.
-pub(crate) fn welcome(node: &NodeShared, worker: WorkerId, version: u16) -> Arc<Link> {
-    let link = node.links.open(worker);
-    if version > LINK_VERSION_MIN {
+pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
+    let link = node.links.open(hello.worker);
+    if hello.version > LINK_VERSION_MIN {
         link.want_slow();
+    }
+    if hello.origins {
+        link.want_origins();
     }
     link.push_response(&Response::HelloOk { node: node.node });
     link.push_response(&Response::Follows { version: node.links.followed_version() });
@@ -157,9 +168,9 @@ async fn read_hello(
     node: &NodeShared,
     read: &mut Stream,
     buffer: &mut BytesMut,
-) -> anyhow::Result<(WorkerId, u16)> {
+) -> anyhow::Result<Hello> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
-        // A hello is 59 bytes; anything long is another protocol.
+        // A hello is 60 bytes; anything long is another protocol.
         let len = u32::from_le_bytes(*len) as usize;
         len < 256 && buffer.len() < 4 + len
     }) {
@@ -168,15 +179,12 @@ async fn read_hello(
     take_hello(node, buffer)
 }
 
-/// Checks the first frame, which is whole, and takes it off. Says who greets, and in which version.
-pub(crate) fn take_hello(
-    node: &NodeShared,
-    buffer: &mut BytesMut,
-) -> anyhow::Result<(WorkerId, u16)> {
+/// Checks the first frame, which is whole, and takes it off.
+pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Result<Hello> {
     let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
     anyhow::ensure!(whole > 0, "the first frame is not a hello");
     let (request, len) = RequestRef::decode(buffer)?;
-    let RequestRef::Hello { version, cluster_id, secret, worker } = request else {
+    let RequestRef::Hello { version, cluster_id, secret, worker, origins } = request else {
         anyhow::bail!("the first frame is not a hello");
     };
     anyhow::ensure!(
@@ -186,7 +194,7 @@ pub(crate) fn take_hello(
     anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
     anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
     let _ = buffer.split_to(len);
-    Ok((worker, version))
+    Ok(Hello { worker, version, origins })
 }
 
 async fn write_link(link: Arc<Link>, write: WriteHalf) {

@@ -57,6 +57,7 @@ pub(crate) struct Link {
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
+    wants_origins: AtomicBool,
     changed: Notify,
 }
 
@@ -78,6 +79,7 @@ impl Link {
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
+            wants_origins: AtomicBool::new(false),
             changed: Notify::new(),
         })
     }
@@ -130,6 +132,11 @@ impl Link {
     /// Its worker understands [`Response::Slow`].
     pub(crate) fn want_slow(&self) {
         self.wants_slow.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::Origin`].
+    pub(crate) fn want_origins(&self) {
+        self.wants_origins.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -314,6 +321,11 @@ impl Replies {
     /// See [`Link::want_slow`].
     pub(crate) fn wants_slow(&mut self, worker: WorkerId) -> bool {
         self.gathered(worker).is_some_and(|out| out.link.wants_slow.load(Ordering::Relaxed))
+    }
+
+    /// See [`Link::want_origins`].
+    pub(crate) fn wants_origins(&mut self, worker: WorkerId) -> bool {
+        self.gathered(worker).is_some_and(|out| out.link.wants_origins.load(Ordering::Relaxed))
     }
 
     /// Bytes that wait to be written to a worker.

@@ -768,9 +768,9 @@ impl SimNode {
             if whole_frames_len(&connection.input)? == 0 {
                 return Ok(());
             }
-            let (worker, version) = take_hello(&self.shared, &mut connection.input)?;
-            connection.worker = worker;
-            connection.link = Some(welcome(&self.shared, worker, version));
+            let hello = take_hello(&self.shared, &mut connection.input)?;
+            connection.worker = hello.worker;
+            connection.link = Some(welcome(&self.shared, hello));
         }
         let link = connection.link.as_ref().context("just opened")?;
         let mut reader = Reader::new(&self.shared, link, connection.worker);

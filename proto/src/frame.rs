@@ -85,6 +85,8 @@ pub enum Request {
         cluster_id: [u8; 16],
         secret: [u8; 32],
         worker: WorkerId,
+        /// Asks for [`Response::Origin`]. A last byte that older proxies do not send and older nodes do not look at.
+        origins: bool,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -197,6 +199,8 @@ pub enum Response {
     Moment {
         unix_ms: u64,
     },
+    /// Who hands out the message that comes next. Only ahead of those of `PUBLISH`.
+    Origin(push::Origin),
     /// An encoded [`push::Message`].
     Message {
         message: Bytes,
@@ -272,6 +276,7 @@ const KIND_OUT_OF_ROOM: u8 = 75;
 const KIND_DENIED: u8 = 76;
 const KIND_SLOW: u8 = 77;
 const KIND_MOMENT: u8 = 78;
+const KIND_ORIGIN: u8 = 79;
 
 /// Bytes of an answer frame before its payload.
 pub const ANSWER_PREFIX_LEN: usize = 4 + 1 + 8 + 1;
@@ -324,13 +329,14 @@ impl ReadRequest {
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8);
+            Self::Hello { version, cluster_id, secret, worker, origins } => {
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
                 out.put_slice(secret);
                 out.put_u64_le(worker.0);
+                out.put_u8(u8::from(*origins));
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -363,6 +369,7 @@ impl Request {
                 cluster_id: take(&mut body)?,
                 secret: take(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(take(&mut body)?)),
+                origins: body.first() == Some(&1),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -436,6 +443,7 @@ impl Response {
                 out.put_u8(*object as u8);
                 out.put_slice(name);
             }
+            Self::Origin(origin) => push::push_origin(out, *origin),
             Self::Slow { tag, entry } => {
                 out.put_u32_le(1 + 8 + 8);
                 out.put_u8(KIND_SLOW);
@@ -478,6 +486,10 @@ impl Response {
             KIND_FOLLOWS => Self::Follows { version: u64::from_le_bytes(take(&mut body)?) },
             KIND_REGISTERED => Self::Registered { number: u64::from_le_bytes(take(&mut body)?) },
             KIND_MOMENT => Self::Moment { unix_ms: u64::from_le_bytes(take(&mut body)?) },
+            KIND_ORIGIN => Self::Origin(push::Origin {
+                slots_epoch: u64::from_le_bytes(take(&mut body)?),
+                term: Term(u64::from_le_bytes(take(&mut body)?)),
+            }),
             KIND_MESSAGE => Self::Message { message: body },
             KIND_CALLED => Self::Called { db: u16::from_le_bytes(take(&mut body)?), command: body },
             KIND_DENIED => Self::Denied {
@@ -504,6 +516,7 @@ pub enum RequestRef<'a> {
         cluster_id: &'a [u8; 16],
         secret: &'a [u8; 32],
         worker: WorkerId,
+        origins: bool,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -596,6 +609,7 @@ impl<'a> RequestRef<'a> {
                 cluster_id: take_ref(&mut body)?,
                 secret: take_ref(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(*take_ref(&mut body)?)),
+                origins: body.first() == Some(&1),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

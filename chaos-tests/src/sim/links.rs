@@ -639,7 +639,8 @@ fn check_answers(
             let len = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize;
             let mut frame = BytesMut::from(&bytes[..(4 + len).min(bytes.len())]);
             match Response::decode(&mut frame) {
-                Ok(Some(Response::Pong { .. } | Response::Moment { .. })) => {}
+                Ok(Some(Response::Pong { .. } | Response::Moment { .. } | Response::Origin(_))) => {
+                }
                 Ok(Some(Response::Message { message })) => {
                     listeners.note_handed_out(&message);
                     unusual.push(format!("Message {message:?}"));

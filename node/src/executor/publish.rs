@@ -8,7 +8,9 @@ use super::Executor;
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::push::{Message, Source, Topic, push_called, push_denied, push_message};
+use holdfast_proto::frame::push::{
+    Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
+};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, RecordHeader, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
@@ -21,7 +23,7 @@ impl Executor {
         match Message::decode(body) {
             Ok(message) => {
                 let resent = read.flags & flags::RESENT != 0;
-                let clients = self.hand_out(message.channel, message.sharded, body, resent);
+                let clients = self.hand_out(&Message { resent, ..message }, body);
                 encode::integer(&mut reply, clients as i64);
             }
             Err(_) => encode::error(&mut reply, "ERR Protocol error: malformed message"),
@@ -112,23 +114,29 @@ impl Executor {
         let message = Message { source, sharded, resent: false, channel, payload };
         let mut encoded = Vec::with_capacity(message.encoded_len());
         message.encode(&mut encoded);
-        self.hand_out(channel, sharded, &encoded, false);
+        self.hand_out(&message, &encoded);
     }
 
     /// Puts a message into the output of every link with a receiver; how many clients that are.
-    fn hand_out(&mut self, channel: &[u8], sharded: bool, encoded: &[u8], resent: bool) -> u64 {
+    fn hand_out(&mut self, message: &Message<'_>, encoded: &[u8]) -> u64 {
         let mut receivers = SmallVec::new();
-        self.node.links.subscribers.receivers(channel, sharded, &mut receivers);
+        self.node.links.subscribers.receivers(message.channel, message.sharded, &mut receivers);
         if receivers.is_empty() {
             return 0;
         }
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
         let mut clients = 0;
+        let origin = Origin { slots_epoch: self.engine.slots_epoch(), term: self.shared.term() };
+        let is_published = matches!(message.source, Source::Worker { .. });
         for (worker, count) in receivers {
+            let names_origin = is_published && self.replies.wants_origins(worker);
             if let Some(out) = self.replies.output(worker) {
+                if names_origin {
+                    push_origin(out, origin);
+                }
                 let start = push_message(out, encoded);
-                if resent {
+                if message.resent {
                     Message::mark_resent(&mut out[start..]);
                 }
                 clients += u64::from(count);

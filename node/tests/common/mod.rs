@@ -346,6 +346,7 @@ impl Link {
             cluster_id: CLUSTER,
             secret: SECRET,
             worker: WorkerId(worker),
+            origins: false,
         })?;
         match link.receive(Duration::from_secs(2))? {
             Response::HelloOk { .. } => Ok(link),

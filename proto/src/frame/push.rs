@@ -8,7 +8,7 @@
 //! link with a receiver.
 
 use super::FrameError;
-use crate::ids::ShardId;
+use crate::ids::{ShardId, Term};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// What a name stands for.
@@ -187,6 +187,23 @@ impl<'a> Message<'a> {
             *flags |= FLAG_RESENT;
         }
     }
+}
+
+/// The primary that hands a message out. For one slot it grows with every failover and every move, so that a receiver can
+/// tell what was held up on its way, however outdated its own map is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Origin {
+    /// The last move that has changed the shard's slots.
+    pub slots_epoch: u64,
+    pub term: Term,
+}
+
+/// Appends a [`Response::Origin`](super::Response::Origin).
+pub fn push_origin(out: &mut impl BufMut, origin: Origin) {
+    out.put_u32_le(1 + 8 + 8);
+    out.put_u8(super::KIND_ORIGIN);
+    out.put_u64_le(origin.slots_epoch);
+    out.put_u64_le(origin.term.0);
 }
 
 /// Appends a message's frame; `encoded` is an encoded [`Message`].

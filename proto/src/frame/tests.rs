@@ -26,6 +26,7 @@ fn requests() -> Vec<Request> {
             cluster_id: [1; 16],
             secret: [2; 32],
             worker: WorkerId(5),
+            origins: true,
         },
         Request::Write { shard: ShardId(2), record: record.freeze() },
         Request::Read(ReadRequest {
@@ -118,6 +119,7 @@ fn responses_round_trip() {
         Response::Registered { number: 7 },
         Response::Follows { version: 8 },
         Response::OutOfRoom { shard: ShardId(3), out: true },
+        Response::Origin(push::Origin { slots_epoch: 3, term: Term(4) }),
         Response::Message { message: Bytes::from_static(b"m") },
         Response::Invalidate { keys: Bytes::new() },
         Response::Denied { tag: 5, object: push::Denied::Key, name: Bytes::from_static(b"k") },
@@ -180,4 +182,15 @@ fn hostile_lengths_are_refused() {
     let len = (wire.len() - 4) as u32;
     wire[..4].copy_from_slice(&len.to_le_bytes());
     assert_eq!(Request::decode(&mut wire), Err(FrameError::Short));
+}
+
+#[test]
+fn the_hello_of_an_older_proxy_asks_for_no_origins() {
+    let mut frame = 59u32.to_le_bytes().to_vec();
+    frame.push(KIND_HELLO);
+    frame.extend([1; 58]);
+    assert!(matches!(
+        RequestRef::decode(&frame),
+        Ok((RequestRef::Hello { origins: false, .. }, 63))
+    ));
 }

@@ -303,46 +303,32 @@ fn a_missed_message_does_not_come_behind_its_publishers_next() {
     assert_eq!(heard, ["next", "foreign", "elsewhere", "last"]);
 }
 
-/// Simulation, `--messages` seed 49: a cut held a message of the old primary up until the new one had
-/// handed out others.
+/// Simulation, `--messages` seed 49 and `--reshard` seed 18001134: a cut held messages of former primaries up until later
+/// ones had handed out others. The proxy has heard of none of the failovers and moves.
 #[test]
-fn a_former_primarys_message_does_not_come_behind_its_successors() {
+fn a_former_primarys_or_owners_message_does_not_come_behind_its_successors() {
     let mut world = World::new(1);
-    let client = world.subscribed("SUBSCRIBE c");
-    world.message(0, 1, "c", "one");
-    let successor = Response::PrimaryIs { shard: ShardId(1), term: Term(9), node: NodeId(2) };
-    world.push(1, successor);
-    world.message(0, 2, "c", "two");
-    world.message(1, 4, "c", "four");
-    world.message(0, 3, "c", "late");
-    let next = Response::PrimaryIs { shard: ShardId(1), term: Term(10), node: NodeId(3) };
-    world.push(2, next);
-    world.message(0, 3, "c", "later");
-    world.message(2, 5, "c", "five");
-    let told = line(&world.told(client));
-    let heard: Vec<&str> = ["one", "two", "four", "late", "later", "five"]
-        .into_iter()
-        .filter(|word| told.contains(word))
-        .collect();
-    assert_eq!(heard, ["one", "two", "four", "five"]);
-    assert_eq!(world.core.stats().messages_late, 2);
-}
-
-#[test]
-fn a_message_of_an_earlier_term_is_late_also_if_its_node_leads_again() {
-    let mut world = World::new(1);
-    let client = world.subscribed("SUBSCRIBE c");
-    world.primary_is(0, 1, 4);
-    world.primary_is(1, 1, 5);
-    world.message(1, 2, "c", "two");
-    let mut newer = topology(1, "");
-    (newer.version, newer.shards[0].primary_node, newer.shards[0].term) = (2, 1, 6);
-    world.core.topology(Arc::new(newer), world.now());
-    world.message(0, 1, "c", "one");
-    world.primary_is(0, 1, 6);
-    world.message(0, 3, "c", "three");
+    let client = world.subscribed("SUBSCRIBE c d");
+    let arrivals = [
+        (0, (0, 4), "c", "first"),
+        (1, (0, 5), "c", "failover"),
+        (0, (0, 4), "c", "late"),
+        (0, (0, 6), "c", "back"),
+        (2, (7, 2), "c", "moved"),
+        (0, (0, 6), "c", "late"),
+        (0, (0, 6), "d", "stayed"),
+        (1, (7, 3), "c", "last"),
+    ];
+    for (number, (link, (slots_epoch, term), channel, payload)) in (1..).zip(arrivals) {
+        let origin = holdfast_proto::frame::push::Origin { slots_epoch, term: Term(term) };
+        world.push(link, Response::Origin(origin));
+        world.message(link, number, channel, payload);
+    }
+    world.message(1, 99, "c", "older-node");
     let told = world.told(client);
-    assert_eq!(["one", "two", "three"].map(|word| told.contains(word)), [false, true, true]);
+    let heard: Vec<&str> = told.lines().skip(6).step_by(7).collect();
+    assert_eq!(heard, ["first", "failover", "back", "moved", "stayed", "last", "older-node"]);
+    assert_eq!(world.core.stats().messages_late, 2);
 }
 
 #[test]

@@ -18,12 +18,8 @@ impl Upstream {
     /// A frame about the link or its node's shards.
     pub(crate) fn handle_frame(&mut self, link: LinkIndex, frame: &Response) {
         match frame {
-            Response::PrimaryIs { shard, term, node } => {
-                if let Some(index) = self.router.index_of(*shard) {
-                    self.router.shards[index].announced.insert(*node, *term);
-                }
-                self.learn_primary(*shard, *term, *node);
-            }
+            Response::PrimaryIs { shard, term, node } => self.learn_primary(*shard, *term, *node),
+            Response::Origin(origin) => self.links[link].origin = Some(*origin),
             Response::Follows { version } => self.links[link].follows = *version,
             Response::Moment { unix_ms } => self.config.latest_moment.hear(self.now_us, *unix_ms),
             Response::OutOfRoom { shard, out } => {

@@ -1,6 +1,7 @@
 //! State of one link: the connection of this worker to one node.
 
 use bytes::BytesMut;
+use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{LINK_VERSION, Request as Frame};
 use holdfast_proto::ids::{NodeId, WorkerId};
 
@@ -39,6 +40,8 @@ pub(crate) struct Link {
     pub(crate) follows: u64,
     /// The last one that the node was told.
     pub(crate) moment_ms: Option<u64>,
+    /// Of the message that comes next.
+    pub(crate) origin: Option<Origin>,
 }
 
 impl Link {
@@ -56,6 +59,7 @@ impl Link {
             registered: 0,
             follows: 0,
             moment_ms: None,
+            origin: None,
         }
     }
 
@@ -75,7 +79,9 @@ impl Link {
         self.registered = 0;
         self.follows = 0;
         self.moment_ms = None;
-        Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker }.encode(&mut self.out);
+        self.origin = None;
+        Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker, origins: true }
+            .encode(&mut self.out);
     }
 
     pub(crate) fn lost(&mut self) {

@@ -43,6 +43,7 @@ use crate::core::index::{ClientIndex, LinkIndex, RequestIndex, ShardIndex};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::bugs;
 use holdfast_proto::command::{CommandSpec, flag};
+use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{
     ReadOp, ReadRequest, RecordHeader, RecordOp, Request as Frame, begin_write, flags,
 };
@@ -503,9 +504,9 @@ impl Upstream {
         })
     }
 
-    /// A former primary's message that comes behind its successor's.
-    pub(crate) fn is_late(&mut self, link: LinkIndex, slot: Slot) -> bool {
-        self.router.is_late(self.links[link].node, slot)
+    /// What the node has said of the message that has just come; an older one says nothing.
+    pub(crate) fn take_origin(&mut self, link: LinkIndex) -> Option<Origin> {
+        self.links[link].origin.take()
     }
 
     /// The version of the metadata that every connected node acts by; `None` without any.

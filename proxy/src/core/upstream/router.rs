@@ -10,7 +10,6 @@ use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 use index_vec::IndexVec;
-use std::collections::BTreeMap;
 
 /// No shard serves the slot.
 const UNSERVED: u16 = u16::MAX;
@@ -57,27 +56,9 @@ pub(crate) struct Shard {
     /// When the outage began, and the term of the primary that it began with.
     pub(crate) outage_since_us: u64,
     pub(crate) outage_term: Term,
-    /// The last primary that has handed out a message here.
-    messages_from: Option<(NodeId, Term)>,
-    /// What each node has last announced on its own link: its messages are of that term, whatever others say by now.
-    pub(super) announced: BTreeMap<NodeId, Term>,
 }
 
 impl Shard {
-    /// A former primary's message that comes behind its successor's: it was held up on its way, and
-    /// would be out of order. Notes whose message this is.
-    pub(crate) fn is_late(&mut self, from: NodeId) -> bool {
-        let term = self.announced.get(&from).copied();
-        let late = self.messages_from.is_some_and(|(node, latest)| {
-            node != from
-                && (self.primary.node != Some(from) || term.is_some_and(|term| term < latest))
-        });
-        if !late {
-            self.messages_from = Some((from, term.unwrap_or_default()));
-        }
-        late
-    }
-
     /// The primary is gone, silent, or does not serve.
     pub(super) fn miss_primary(&mut self, now_us: u64) {
         if !self.outage.open {
@@ -117,10 +98,6 @@ pub(crate) struct Router {
     pub(crate) version: u64,
     /// The last move that changed the map.
     pub(crate) epoch: u64,
-    /// Of slots that have moved: the former owner, until a message has come from the present one.
-    former: Vec<u16>,
-    /// Slots that are to move, or may have without this worker's knowing yet.
-    planned: Vec<v1::SlotTransfer>,
 }
 
 impl Router {
@@ -131,8 +108,6 @@ impl Router {
             serving: Vec::new(),
             version: 0,
             epoch: 0,
-            former: vec![UNSERVED; SLOT_COUNT as usize],
-            planned: Vec::new(),
         }
     }
 
@@ -191,24 +166,6 @@ impl Router {
         Slot::new(slot.get() + rest.iter().position(|owner| *owner != rest[0])? as u16)
     }
 
-    /// See [`Shard::is_late`]. When a slot moves, the target's primary succeeds the source's.
-    pub(super) fn is_late(&mut self, from: NodeId, slot: Slot) -> bool {
-        let Some(owner) = self.shard_of(slot) else { return false };
-        let leads = |shard: ShardIndex| {
-            self.shards.get(shard).is_some_and(|s| s.primary.node == Some(from))
-        };
-        if leads(owner) {
-            self.former[slot.index()] = UNSERVED;
-        } else {
-            let next = self.planned.iter().find(|transfer| transfer.contains(slot));
-            let next = next.and_then(|transfer| self.index_of(ShardId(transfer.to)));
-            if next.is_some_and(leads) || leads(ShardIndex::from_raw(self.former[slot.index()])) {
-                return false;
-            }
-        }
-        self.shards[owner].is_late(from)
-    }
-
     fn note_owners(&mut self) {
         for shard in &mut self.shards {
             shard.first_slot = None;
@@ -231,8 +188,6 @@ impl Router {
             return changed;
         }
         self.version = topology.version;
-        self.planned =
-            topology.resharding.as_ref().map(|job| job.transfers.clone()).unwrap_or_default();
         let before = std::mem::replace(&mut self.slots, vec![UNSERVED; SLOT_COUNT as usize]);
         for info in &topology.shards {
             let index = self.index_or_insert(ShardId(info.id));
@@ -257,13 +212,11 @@ impl Router {
     }
 
     /// They may be gone from the topology by now.
-    fn note_former_owners(&mut self, before: &[u16], changed: &mut Vec<ShardIndex>) {
+    fn note_former_owners(&self, before: &[u16], changed: &mut Vec<ShardIndex>) {
         for (slot, &former) in before.iter().enumerate() {
-            if former != self.slots[slot] && former != UNSERVED {
-                self.former[slot] = former;
-                if !changed.contains(&ShardIndex::from_raw(former)) {
-                    changed.push(ShardIndex::from_raw(former));
-                }
+            let shard = ShardIndex::from_raw(former);
+            if former != self.slots[slot] && former != UNSERVED && !changed.contains(&shard) {
+                changed.push(shard);
             }
         }
     }
@@ -292,8 +245,6 @@ impl Router {
             outage: Outage::default(),
             outage_since_us: 0,
             outage_term: Term(0),
-            messages_from: None,
-            announced: BTreeMap::new(),
         })
     }
 }

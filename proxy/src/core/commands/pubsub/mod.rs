@@ -633,12 +633,13 @@ impl WorkerCore {
 
     /// A message for some of this worker's clients.
     pub(crate) fn handle_message(&mut self, link: LinkIndex, encoded: &[u8]) {
+        let origin = self.upstream.take_origin(link);
         let Ok(message) = Message::decode(encoded) else {
             tracing::error!("a node sent a malformed message");
             return;
         };
-        if matches!(message.source, Source::Worker { .. })
-            && self.upstream.is_late(link, Slot::of_key(message.channel))
+        if let Some(origin) = origin
+            && self.pubsub.seen.is_late(Slot::of_key(message.channel), origin, self.now_us)
         {
             self.stats.messages_late += 1;
             return;

@@ -12,7 +12,7 @@
 //! Nor is a message new whose client's next one was delivered: a repetition of what this worker has missed, or one that
 //! was held up while its slot moved. It is lost, like others that came while there was no link, rather than out of order.
 
-use holdfast_proto::frame::push::{Message, Source};
+use holdfast_proto::frame::push::{Message, Origin, Source};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,8 @@ pub(super) struct Seen {
     /// and have no order.
     latest: BTreeMap<(u64, u32, Slot), u64>,
     logs: BTreeMap<ShardId, (u64, u64)>,
+    /// Who handed out the last message of each slot, and when.
+    origins: BTreeMap<Slot, (Origin, u64)>,
 }
 
 struct Publisher {
@@ -43,6 +45,17 @@ struct Publisher {
 }
 
 impl Seen {
+    /// Whether a message is of a former primary or owner of its slot, and comes behind its successor's. A successor is
+    /// believed only so long: the numbers of a shard that an operator has founded anew may be lower.
+    pub(super) fn is_late(&mut self, slot: Slot, origin: Origin, now_us: u64) -> bool {
+        let (latest, heard_us) = self.origins.entry(slot).or_insert((origin, now_us));
+        let late = origin < *latest && now_us < *heard_us + KEEP_US;
+        if !late {
+            (*latest, *heard_us) = (origin, now_us);
+        }
+        late
+    }
+
     /// Whether the message is to be delivered; from then on it is not new.
     pub(super) fn is_new(&mut self, message: &Message<'_>, now_us: u64) -> bool {
         let (worker, client, number, oldest) = match message.source {
@@ -146,6 +159,16 @@ mod tests {
             seen.is_new(&message, 0)
         });
         assert_eq!(delivered, [true, false, true]);
+    }
+
+    #[test]
+    fn a_lower_origin_is_not_late_for_ever() {
+        let mut seen = Seen::default();
+        let mut is_late = |term, now_us| {
+            let origin = Origin { slots_epoch: 0, term: holdfast_proto::ids::Term(term) };
+            seen.is_late(Slot::default(), origin, now_us)
+        };
+        assert!(!is_late(9, 0) && is_late(2, KEEP_US - 1) && !is_late(2, KEEP_US));
     }
 
     #[test]
