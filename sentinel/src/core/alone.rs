@@ -82,7 +82,8 @@ struct Missing {
 fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<Missing> {
     let voters = || shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
     let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id(), order });
-    let away = voters().find(|replica| view.verdict(replica.node()).is_down());
+    // Nobody watches a node that is gone, so nobody finds it down.
+    let away = voters().find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()));
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
@@ -229,6 +230,20 @@ mod tests {
         topology_mut(&mut view).shards[0].recovery = Some(recovery);
         let anew = GoOnAlone { data_lost: true, ..decided };
         assert_eq!(next(&mut alone, 6100, &mut view), [Step::Record(anew)], "its log is of no use");
+    }
+
+    #[test]
+    fn a_node_that_was_removed_is_the_one_to_go_on_without() {
+        let mut view = two_copies();
+        topology_mut(&mut view).nodes[1].heartbeat_addr.clear();
+        verdict(&mut view, 2, Verdict::Unknown);
+        let left = status_mut(&mut view, 1);
+        (left.serving, left.leader_raft_id) = (false, 0);
+        status_mut(&mut view, 2).last_index = 60;
+        let mut alone = Alone::default();
+        next(&mut alone, 1000, &mut view);
+        let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
+        assert_eq!(next(&mut alone, 1300, &mut view), [Step::Record(decided)]);
     }
 
     #[test]

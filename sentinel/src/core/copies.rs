@@ -380,7 +380,7 @@ impl Round<'_> {
         };
         // What is left must serve without it.
         let left = || places(shard).filter(|r| r.raft_id != least.raft_id);
-        let needed = match self.away.contains_key(&least.node()) {
+        let needed = match self.away.contains_key(&least.node()) || self.is_gone(least.node()) {
             true => left().count() / 2 + 1,
             false => left().count(),
         };

@@ -365,11 +365,19 @@ fn a_lost_folder_is_not_waited_for() {
 
 #[test]
 fn two_of_five_copies_that_are_away_can_be_given_up() {
+    [false, true].into_iter().for_each(two_of_five_go);
+}
+
+fn two_of_five_go(removed: bool) {
     let mut cluster = cluster(2);
     for node in [4, 5] {
         let role = ReplicaRole::Voter.into();
         let replica = v1::ReplicaInfo { raft_id: 10 + node, node, role, ..Default::default() };
-        topology_mut(&mut cluster.view).shards[0].replicas.push(replica);
+        let topology = topology_mut(&mut cluster.view);
+        topology.shards[0].replicas.push(replica);
+        if removed {
+            topology.nodes[node as usize - 1].heartbeat_addr.clear();
+        }
         cluster.down(node);
     }
     let (_, fewer) = cluster.until(5).expect("one goes");

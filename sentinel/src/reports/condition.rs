@@ -192,6 +192,11 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
             text = format!("{text}; {progress}");
         }
         report.add(Condition::Degraded, text);
+    } else if copies < shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter).count() {
+        // Until those have gone it bears fewer losses than its copies would.
+        let text =
+            format!("shard {}: copies that are away still have a vote; {progress}", shard.id);
+        report.add(Condition::Degraded, text);
     } else if !progress.is_empty() {
         report.add(Condition::Healthy, format!("shard {}: {progress}", shard.id));
     }
