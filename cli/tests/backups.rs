@@ -263,6 +263,37 @@ async fn the_only_copy_of_a_shard_comes_back_by_itself() {
     assert!(error.contains("3 manual backups"), "{error}");
 }
 
+#[tokio::test]
+async fn a_shard_that_has_lost_all_of_three_copies_is_restored_when_an_operator_says_so() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    populate(&mut client).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    archived(&cluster, "last").await;
+    let before = content(&mut client).await;
+
+    crate::losses::lose_disks(&cluster, &[1, 2, 3].map(|node| format!("node-{node}")));
+    assert_eq!(crate::losses::recoverable(&cluster, "1").await["from_backups"], true);
+    // Places are given to the new nodes meanwhile, and an order for the former ones is refused.
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let sentinels = cluster.access().client();
+    let epoch = sentinels.recover_shard(1, 0).await.unwrap().restore_epoch;
+    let order = ["recover", "1", "--yes", "shard-1"];
+    while !crate::losses::holdfast(&cluster, &order).status.success() {
+        assert!(Instant::now() < deadline);
+    }
+    assert!(sentinels.restore_shard(1, epoch.max(1)).await.unwrap().done, "asked again");
+    until_it_serves(&cluster, "last").await;
+    assert!(content(&mut client).await == before);
+    while cluster.status().await.unwrap().topology.unwrap().shards[0].replicas.len() < 3 {
+        assert!(Instant::now() < deadline, "{:?}", cluster.access().events_after(0).await);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    crate::losses::all_vote(&cluster).await;
+}
+
 /// Node 1 is started again on the folder `other`, which may not exist; the one that it had is `aside` then.
 fn change_folder(cluster: &Cluster, aside: &Path, other: &Path) {
     let folder = cluster.folder.join("node-1");

@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const KEYS: usize = 300;
 
 /// Runs an operator's command.
-fn holdfast(cluster: &Cluster, words: &[&str]) -> Output {
+pub(crate) fn holdfast(cluster: &Cluster, words: &[&str]) -> Output {
     let mut command = Command::new(HOLDFAST);
     command.arg("--cluster").arg(&cluster.folder).args(words);
     command.stdin(Stdio::null()).output().unwrap()
@@ -27,7 +27,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// What `recover` says, as soon as it refuses nothing.
-async fn recoverable(cluster: &Cluster, what: &str) -> serde_json::Value {
+pub(crate) async fn recoverable(cluster: &Cluster, what: &str) -> serde_json::Value {
     let begun = Instant::now();
     loop {
         let output = holdfast(cluster, &["--json", "recover", what]);
@@ -72,7 +72,7 @@ async fn write_keys(cluster: &Cluster) {
 }
 
 /// The new copies have caught up.
-async fn all_vote(cluster: &Cluster) {
+pub(crate) async fn all_vote(cluster: &Cluster) {
     let begun = Instant::now();
     loop {
         let topology = cluster.status().await.unwrap().topology.unwrap();

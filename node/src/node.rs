@@ -356,7 +356,10 @@ fn stay_refused(
         return error;
     }
     match starts::take_back(&data.path, start) {
-        Ok(()) => error.context("the sentinels do not take this data folder; with an empty one the node gets new copies"),
+        Ok(()) => error.context(
+            "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve, the node gets new \
+             copies with an empty one. If it shows no shards, the sentinels have lost their own data: keep this folder",
+        ),
         Err(failure) => error.context(failure),
     }
 }

@@ -310,10 +310,16 @@ impl SentinelClient {
         shard: u32,
         from_raft_id: u64,
     ) -> Result<v1::RecoverShardReply, ClientError> {
-        let (secret, author) = (self.shared.secret.clone(), self.author());
-        let request =
-            v1::RecoverShardRequest { secret, shard, from_raft_id, set_aside_index: 0, author };
-        self.change(request, |mut stub, r| async move { stub.recover_shard(r).await }).await
+        self.recover(v1::RecoverShardRequest { shard, from_raft_id, ..Default::default() }).await
+    }
+
+    /// Has a shard of which no copy is left restored from its backups.
+    pub async fn restore_shard(
+        &self,
+        shard: u32,
+        restore_epoch: u64,
+    ) -> Result<v1::RecoverShardReply, ClientError> {
+        self.recover(v1::RecoverShardRequest { shard, restore_epoch, ..Default::default() }).await
     }
 
     /// Has a shard go on without the record in log entry `index`, before which it stands still.
@@ -322,10 +328,15 @@ impl SentinelClient {
         shard: u32,
         index: u64,
     ) -> Result<v1::RecoverShardReply, ClientError> {
-        let (secret, author) = (self.shared.secret.clone(), self.author());
-        let (from_raft_id, set_aside_index) = (0, index);
-        let request =
-            v1::RecoverShardRequest { secret, shard, from_raft_id, set_aside_index, author };
+        let set_aside_index = index;
+        self.recover(v1::RecoverShardRequest { shard, set_aside_index, ..Default::default() }).await
+    }
+
+    async fn recover(
+        &self,
+        mut request: v1::RecoverShardRequest,
+    ) -> Result<v1::RecoverShardReply, ClientError> {
+        (request.secret, request.author) = (self.shared.secret.clone(), self.author());
         self.change(request, |mut stub, r| async move { stub.recover_shard(r).await }).await
     }
 

@@ -527,21 +527,29 @@ impl Api for Service {
             let remains =
                 remains.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))?;
             let info = observer.view().shard(ShardId(shard));
-            if info.is_some_and(|info| refounding::is_done(info, RaftId(request.from_raft_id))) {
+            if info.is_some_and(|info| {
+                refounding::is_done(info, RaftId(request.from_raft_id))
+                    || refounding::is_restored(info, request.restore_epoch, &remains.gone)
+            }) {
                 let refusal = String::new();
                 return Ok(Response::new(v1::RecoverShardReply { refusal, done: true, ..remains }));
             }
             let from = remains.copies.first().filter(|copy| copy.raft_id == request.from_raft_id);
             let info = observer.view().shard(ShardId(shard)).filter(|_| remains.refusal.is_empty());
-            let command =
-                info.zip(from).map(|(i, from)| refounding::command(observer.view(), i, *from));
+            let command = match request.restore_epoch {
+                0 => info.zip(from).map(|(i, from)| refounding::command(observer.view(), i, *from)),
+                epoch if epoch != remains.restore_epoch => None,
+                _ => info.and_then(|info| refounding::from_backups(observer.view(), info)),
+            };
             (remains, command)
         };
         if let Some(command) = command {
             self.propose_for(request.author, Command::RefoundShard(command)).await?;
             remains.done = true;
-        } else if request.from_raft_id != 0 && remains.refusal.is_empty() {
-            remains.refusal = "another copy is the best by now: look again".to_owned();
+        } else if (request.from_raft_id, request.restore_epoch) != (0, 0)
+            && remains.refusal.is_empty()
+        {
+            remains.refusal = "its copies have changed meanwhile: look again".to_owned();
         }
         Ok(Response::new(remains))
     }

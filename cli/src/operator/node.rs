@@ -3,8 +3,7 @@
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_proto::v1::{NodeDuty, StatusReply};
-use holdfast_sentinel::core::metadata::copies::places;
+use holdfast_proto::v1::{NodeDuty, ReplicaInfo, ReplicaRole, StatusReply};
 use holdfast_sentinel::reports::{jobs, names};
 use std::time::Duration;
 
@@ -52,8 +51,14 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let access = cluster.access()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
-            let only =
-                topology.shards.iter().find(|shard| places(shard).all(|copy| copy.node == id));
+            // What a learner has may be long outdated.
+            let is_whole = |copy: &&ReplicaInfo| {
+                [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&copy.role())
+            };
+            let only = topology.shards.iter().find(|shard| {
+                let mut whole = shard.replicas.iter().filter(is_whole).peekable();
+                whole.peek().is_some() && whole.all(|copy| copy.node == id)
+            });
             if let Some(shard) = only.filter(|_| !force) {
                 bail!(
                     "{node} has the only copy of shard {}: start it, or give that up with --force",

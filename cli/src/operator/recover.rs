@@ -78,8 +78,10 @@ async fn recover_shard(
     }
     let name = format!("shard-{shard}");
     if found.refusal.is_empty() && confirmed(args, cluster, &name)? {
-        let best = found.copies.first().context("no copy is left")?.raft_id;
-        found = access.client().recover_shard(shard, best).await?;
+        found = match found.copies.first() {
+            Some(best) => access.client().recover_shard(shard, best.raft_id).await?,
+            None => access.client().restore_shard(shard, found.restore_epoch).await?,
+        };
     }
     if cluster.json {
         say!("{}", shard_json(shard, &found, &topology));
@@ -141,6 +143,12 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     if let Some(best) = found.copies.first().filter(|_| found.refusal.is_empty()) {
         say!("{}", loss(shard, best, found.newest_index));
     }
+    if found.restore_epoch > 0 {
+        say!(
+            "no copy is left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
+             was not archived. If a node was only started on the wrong folder, start it on the right one instead."
+        );
+    }
 }
 
 /// What would be lost.
@@ -175,6 +183,7 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
         "copies": copies.collect::<Vec<_>>(),
         "gone": found.gone,
         "newest_index": found.newest_index,
+        "from_backups": found.restore_epoch > 0,
         "refusal": found.refusal,
         "done": found.done,
     })

@@ -50,16 +50,36 @@ pub fn examine(
     let may_elect = is_awaited
         || voters().count() >= quorum(shard)
             && members.is_none_or(|members| is_majority(members, is_left));
-    let gone = shard
-        .replicas
-        .iter()
-        .map(|r| r.node)
-        .filter(|node| !left.contains(&NodeId(*node)))
-        .collect();
+    // A learner that is away, or still being opened, may have everything.
+    let is_open = |r: &v1::ReplicaInfo| {
+        let status = view.status(r.node(), shard.id(), r.raft_id());
+        view.is_live(r.node()) && status.is_some_and(|status| status.membership.is_some())
+    };
+    let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(r);
+    let is_lost = copies.is_empty() && shard.replicas.iter().all(is_empty);
+    // Such as the one of two that went on alone, and is only stopped.
+    let best_learns = copies.first().is_some_and(|best| {
+        shard.replicas.iter().any(|r| r.raft_id == best.raft_id && is_unmade(r))
+    });
+    let mut others = shard.replicas.iter().filter(may_vote).filter(|r| !is_unmade(r));
+    let ahead = others.find(|r| best_learns && !view.is_live(r.node()));
+    let gone = shard.replicas.iter().filter(gone).map(|r| r.node).collect();
     let (undecided_index, mut refusal) = (
         undecided_index(view, shard.id()),
         refusal(view, shard, may_elect.then_some(&left[..]), copies.is_empty()),
     );
+    let restores =
+        is_lost && view.serving(shard.id()).is_none() && from_backups(view, shard).is_some();
+    if restores {
+        refusal.clear();
+    }
+    if let Some(ahead) = ahead.filter(|_| refusal.is_empty()) {
+        refusal = format!(
+            "shard {} has only a copy that is behind: start node {}. If its disk is gone for good, say so with \
+             `holdfast node remove`",
+            shard.id, ahead.node
+        );
+    }
     if undecided_index > 0 {
         refusal = format!("shard {} stands still before log entry {undecided_index}", shard.id);
     }
@@ -70,6 +90,7 @@ pub fn examine(
         refusal,
         done: false,
         undecided_index,
+        restore_epoch: if restores { shard.epoch + 1 } else { 0 },
     }
 }
 
@@ -102,23 +123,33 @@ pub fn command(view: &ClusterView, shard: &v1::ShardInfo, from: v1::ShardCopy) -
 /// waited for: it has writes that are not archived. A shard without slots has nothing to lose, and would hold up backups
 /// and its own removal: it goes on when all that voted are gone.
 pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard> {
-    let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
     let is_gone = |replica: &v1::ReplicaInfo| {
-        node(replica.node()).is_none_or(|node| node.heartbeat_addr.is_empty())
+        let node = view.topology.nodes.iter().find(|node| node.id == replica.node);
+        node.is_none_or(|node| node.heartbeat_addr.is_empty())
     };
-    // It took the place of the first that went, and has nobody to learn from.
-    let is_unmade = |replica: &&v1::ReplicaInfo| {
-        shard.slots.is_empty()
-            && [ReplicaRole::Learner, ReplicaRole::Reserve].contains(&replica.role())
+    let is_lost = if shard.slots.is_empty() {
+        shard.replicas.iter().all(|replica| is_gone(replica) || is_unmade(replica))
+            && (places(shard).count() == 1 || view.serving(shard.id()).is_none())
+    } else {
+        shard.replicas.iter().all(is_gone) && places(shard).count() == 1
     };
-    let is_lost = shard.replicas.iter().all(|replica| is_gone(replica) || is_unmade(&replica))
-        && (places(shard).count() == 1
-            || shard.slots.is_empty() && view.serving(shard.id()).is_none());
+    is_lost.then(|| from_backups(view, shard)).flatten()
+}
+
+/// It is still to learn from those that vote, also if they are all gone.
+fn is_unmade(replica: &v1::ReplicaInfo) -> bool {
+    [ReplicaRole::Learner, ReplicaRole::Reserve].contains(&replica.role())
+}
+
+/// The order to restore a shard from its backups, whatever it has; `None`: no node can. For several copies an operator
+/// gives it: that all are gone at once is rather a mistake, such as volumes that are not mounted.
+pub fn from_backups(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard> {
     // Builds of the first level would reject the order, and their metadata would differ.
-    if view.topology.level < 2 || !is_lost {
+    if view.topology.level < 2 {
         return None;
     }
-    let learners = shard.replicas.iter().filter(is_unmade).map(v1::ReplicaInfo::node);
+    let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
+    let learners = shard.replicas.iter().filter(|r| is_unmade(r)).map(v1::ReplicaInfo::node);
     let heirs =
         learners.filter(|id| view.is_live(*id)).chain(sites::choose(view, shard, None).ok());
     let heir = heirs
@@ -133,6 +164,12 @@ pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard
 pub fn is_done(shard: &v1::ShardInfo, from: RaftId) -> bool {
     let origins = shard.replicas.iter().filter_map(|replica| replica.origin);
     from != RaftId(0) && origins.into_iter().any(|origin| origin.raft_id == from.0)
+}
+
+/// Likewise for [`from_backups`], which has made `epoch` the shard's. A copy on the `gone` nodes is of an earlier time.
+pub fn is_restored(shard: &v1::ShardInfo, epoch: u64, gone: &[u64]) -> bool {
+    let left = shard.replicas.iter().filter(|replica| !gone.contains(&replica.node));
+    (1..=shard.epoch).contains(&epoch) && left.filter_map(|r| r.origin).any(|o| o.raft_id == 0)
 }
 
 /// Empty if the shard may be founded anew. `majority`: the nodes that are left, if they are one.
@@ -161,12 +198,13 @@ fn refusal(
             down.join(" and ")
         );
     }
-    if none && places(shard).count() == 1 {
-        return format!(
-            "no copy of shard {id} can be reached. It goes on, from its backups or empty, on a node whose configuration names a store ([backup])"
-        );
+    if !none {
+        return String::new();
     }
-    if none { format!("no copy of shard {id} can be reached") } else { String::new() }
+    format!(
+        "no copy of shard {id} can be reached. If all are gone for good (`holdfast node remove`), it can go on from its \
+         backups, on a node whose configuration names a store ([backup])"
+    )
 }
 
 fn copy(view: &ClusterView, shard: ShardId, replica: &v1::ReplicaInfo) -> Option<v1::ShardCopy> {
@@ -285,6 +323,60 @@ mod tests {
         let learner = &mut topology_mut(&mut view).shards[0].replicas[0];
         (learner.node, learner.role) = (4, ReplicaRole::Learner.into());
         assert_eq!(restore(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 4);
+    }
+
+    #[test]
+    fn a_shard_of_several_copies_is_offered_its_backups_only_when_all_are_gone() {
+        let with_spare = |gone| {
+            let mut view = broken(gone);
+            verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+            let topology = topology_mut(&mut view);
+            topology.level = 2;
+            topology.shards[0].slots = vec![v1::SlotRange { first: 0, last: 9 }];
+            let heartbeat_addr = "db4:7003".to_owned();
+            let spare =
+                v1::NodeInfo { id: 4, heartbeat_addr, stores_backups: true, ..Default::default() };
+            topology.nodes.push(spare);
+            view.heartbeat(ms(1000), v1::HeartbeatReply { node: 4, ..Default::default() });
+            verdict(&mut view, 4, Verdict::Up);
+            view
+        };
+        let mut view = with_spare(&[1, 2]);
+        for role in [ReplicaRole::Voter, ReplicaRole::Learner] {
+            topology_mut(&mut view).shards[0].replicas[2].role = role.into();
+            let found = look(&view, &[]);
+            assert!(found.restore_epoch == 0 && found.refusal.contains("node remove"), "{found:?}");
+        }
+        let view = with_spare(&[1, 2, 3]);
+        let found = look(&view, &[]);
+        assert_eq!((found.restore_epoch, &*found.refusal), (view.topology.shards[0].epoch + 1, ""));
+        let mut shard = view.topology.shards[0].clone();
+        shard.replicas[0].origin = Some(v1::ReplicaOrigin::default());
+        assert!(
+            is_restored(&shard, shard.epoch, &[]) && !is_restored(&shard, shard.epoch, &found.gone)
+        );
+
+        let mut opening = with_spare(&[1, 2]);
+        verdict(&mut opening, 3, Verdict::Up);
+        topology_mut(&mut opening).shards[0].replicas[2].role = ReplicaRole::Learner.into();
+        let status = status_mut(&mut opening, 3);
+        (status.last_index, status.membership) = (0, None);
+        assert_eq!(look(&opening, &[]).restore_epoch, 0);
+    }
+
+    #[test]
+    fn the_copy_that_went_on_alone_is_waited_for() {
+        let two = |gone| {
+            let mut view = broken(gone);
+            let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+            replicas.remove(1);
+            replicas[1].role = ReplicaRole::Learner.into();
+            look(&view, &[])
+        };
+        let stopped = two(&[]);
+        assert!(stopped.refusal.contains("start node 1") && stopped.gone.is_empty(), "{stopped:?}");
+        let removed = two(&[1]);
+        assert_eq!((&*removed.refusal, &removed.gone[..]), ("", &[1][..]));
     }
 
     #[test]
