@@ -19,6 +19,13 @@ use super::world::World;
 const SURELY_AWAY: Duration = Duration::from_secs(1);
 
 impl Plan {
+    /// For a plan that is made from another: what was drawn for wild clocks goes.
+    pub(super) fn tame_clocks(&mut self) {
+        if std::mem::replace(&mut self.clocks, Clocks::WithinMargin) == Clocks::Wild {
+            self.faults.retain(|(_, fault)| !matches!(fault, Fault::ClockRate { .. }));
+        }
+    }
+
     /// Nodes are drained, lost for good, or away in numbers, and copies come and go, among the faults of other
     /// plans or alone.
     pub fn moves(seed: u64) -> Self {
@@ -28,7 +35,7 @@ impl Plan {
         plan.nodes = plan.nodes.max(4 + rng.below(3) as usize);
         (plan.replicas, plan.sentinels) = (3, 3);
         plan.shards = 1 + rng.below(2) as u32;
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         plan.length = ms(6_000 + rng.below(9_000));
         plan.patience_s = Some((1 + rng.below(2), 2 + rng.below(3)));
         if rng.chance(30) {

@@ -461,7 +461,7 @@ impl Plan {
         let mut plan = Self::new(seed);
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x7254);
         (plan.nodes, plan.replicas, plan.shards, plan.clients) = (3, 3, 1, 5);
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         plan.think = ms(3 + rng.below(20));
         plan.latency = (Duration::from_micros(50), ms(1 + rng.below(5)));
         plan.length = ms(3_000);
@@ -483,7 +483,7 @@ impl Plan {
         (plan.nodes, plan.replicas, plan.shards, plan.clients) = (3, 3, 1, 6);
         plan.proxies = 1 + usize::from(rng.chance(60));
         plan.readers = (seed % 3) as usize;
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         plan.think = ms(3 + rng.below(20));
         if rng.chance(30) {
             plan.latency = (ms(1), ms(30));
@@ -534,7 +534,7 @@ impl Plan {
         let mut plan = Self::new(seed);
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x57a7);
         (plan.sentinels, plan.starved) = (3, true);
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         (plan.loss, plan.duplicates) = (0, 0);
         plan.scheduling = ms(1 + rng.below(20));
         plan.think = ms(500);
@@ -561,7 +561,7 @@ impl Plan {
         let mut plan = if seed.is_multiple_of(2) { Self::new(seed) } else { Self::rush(seed) };
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb1ac);
         (plan.synced, plan.sentinels) = (false, 3);
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         plan.faults.retain(|(_, fault)| !fault.costs_a_replica(false));
         plan.length = ms(6_000 + rng.below(14_000));
         let (mut at, end) = (BEGIN + ms(rng.below(3_000)), BEGIN + plan.length);
@@ -589,7 +589,7 @@ impl Plan {
     pub fn deadly(seed: u64) -> Self {
         let mut plan = if seed.is_multiple_of(2) { Self::new(seed) } else { Self::rush(seed) };
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xdead);
-        plan.clocks = Clocks::WithinMargin;
+        plan.tame_clocks();
         plan.length = ms(6_000 + rng.below(6_000));
         if rng.chance(50) {
             plan.faults.clear();

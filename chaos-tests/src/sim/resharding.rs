@@ -13,7 +13,7 @@ use holdfast_sentinel::core::resharding::plan;
 use holdfast_sentinel::core::resharding::weights::Weights;
 
 use super::clients::TAGS;
-use super::plan::{BEGIN, Clocks, Cut, Fault, Plan, Proc, ms};
+use super::plan::{BEGIN, Cut, Fault, Plan, Proc, ms};
 use super::world::World;
 
 const SHARDS_MAX: usize = 3;
@@ -29,7 +29,8 @@ impl Plan {
             _ => Self::blackout(seed / 8),
         };
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5107);
-        (plan.sentinels, plan.clocks) = (3, Clocks::WithinMargin);
+        plan.sentinels = 3;
+        plan.tame_clocks();
         plan.shards = 1 + rng.below(2) as u32;
         plan.length = ms(5_000 + rng.below(4_000));
         plan.loading = (ms(0), ms(5));
