@@ -141,11 +141,8 @@ impl<R: Read> Loader<R> {
                 opcode::AUX => self.auxiliary()?,
                 opcode::FUNCTION_2 => {
                     let code = self.input.string()?;
-                    let scripting = &mut self.engine.space.scripting;
-                    let loaded = match self.functions.next() {
-                        Some(functions) => scripting.restore_library(code, functions),
-                        None => scripting.load_library(code, false, crate::level::FIRST).map(drop),
-                    };
+                    let functions = self.functions.next();
+                    let loaded = self.engine.space.scripting.restore_library(code, functions);
                     loaded.map_err(LoadError::Library)?;
                 }
                 opcode::FUNCTION_PRE_GA => {

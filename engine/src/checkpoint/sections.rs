@@ -12,7 +12,7 @@ use crate::level::LEVEL;
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
-use crate::script::{Flags, Function};
+use crate::script::{Flags, Function, Libraries};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -109,10 +109,7 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
     });
     let libraries = &engine.space.scripting.libraries;
     if libraries.len() > 0 {
-        section(FUNCTIONS, out, |out| {
-            length(libraries.len() as u64, out);
-            libraries.iter().for_each(|(_, library)| write_functions(&library.functions, out));
-        });
+        section(FUNCTIONS, out, |out| write_registered(libraries, out));
     }
     libraries.write(out);
     if !engine.migration.is_unused() && !bugs::active(Bug::MoveNotInCheckpoint) {
@@ -159,6 +156,12 @@ fn section(name: &[u8], out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let crc = crc32fast::hash(&content);
     content.extend_from_slice(&crc.to_le_bytes());
     encode::aux(name, &content, out);
+}
+
+/// What each library has registered.
+pub(crate) fn write_registered(libraries: &Libraries, out: &mut Vec<u8>) {
+    length(libraries.len() as u64, out);
+    libraries.iter().for_each(|(_, library)| write_functions(&library.functions, out));
 }
 
 fn write_functions(functions: &[Function], out: &mut Vec<u8>) {
@@ -311,7 +314,7 @@ impl<'a> Section<'a> {
     }
 
     /// Of one library after the other.
-    pub(super) fn functions(mut self) -> Result<Vec<Vec<Function>>, LoadError> {
+    pub(crate) fn functions(mut self) -> Result<Vec<Vec<Function>>, LoadError> {
         let library = |section: &mut Self| {
             (0..section.0.count(3)?).map(|_| section.function()).collect::<Result<_, _>>()
         };

@@ -8,7 +8,7 @@ use crate::config::EngineConfig;
 use crate::engine::Engine;
 use crate::entry::Deadline;
 use crate::outcome::Outcomes;
-use crate::script::Libraries;
+use crate::script::{Function, Libraries};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
@@ -111,16 +111,16 @@ impl Engine {
                 Item::Script(body, loaded) => {
                     self.space.scripting.cache.insert(&body, loaded);
                 }
-                Item::Libraries(codes) => self.replace_libraries(&codes),
+                Item::Libraries(codes, functions) => self.replace_libraries(&codes, functions),
             }
         }
     }
 
-    fn replace_libraries(&mut self, codes: &[Box<[u8]>]) {
+    fn replace_libraries(&mut self, codes: &[Box<[u8]>], functions: Vec<Vec<Function>>) {
         self.space.scripting.libraries = Libraries::default();
+        let mut functions = functions.into_iter();
         for code in codes {
-            if let Err(error) = self.space.scripting.load_library(code, false, crate::level::FIRST)
-            {
+            if let Err(error) = self.space.scripting.restore_library(code, functions.next()) {
                 tracing::error!(error, "a library of another shard cannot be loaded");
             }
         }

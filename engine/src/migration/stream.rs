@@ -3,14 +3,14 @@
 
 use crate::blocking::Waiter;
 use crate::checkpoint::LoadError;
-use crate::checkpoint::sections::{Section, write_lane, write_waiter};
+use crate::checkpoint::sections::{Section, write_lane, write_registered, write_waiter};
 use crate::config::EngineConfig;
 use crate::entry::{Deadline, Entry};
 use crate::evict::Access;
 use crate::lane::Lane;
 use crate::rdb::encode::{StringWriter, length, plain_string};
 use crate::rdb::{self, kind};
-use crate::script::Libraries;
+use crate::script::{Function, Libraries};
 use crate::table::Keyed;
 use crate::value::{Value, ValueRef};
 use holdfast_proto::slot::Slot;
@@ -38,8 +38,8 @@ pub(super) enum Item {
     Retired(u64, u64),
     /// A body, and whether SCRIPT LOAD asked for it.
     Script(Box<[u8]>, bool),
-    /// The code of all that there are.
-    Libraries(Vec<Box<[u8]>>),
+    /// The code of all that there are, and what each has registered. Older builds neither send nor read the latter.
+    Libraries(Vec<Box<[u8]>>, Vec<Vec<Function>>),
 }
 
 /// Appends items.
@@ -123,6 +123,7 @@ impl Writer {
         self.item(LIBRARIES, |out, _| {
             length(libraries.len() as u64, out);
             libraries.iter().for_each(|(_, library)| plain_string(&library.code, out));
+            write_registered(libraries, out);
         });
     }
 }
@@ -146,6 +147,7 @@ pub(super) fn read(
         SCRIPT => Item::Script(input.bytes()?, input.0.byte()? != 0),
         LIBRARIES => Item::Libraries(
             (0..input.0.count(1)?).map(|_| input.bytes()).collect::<Result<_, _>>()?,
+            if input.0.source.0.is_empty() { Vec::new() } else { input.functions()? },
         ),
         _ => return Err(LoadError::Section),
     };

@@ -193,6 +193,19 @@ fn what_changes_during_the_copy_arrives_and_nothing_shows_before_the_commit() {
     assert_eq!(pair.source.run("DBSIZE"), ":1");
 }
 
+/// Each may take half a second, and all are installed by one record.
+#[test]
+fn libraries_arrive_without_being_run() {
+    let mut pair = Pair::with(&[]);
+    let code =
+        b"#!lua name=slow\nfor i = 1, 1e5 do end redis.register_function('f', function() end)";
+    pair.source.engine.space.scripting.load_library(code, false, LEVEL).unwrap();
+    pair.target.engine = Engine::new(EngineConfig { script_budget: 10_000, ..Default::default() });
+    pair.seal().unwrap();
+    pair.target.settle(1, true);
+    assert!(pair.target.engine.space.scripting.libraries.function(b"f").is_some());
+}
+
 #[test]
 fn times_are_right_on_a_shard_whose_time_is_another() {
     let mut pair =

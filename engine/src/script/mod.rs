@@ -236,13 +236,16 @@ impl Scripting {
         Ok(name)
     }
 
-    /// Adds a library of which it is known what it registers.
+    /// Adds a library that was accepted before. It is run only if it is not known what it registers.
     pub(crate) fn restore_library(
         &mut self,
         code: &[u8],
-        functions: Vec<Function>,
+        functions: Option<Vec<Function>>,
     ) -> Result<(), String> {
-        self.libraries.insert(&shebang::of_library(code)?.0, code, functions, false)
+        match functions {
+            Some(known) => self.libraries.insert(&shebang::of_library(code)?.0, code, known, false),
+            None => self.load_library(code, false, crate::level::FIRST).map(drop),
+        }
     }
 
     /// The interpreter, a new one if the last is used up. To be put back.
