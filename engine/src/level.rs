@@ -21,7 +21,8 @@
 //! | 3 | the sentinels recover a copy that had gone on alone |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
-//! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept.
+//! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
+//! and for what lay in free registers; a return to a function with more than 64 of those pays for clearing them.
 
 /// The highest level that this build knows.
 pub const LEVEL: u16 = 3;

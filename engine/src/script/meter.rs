@@ -6,7 +6,7 @@
 use super::trial::Turns;
 use super::vm::Raised;
 use mlua::{Lua, Table};
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::ptr::{NonNull, null_mut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -32,6 +32,7 @@ struct Raw {
     source: [c_char; NAME_LEN],
     more: Option<unsafe extern "C" fn(*mut c_void) -> usize>,
     with: *mut c_void,
+    numbers: c_uint,
 }
 
 unsafe extern "C" {
@@ -149,8 +150,8 @@ impl Meter {
         stopped
     }
 
-    /// Runs `act`, which is no part of the script, without charging the script for it. It may execute
-    /// `work` instructions.
+    /// Runs `act`, which is no part of the script, without charging the script for it or using up numbers of
+    /// its objects. It may execute `work` instructions.
     pub(super) fn apart<R>(&self, work: u64, act: impl FnOnce() -> R) -> R {
         let raw = self.raw.as_ptr();
         // SAFETY: plain data of the interpreter, which runs `act` in between.

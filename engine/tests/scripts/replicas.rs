@@ -108,6 +108,41 @@ fn what_earlier_scripts_have_left_costs_a_later_one_nothing() {
     }
 }
 
+/// A comparison with nil makes the compiler use a table as a key.
+#[test]
+fn objects_have_the_same_numbers_whether_or_not_a_script_was_compiled_before() {
+    let mut compiled = Logged::new();
+    let script = b"if ARGV[1] == nil then redis.call('del', 'k') end return tostring({})";
+    let sha = compiled.call(&[b"SCRIPT", b"LOAD", script]);
+    let loaded = Engine::load(EngineConfig::default(), &checkpoint(&mut compiled.engine)[..]);
+    let mut restarted = Logged::with(loaded.expect("loads"));
+    restarted.seq = compiled.seq;
+    let call: [&[u8]; 3] = [b"EVALSHA", sha.as_bytes().unwrap(), b"0"];
+    let answer = compiled.call(&call);
+    assert!(!answer.is_error() && restarted.call(&call) == answer, "{answer:?}");
+}
+
+/// A collection during a call clears them, and when one comes depends on the past.
+#[test]
+fn what_lies_in_registers_that_are_free_again_costs_the_same_everywhere() {
+    let locals: Vec<String> = (0..60).map(|number| format!("a{number}")).collect();
+    for rounds in [0, 10, 30] {
+        let script = format!(
+            "redis.call('del', 'k') local keep = ('x'):rep(1e6)
+            do local {} local t = {{}} for i = 1, 1000 do t[i] = {{}} end end
+            for i = 1, {rounds} do local s = ('y'):rep(1e5 + i) end
+            for i = 1, 140 do local s = ('x'):rep(1e6) end
+            return string.format('%.8f', os.clock())",
+            locals.join(", ")
+        );
+        let mut old = Logged::new();
+        old.eval(
+            "redis.call('del', 'k') local s = ('x'):rep(6e6) for i = 1, 3000 do local t = {} end",
+        );
+        assert_eq!(old.text(&script), Logged::new().text(&script), "{rounds}");
+    }
+}
+
 /// Errors of earlier scripts are finalized whenever the collector comes to them.
 #[test]
 fn a_collection_needs_no_room_on_a_scripts_stack() {
