@@ -31,7 +31,7 @@ struct What {
     #[arg(conflicts_with = "copies", value_parser = Named::find)]
     name: Option<&'static Named>,
     /// Copies of each shard, on as many nodes: 1, 2, 3 or 5.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     copies: Option<u32>,
     /// What all shards together may have: bytes, or `4gb`.
     #[arg(long, value_name = "BYTES", value_parser = bytes)]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 
 use super::metadata::command::{Command, SetSettings};
@@ -35,16 +36,33 @@ fn limit(topology: &v1::Topology) -> Option<u64> {
     least(topology, copies_on)
 }
 
-/// The same, now and when each shard has so many copies. Further ones go to the nodes with the fewest.
+/// The same, now and when each shard has so many copies (0: those that are ordered). Further ones go to the nodes with the fewest.
 pub(super) fn limit_with(topology: &v1::Topology, copies: u32) -> Option<u64> {
     let serves = |node: &v1::NodeInfo| {
         !node.heartbeat_addr.is_empty() && node.duty() != v1::NodeDuty::Drained
     };
     let nodes = topology.nodes.iter().filter(|node| serves(node)).count().max(1) as u64;
+    let copies = match (copies, &topology.spec) {
+        (0, Some(spec)) => spec.replicas,
+        _ => copies,
+    };
     let each = (topology.shards.len() as u64 * u64::from(copies)).div_ceil(nodes);
-    let grows = topology.spec.as_ref().is_some_and(|spec| copies > spec.replicas);
+    let grows = topology.shards.iter().any(|shard| shard.replicas.len() < copies as usize);
     let then = least(topology, |node| if grows && serves(node) { each } else { 0 });
     limit(topology).into_iter().chain(then).min().filter(|bytes| *bytes > 0)
+}
+
+/// What the nodes bear when only the shards `staying` are left, if that is less than a `maxmemory` that they bear now.
+pub(super) fn shortfall(
+    topology: &v1::Topology,
+    staying: &[ShardId],
+    maxmemory: u64,
+) -> Option<u64> {
+    let mut after = topology.clone();
+    after.shards.retain(|shard| staying.contains(&shard.id()));
+    // Who has set more than the nodes bear as they are has decided so.
+    let is_borne = limit_with(topology, 0).is_some_and(|now| maxmemory <= now);
+    limit_with(&after, 0).filter(|then| is_borne && *then < maxmemory)
 }
 
 /// What the nodes bear with so many copies on each; 0 if one has not said what memory it has.
@@ -104,6 +122,17 @@ mod tests {
         // Of two shards it has one.
         let part = topology([(10 * GIB, 1), (20 * GIB, 2), (20 * GIB, 3)], &[&[1, 2], &[2, 3]]);
         assert_eq!(default_of(&part).map(|bytes| bytes.div_ceil(GIB)), Some(12));
+    }
+
+    #[test]
+    fn copies_that_are_to_come_and_shards_that_are_to_go_count() {
+        let mut apart =
+            topology([(10 * GIB, 1), (10 * GIB, 2), (10 * GIB, 3)], &[&[1], &[2], &[3]]);
+        assert_eq!(limit_with(&apart, 0), Some(18 * GIB));
+        let left = [7, 6, 19, 0].map(|gib| shortfall(&apart, &[ShardId(1)], gib * GIB));
+        assert_eq!(left, [Some(6 * GIB), None, None, None]);
+        apart.spec.as_mut().unwrap().replicas = 3;
+        assert_eq!([0, 3].map(|copies| limit_with(&apart, copies)), [Some(6 * GIB); 2]);
     }
 
     #[test]

@@ -91,6 +91,14 @@ pub fn plan(
                 return Err("the last shard cannot be removed: its slots would have nowhere to go"
                     .to_owned());
             }
+            let maxmemory = settings(&view.topology).maxmemory;
+            if let Some(bytes) = crate::core::memory::shortfall(&view.topology, &staying, maxmemory)
+            {
+                return Err(format!(
+                    "the nodes of the other shards can bear {0} MiB of data, less than maxmemory: lower it first with `holdfast resize --memory {0}mb`",
+                    bytes >> 20
+                ));
+            }
             (
                 format!("from {} shards to {}", shards.len(), staying.len()),
                 weights.spread(shards, &staying),
