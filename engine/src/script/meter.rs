@@ -33,6 +33,7 @@ struct Raw {
     more: Option<unsafe extern "C" fn(*mut c_void) -> usize>,
     with: *mut c_void,
     numbers: c_uint,
+    cleared: usize,
 }
 
 unsafe extern "C" {

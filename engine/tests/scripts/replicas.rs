@@ -143,6 +143,18 @@ fn what_lies_in_registers_that_are_free_again_costs_the_same_everywhere() {
     }
 }
 
+/// The count is that of builds that cleared none.
+#[test]
+fn clearing_the_registers_of_a_large_function_is_not_charged() {
+    let cost = |arguments: usize| {
+        let wide = vec!["1"; arguments].join(",");
+        Logged::new().text(&format!(
+            "if ARGV[1] then type({wide}) end for i = 1, 1e5 do type(1) end return string.format('%.3f', os.clock())"
+        ))
+    };
+    assert_eq!(cost(200), cost(1));
+}
+
 /// Errors of earlier scripts are finalized whenever the collector comes to them.
 #[test]
 fn a_collection_needs_no_room_on_a_scripts_stack() {
