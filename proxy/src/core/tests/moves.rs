@@ -158,3 +158,42 @@ fn a_slot_that_stays_frozen_delays_no_other_and_its_clients_are_told_in_time() {
     }
     assert!(world.told(client).starts_with("-CLUSTERDOWN"));
 }
+
+/// A pipeline that a move has parted, so that it changes the shard with each write; the first one is on its way.
+fn to_and_fro(pairs: usize) -> (World, ClientKey) {
+    let (mut world, client, [stays, moves]) = resharding();
+    world.send(client, &vec![format!("INCR {stays}\nINCR {moves}"); pairs].join("\n"));
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    (world, client)
+}
+
+#[test]
+fn a_pipeline_across_moving_slots_goes_on_at_once_and_for_as_long_as_it_takes() {
+    let (mut world, client) = to_and_fro(30);
+    for link in [0, 1].repeat(30) {
+        let sent = world.received_one(link);
+        world.pass(230, &[0, 1]);
+        world.reply(link, &sent, ":1\r\n");
+        world.pass(1, &[0, 1]);
+    }
+    assert_eq!(world.told(client), ":1\r\n".repeat(60));
+}
+
+#[test]
+fn all_of_a_pipeline_is_answered_a_deadline_after_its_last_step() {
+    let (mut world, client) = to_and_fro(30);
+    for link in [0, 1] {
+        let sent = world.received_one(link);
+        world.pass(3_000, &[0, 1]);
+        world.reply(link, &sent, ":1\r\n");
+        world.pass(1, &[0, 1]);
+    }
+    for (rounds, replies) in [(90, 2), (15, 58)] {
+        for _ in 0..rounds {
+            world.pass(100, &[0, 1]);
+            refuse_all(&mut world);
+        }
+        assert_eq!(world.told(client).lines().count(), replies);
+    }
+}

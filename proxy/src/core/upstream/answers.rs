@@ -80,6 +80,7 @@ impl Upstream {
                 self.note_alive(index, link);
                 let request = self.complete(index);
                 self.note_reply(&request, payload.len());
+                self.note_step(&request);
                 return Some(request);
             }
             AnswerStatus::Blocked => {

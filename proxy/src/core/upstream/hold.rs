@@ -1,5 +1,6 @@
 //! Shards without a primary: holding their requests, finding the new primary, and giving up.
 
+use super::moves::Steps;
 use super::request::{Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
 use super::{Event, LinkState, Session, Upstream};
@@ -108,8 +109,8 @@ impl Upstream {
         }
         for shard in self.router.shards.indices() {
             self.tick_shard(shard);
-            self.tick_retries(shard);
         }
+        self.tick_retries();
     }
 
     fn link_stuck(&mut self, link: LinkIndex) {
@@ -144,11 +145,11 @@ impl Upstream {
         let shard = &self.router.shards[shard_index];
         let is_over = |since_us| self.now_us >= since_us + self.config.hold_deadline_us;
         if shard.silent_since_us().is_some_and(is_over) {
-            self.expire_held(shard_index, |_| true);
+            self.expire_held(shard_index, |_, _| true);
         } else if shard.out_of_room_since_us.is_some_and(is_over) {
             // Reads go on. Writes that were sent before it was known may find no room for as long.
             let writes = |request: &Request| matches!(request.kind, Kind::Write(_));
-            self.expire_held(shard_index, |request| writes(request) && !request.was_blocked);
+            self.expire_held(shard_index, |_, request| writes(request) && !request.was_blocked);
         }
     }
 
@@ -181,7 +182,7 @@ impl Upstream {
     pub(super) fn expire_held(
         &mut self,
         shard_index: ShardIndex,
-        is_concerned: impl Fn(&Request) -> bool,
+        is_concerned: impl Fn(&Steps, &Request) -> bool,
     ) {
         let deadline_us = self.config.hold_deadline_us;
         let mut index = self.router.shards[shard_index].list.head;
@@ -189,7 +190,7 @@ impl Upstream {
             let next = self.requests.next_in_shard(index);
             let request = self.requests.get(index);
             let overdue = self.now_us >= request.received_us + deadline_us;
-            if request.owner != Owner::Nobody && overdue && is_concerned(request) {
+            if request.owner != Owner::Nobody && overdue && is_concerned(&self.steps, request) {
                 self.give_up(index);
             }
             index = next;

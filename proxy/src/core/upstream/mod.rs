@@ -55,6 +55,7 @@ use index_vec::IndexVec;
 use lane::Lanes;
 use link::{Link, LinkState};
 use long_replies::LongReplies;
+use moves::Steps;
 use request::{NONE, Progress, Requests};
 use session::Session;
 
@@ -125,6 +126,7 @@ pub(crate) struct Upstream {
     lanes: Lanes,
     session: Session,
     long_replies: LongReplies,
+    steps: Steps,
     tells_moments: bool,
     /// The link whose answer was handled last.
     answering: Option<LinkIndex>,
@@ -148,6 +150,7 @@ impl Upstream {
             lanes: Lanes::new(worker),
             session: Session::Active,
             long_replies: LongReplies::default(),
+            steps: Steps::default(),
             tells_moments: false,
             answering: None,
             hurry: false,
@@ -233,6 +236,7 @@ impl Upstream {
             was_blocked: false,
             refused_unexecuted: false,
             outdated: false,
+            held_back: false,
             body: draft.body,
         });
         let shard = &mut self.router.shards[shard_index];
@@ -269,7 +273,7 @@ impl Upstream {
             return;
         }
         if self.router.epoch > 0 && self.is_behind_moved_write(index) {
-            return self.retry_later(index);
+            return self.hold_back(index);
         }
         let request = self.requests.get(index);
         let full = self.router.shards[request.shard].out_of_room_since_us.is_some();
@@ -280,7 +284,7 @@ impl Upstream {
             respond::OUT_OF_ROOM
         } else if request.outdated && matches!(request.kind, Kind::Read(_)) {
             if self.requests.before(request).is_some() {
-                return self.retry_later(index);
+                return self.hold_back(index);
             }
             let read = self.complete(index);
             return self.events.push(Event::Outdated(Box::new(read)));
@@ -384,7 +388,7 @@ impl Upstream {
         link.out.extend_from_slice(stamp);
         let request = self.requests.get_mut(index);
         request.attempts += 1;
-        request.progress = Progress::Sent;
+        (request.progress, request.held_back) = (Progress::Sent, false);
         self.mark_link(link_index);
     }
 
@@ -403,6 +407,10 @@ impl Upstream {
 
     /// Sends everything of a shard that waits, in order, if the shard flows.
     fn flush(&mut self, shard_index: ShardIndex) {
+        self.flush_where(shard_index, |_| true);
+    }
+
+    fn flush_where(&mut self, shard_index: ShardIndex, is_concerned: impl Fn(&Request) -> bool) {
         let Some(link) = self.flowing_link(shard_index) else { return };
         let shard = &mut self.router.shards[shard_index];
         if !self.links[link].stuck {
@@ -411,7 +419,8 @@ impl Upstream {
         let mut index = shard.list.head;
         while index != NONE {
             let next = self.requests.next_in_shard(index);
-            if self.requests.get(index).progress == Progress::Waiting {
+            let request = self.requests.get(index);
+            if request.progress == Progress::Waiting && is_concerned(request) {
                 self.send_or_refuse(index, link);
             }
             index = next;

@@ -4,13 +4,34 @@
 use super::Upstream;
 use super::request::{Kind, NONE, Progress, Request};
 use super::router::Router;
-use crate::core::index::{RequestIndex, ShardIndex};
+use crate::core::index::{ClientIndex, RequestIndex, ShardIndex};
 use holdfast_proto::frame::{ReadOp, RecordOp};
+use std::collections::BTreeMap;
 
 /// Between two attempts: a part of what the request has waited, for each attempt of a write takes room in the log.
 const RETRY_MIN_US: u64 = 1_000;
 const RETRY_MAX_US: u64 = 100_000;
 const RETRY_PART: u64 = 4;
+
+/// A pipeline across moving slots goes from shard to shard and back, a round trip each time. However long that
+/// takes, it is no outage: each step follows at once, and the hold deadline counts from the last one.
+#[derive(Default)]
+pub(super) struct Steps {
+    /// Some request waits for another attempt.
+    awaited: bool,
+    /// A write was answered since the last tick.
+    taken: bool,
+    /// When that last happened, by client (index, generation).
+    last_us: BTreeMap<(ClientIndex, u32), u64>,
+}
+
+impl Steps {
+    /// Has the request's client had a write answered within the hold deadline?
+    pub(super) fn is_advancing(&self, request: &Request) -> bool {
+        let asker = request.owner.asker();
+        asker.is_some_and(|asker| self.last_us.contains_key(&(asker.client, asker.generation)))
+    }
+}
 
 impl Upstream {
     /// The slots of these shards have changed. `holds` says whether a request is still right as a whole; if not it
@@ -53,6 +74,12 @@ impl Upstream {
         before.is_some_and(|write| write.shard != request.shard || write.attempts == 0)
     }
 
+    /// Until the write before it is answered.
+    pub(super) fn hold_back(&mut self, index: RequestIndex) {
+        self.requests.get_mut(index).held_back = true;
+        self.retry_later(index);
+    }
+
     /// Other requests of the shard go on meanwhile.
     pub(super) fn retry_later(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
@@ -61,16 +88,41 @@ impl Upstream {
         let at_us = self.now_us + (waited_us / RETRY_PART).clamp(RETRY_MIN_US, RETRY_MAX_US);
         let due_us = self.router.shards[request.shard].retry_at_us.get_or_insert(at_us);
         *due_us = at_us.min(*due_us);
+        self.steps.awaited = true;
         self.hurry = true;
     }
 
-    pub(super) fn tick_retries(&mut self, shard: ShardIndex) {
-        let due_us = &mut self.router.shards[shard].retry_at_us;
-        self.hurry |= due_us.is_some();
-        if due_us.take_if(|at_us| *at_us <= self.now_us).is_some() {
-            // A move may stay undecided, or this proxy not hear of its end.
-            self.expire_held(shard, |request| !request.was_blocked && !request.long);
-            self.flush(shard);
+    /// The request has its reply.
+    #[inline]
+    pub(super) fn note_step(&mut self, request: &Request) {
+        if self.steps.awaited && matches!(request.kind, Kind::Write(_)) {
+            self.steps.taken = true;
+            if let Some(asker) = request.owner.asker() {
+                self.steps.last_us.insert((asker.client, asker.generation), self.now_us);
+            }
+        }
+    }
+
+    pub(super) fn tick_retries(&mut self) {
+        let (now_us, deadline_us) = (self.now_us, self.config.hold_deadline_us);
+        self.steps.last_us.retain(|_, at_us| now_us < *at_us + deadline_us);
+        let stepped = std::mem::take(&mut self.steps.taken);
+        self.steps.awaited = false;
+        for shard in self.router.shards.indices() {
+            let Some(due_us) = self.router.shards[shard].retry_at_us else { continue };
+            self.steps.awaited = true;
+            self.hurry = true;
+            if due_us <= now_us {
+                self.router.shards[shard].retry_at_us = None;
+                // A move may stay undecided, or this proxy not hear of its end.
+                self.expire_held(shard, |steps, request| {
+                    !request.was_blocked && !request.long && !steps.is_advancing(request)
+                });
+                self.flush(shard);
+            } else if stepped {
+                // What the shard has refused keeps its pause.
+                self.flush_where(shard, |request| request.held_back);
+            }
         }
     }
 }

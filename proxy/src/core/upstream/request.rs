@@ -137,6 +137,8 @@ pub(crate) struct Request {
     pub(crate) refused_unexecuted: bool,
     /// Slots have moved so that it must not be executed as it is.
     pub(crate) outdated: bool,
+    /// It is not sent because the write before it is at another shard.
+    pub(crate) held_back: bool,
     pub(crate) body: Bytes,
 }
 
