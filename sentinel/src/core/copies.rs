@@ -7,6 +7,7 @@
 //! before costs no more than some traffic.
 
 use holdfast_proto::ids::{NodeId, RaftId, SentinelId, ShardId};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -79,6 +80,8 @@ struct Round<'a> {
     outage: Option<String>,
     settled: bool,
     traffic: Traffic,
+    /// Where copies are given up in this round.
+    relieved: Vec<NodeId>,
 }
 
 impl Copies {
@@ -100,6 +103,7 @@ impl Copies {
             outage: outage(view, &self.away),
             settled: self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE),
             traffic: Traffic::of(view),
+            relieved: Vec::new(),
         };
         self.progress.clear();
         let mut held_up = false;
@@ -362,7 +366,7 @@ impl Round<'_> {
     }
 
     /// The copy goes that is missed least.
-    fn give_up(&self, shard: &v1::ShardInfo) -> Next {
+    fn give_up(&mut self, shard: &v1::ShardInfo) -> Next {
         if is_changing(shard) || places(shard).any(|r| r.role() != ReplicaRole::Voter) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
@@ -374,7 +378,16 @@ impl Round<'_> {
         let alone = |r: &v1::ReplicaInfo| {
             !places(shard).any(|o| o.raft_id != r.raft_id && zone(NodeId(o.node)) == zone(r.node()))
         };
-        let least = places(shard).min_by_key(|r| (fit(r), r.node == primary, alone(r), r.raft_id));
+        let load = |node: NodeId| {
+            let copies = self.view.topology.shards.iter().flat_map(places);
+            let going = self.relieved.iter().filter(|relieved| **relieved == node).count();
+            copies.filter(|r| r.node() == node).count() - going
+        };
+        // Among equals the next node after the primary's: primaries are spread, and so is that.
+        let least = places(shard).min_by_key(|r| {
+            let (busiest, turn) = (Reverse(load(r.node())), r.node.wrapping_sub(primary));
+            (fit(r), r.node == primary, alone(r), busiest, turn)
+        });
         let Some(least) = least.filter(|least| least.node != primary) else {
             return Next::Wait("its primary is to go, and hands over first".to_owned());
         };
@@ -388,6 +401,7 @@ impl Round<'_> {
             return Next::Wait("a copy is to go when all others are there".to_owned());
         }
         let (id, expected_epoch, raft_id) = (shard.id, shard.epoch, least.raft_id);
+        self.relieved.push(least.node());
         let command = GiveUpPlace { shard: id, expected_epoch, raft_id };
         Next::Change(
             Box::new(Command::GiveUpPlace(command)),

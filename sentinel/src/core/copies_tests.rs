@@ -252,6 +252,23 @@ fn copies_come_and_go_by_order() {
     assert_eq!(leaving, [2], "not the primary");
 }
 
+#[test]
+fn fewer_copies_leave_the_nodes_even() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 2;
+    let twin = v1::ShardInfo { id: 2, ..topology.shards[0].clone() };
+    topology.shards.push(twin);
+    for node in cluster.view.nodes.values_mut() {
+        node.replicas.push(v1::ReplicaStatus { shard: 2, ..node.replicas[0].clone() });
+    }
+    let changes = cluster.copies.next(Duration::from_secs(1), &cluster.view);
+    let [Command::GiveUpPlace(first), Command::GiveUpPlace(second)] = &changes[..] else {
+        panic!("{changes:?}")
+    };
+    assert_ne!(first.raft_id, second.raft_id);
+}
+
 /// Otherwise the change would wait for that node for ever.
 #[test]
 fn a_heir_that_dies_before_it_votes_is_replaced() {
