@@ -146,6 +146,38 @@ async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
 }
 
 #[tokio::test]
+async fn the_sentinels_go_on_from_the_nodes_when_all_their_folders_are_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    assert!(holdfast(&cluster, &["shard", "add"]).status.success());
+    let mut client = cluster.connect().await.unwrap();
+
+    lose_disks(&cluster, &[1, 2, 3].map(|id| format!("sentinel-{id}")));
+    for node in ["node-1", "node-2", "node-3"] {
+        cluster.signal(node, Signal::KILL).unwrap();
+    }
+    recoverable(&cluster, "sentinels").await;
+    assert_eq!(
+        call(&mut client, &["INCR", "key:1"]).await,
+        Value::Integer(2),
+        "nodes serve meanwhile"
+    );
+    let begun = Instant::now();
+    while !holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]).status.success() {
+        assert!(begun.elapsed() < LIMIT, "not all nodes answer");
+    }
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    assert!(holdfast(&cluster, &["shard", "remove", "2"]).status.success());
+    assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(3));
+
+    let folder = cluster.kill_all();
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
+#[tokio::test]
 async fn a_sentinel_that_missed_a_resharding_learns_it_from_the_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

@@ -306,9 +306,9 @@ impl Joining<'_> {
         };
         let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
         let reply = match known.filter(|_| identity.node_id != 0) {
-            None => register(&sentinels, &info).await?,
+            None => register(&sentinels, &info, None).await?,
             Some(known) => {
-                let registered = register(&sentinels, &info);
+                let registered = register(&sentinels, &info, Some(&known));
                 match tokio::time::timeout(SENTINELS_TIMEOUT, registered).await {
                     Ok(reply) => reply?,
                     Err(_) => {
@@ -317,7 +317,8 @@ impl Joining<'_> {
                             version,
                             "no sentinel answers: starting with the last topology"
                         );
-                        tokio::spawn(register_later(sentinels.clone(), info.clone(), stop.clone()));
+                        let (sentinels, info) = (sentinels.clone(), info.clone());
+                        tokio::spawn(register_later(sentinels, info, known.clone(), stop.clone()));
                         v1::RegisterNodeReply {
                             id: identity.node_id,
                             topology: Some(known),
@@ -358,7 +359,7 @@ fn stay_refused(
     match starts::take_back(&data.path, start) {
         Ok(()) => error.context(
             "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve, the node gets new \
-             copies with an empty one. If it shows no shards, the sentinels have lost their own data: keep this folder",
+             copies with an empty one",
         ),
         Err(failure) => error.context(failure),
     }
@@ -368,9 +369,10 @@ fn stay_refused(
 async fn register(
     sentinels: &SentinelClient,
     info: &v1::NodeInfo,
+    known: Option<&v1::Topology>,
 ) -> anyhow::Result<v1::RegisterNodeReply> {
     loop {
-        match sentinels.register_node(info.clone()).await {
+        match sentinels.register_node_knowing(info.clone(), known.cloned()).await {
             Ok(reply) => return Ok(reply),
             Err(error @ ClientError::Refused(_)) => return Err(error).context("register"),
             Err(error) => tracing::warn!(%error, "no sentinel to register with, trying again"),
@@ -399,8 +401,13 @@ async fn stay_registered(
 }
 
 /// The sentinels must hear of this incarnation, and may know better who this node is.
-async fn register_later(sentinels: SentinelClient, info: v1::NodeInfo, stop: Stop) {
-    match register(&sentinels, &info).await {
+async fn register_later(
+    sentinels: SentinelClient,
+    info: v1::NodeInfo,
+    known: v1::Topology,
+    stop: Stop,
+) {
+    match register(&sentinels, &info, Some(&known)).await {
         Ok(reply) if reply.id == info.id => tracing::info!(node = reply.id, "registered"),
         Ok(reply) => stop.fatal(format!("the sentinels call this node {}", reply.id)),
         Err(error) => stop.fatal(format!("{error:#}")),

@@ -138,10 +138,20 @@ impl SentinelClient {
         &self,
         node: v1::NodeInfo,
     ) -> Result<v1::RegisterNodeReply, ClientError> {
+        self.register_node_knowing(node, None).await
+    }
+
+    /// The same with the last topology that the node has heard: the sentinels may have lost theirs.
+    pub async fn register_node_knowing(
+        &self,
+        node: v1::NodeInfo,
+        known: Option<v1::Topology>,
+    ) -> Result<v1::RegisterNodeReply, ClientError> {
         let request = v1::RegisterNodeRequest {
             cluster_id: self.shared.cluster_id.clone(),
             secret: self.shared.secret.clone(),
             node: Some(node),
+            known,
         };
         self.change(request, |mut stub, r| async move { stub.register_node(r).await }).await
     }
@@ -348,9 +358,14 @@ impl SentinelClient {
             .await
     }
 
-    /// Has the sentinel at an address found the sentinels' group anew from its data.
-    pub async fn refound_sentinels(&self, addr: &str, raft_id: u64) -> Result<(), ClientError> {
-        let request = v1::RefoundSentinelsRequest { secret: self.shared.secret.clone(), raft_id };
+    /// Has the sentinel at an address go on from its own data, or from what the nodes know.
+    pub async fn refound_sentinels(
+        &self,
+        addr: &str,
+        order: v1::RefoundSentinelsRequest,
+    ) -> Result<(), ClientError> {
+        let (secret, author) = (self.shared.secret.clone(), self.author());
+        let request = v1::RefoundSentinelsRequest { secret, author, ..order };
         // It asks the nodes first.
         self.ask_one(addr, FAILOVER_TIMEOUT, |mut stub| async move {
             stub.refound_sentinels(request).await
@@ -495,7 +510,9 @@ impl SentinelClient {
             self.learn(&topology);
             if topology.cluster_id == self.shared.cluster_id {
                 sender.send_if_modified(|current| {
-                    let newer = topology.version > current.version;
+                    // Sentinels that have all lost their data found an empty cluster, and count from 1 again.
+                    let forgetful = topology.shards.is_empty() && !current.shards.is_empty();
+                    let newer = topology.version > current.version && !forgetful;
                     if newer {
                         *current = Arc::new(topology);
                     }

@@ -21,6 +21,7 @@ mod group;
 mod metrics;
 mod orders;
 mod peers;
+mod recall;
 mod resharding;
 mod roles;
 mod run;

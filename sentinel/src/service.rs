@@ -35,6 +35,7 @@ use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::resharding::plan;
 use crate::core::view::Primary;
+use crate::recall::{FORGOTTEN, Inquiry, Reminder};
 use crate::shared::Sentinel;
 use crate::{backups, certificates, now, roles};
 
@@ -54,13 +55,14 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
     began: Instant,
+    reminder: Reminder,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
     pub(crate) fn new(sentinel: Arc<Sentinel>) -> Self {
-        Self { sentinel, began: Instant::now() }
+        Self { sentinel, began: Instant::now(), reminder: Reminder::default() }
     }
 
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
@@ -173,6 +175,37 @@ impl Service {
         }
     }
 
+    /// A node may know of shards that these sentinels do not.
+    async fn check_memory(&self, known: Option<v1::Topology>) -> Result<(), Status> {
+        let has_none = self.sentinel.group.published().topology.shards.is_empty();
+        let Some(known) = known.filter(|known| has_none && !known.shards.is_empty()) else {
+            return Ok(());
+        };
+        // A leader that has only begun may not have applied its log yet.
+        let leader = self.sentinel.group.published().topology.sentinel_leader;
+        if leader != self.sentinel.config.id {
+            return Err(Status::unavailable("this sentinel has only begun to lead"));
+        }
+        if self.reminder.keep(known) {
+            tracing::error!(FORGOTTEN);
+            self.note(String::new(), "sentinels-forgot", 0, 0, FORGOTTEN.to_owned()).await;
+        }
+        Err(Status::unavailable(FORGOTTEN))
+    }
+
+    fn forgotten(&self) -> Option<v1::Topology> {
+        self.reminder.beside(&self.sentinel.group.published().topology)
+    }
+
+    async fn recall(&self, order: v1::RefoundSentinelsRequest) -> Result<(), Status> {
+        let brought = self.forgotten();
+        let brought =
+            brought.ok_or_else(|| Status::aborted("no node knows more than this sentinel"))?;
+        let inquiry = Inquiry::make(&self.sentinel.orders, &brought).await;
+        let newest = inquiry.verdict(&order.lost).map_err(Status::aborted)?;
+        self.propose_for(order.author, Command::Recall(newest)).await.map(drop)
+    }
+
     /// An operator has decided about a record that may have been answered.
     async fn set_aside(
         &self,
@@ -218,6 +251,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
+        self.check_memory(request.known).await?;
         self.await_place(&request.node.clone().unwrap_or_default()).await?;
         let command = Command::RegisterNode(RegisterNode { node: request.node });
         let Outcome::NodeRegistered { id } = self.propose(command).await? else {
@@ -234,6 +268,11 @@ impl Api for Service {
     ) -> Answer<v1::RegisterProxyReply> {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
+        self.check_leader()?;
+        // The sentinels may have lost their data, and would give worker ids that are in use.
+        if self.sentinel.group.published().topology.shards.is_empty() {
+            return Err(Status::unavailable("the cluster has no shards yet"));
+        }
         let command = Command::RegisterProxy(RegisterProxy {
             client_addr: request.client_addr,
             admin_addr: request.admin_addr,
@@ -649,7 +688,8 @@ impl Api for Service {
         let answer = self.sentinel.group.introduce(other).await;
         let answer = answer.ok_or_else(|| Status::unavailable("this sentinel is busy"))?;
         let you_stored = answer.you_stored.max(stored);
-        Ok(Response::new(v1::SentinelIntroduction { you_stored, ..answer }))
+        let forgotten_shards = self.forgotten().map_or(0, |known| known.shards.len() as u32);
+        Ok(Response::new(v1::SentinelIntroduction { you_stored, forgotten_shards, ..answer }))
     }
 
     async fn refound_sentinels(
@@ -658,7 +698,12 @@ impl Api for Service {
     ) -> Answer<v1::RefoundSentinelsReply> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let heard = self.sentinel.newest_of_nodes().await.map(Box::new);
+        if request.from_nodes {
+            self.recall(request).await?;
+            return Ok(Response::new(v1::RefoundSentinelsReply {}));
+        }
+        let own = Arc::clone(&self.sentinel.observer().view().topology);
+        let heard = Inquiry::make(&self.sentinel.orders, &own).await.newest.map(Box::new);
         let refounded = self.sentinel.group.refound(RaftId(request.raft_id), heard).await;
         refounded.map_err(Status::failed_precondition)?;
         Ok(Response::new(v1::RefoundSentinelsReply {}))

@@ -207,27 +207,6 @@ impl Sentinel {
         });
     }
 
-    /// The newest topology among the nodes that answer. It may name further nodes, which are asked too.
-    pub(crate) async fn newest_of_nodes(self: &Arc<Self>) -> Option<v1::Topology> {
-        let own = Arc::clone(&self.observer().view().topology);
-        let (mut newest, mut asked) = (None::<v1::Topology>, std::collections::BTreeSet::new());
-        loop {
-            let mut answers = tokio::task::JoinSet::new();
-            for node in &newest.as_ref().unwrap_or(&own).nodes {
-                let (sentinel, addr) = (Arc::clone(self), node.control_addr.clone());
-                if !addr.is_empty() && asked.insert(addr.clone()) {
-                    answers.spawn(async move { sentinel.orders.known_topology(&addr).await });
-                }
-            }
-            if answers.is_empty() {
-                return newest;
-            }
-            let heard = answers.join_all().await.into_iter().flatten();
-            let heard = heard.filter(|heard| heard.cluster_id == own.cluster_id);
-            newest = heard.chain(newest).max_by_key(|heard| heard.version);
-        }
-    }
-
     /// Where a node takes orders.
     pub(crate) fn control_addr(&self, node: NodeId) -> Option<String> {
         let topology = self.group.published().topology;

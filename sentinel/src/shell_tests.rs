@@ -300,6 +300,7 @@ async fn start_node(shard: &Arc<Mutex<FakeShard>>, service: &Arc<Service>) -> (u
         cluster_id: vec![10; 16].into(),
         secret: vec![11; 32].into(),
         node: Some(info),
+        known: None,
     };
     let id = service.register_node(Request::new(request)).await.unwrap().into_inner().id;
     let (shard, service) = (Arc::clone(shard), Arc::clone(service));

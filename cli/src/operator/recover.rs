@@ -4,7 +4,8 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{
-    RecoverShardReply, SentinelIntroduction, SentinelStanding, ShardCopy, Topology,
+    RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, SentinelStanding, ShardCopy,
+    Topology,
 };
 use holdfast_sentinel::core::metadata::state::date_and_time;
 use holdfast_sentinel::reports::names;
@@ -20,8 +21,9 @@ pub(crate) struct RecoverArgs {
     /// Go on without a question; NAME is what it would have you type: `shard-1`, `sentinels`.
     #[arg(long, value_name = "NAME")]
     yes: Option<String>,
-    /// A sentinel (HOST:PORT) that does not answer and never will, as its disk is gone for good.
-    #[arg(long, value_name = "SENTINEL")]
+    /// A sentinel (HOST:PORT) that does not answer and never will, as its disk is gone for good; or such a
+    /// node, if all sentinels have lost their data.
+    #[arg(long, value_name = "HOST:PORT")]
     lost: Vec<String>,
 }
 
@@ -191,6 +193,10 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
 
 // ----- the sentinels --------------------------------------------------------------------------
 
+const ALL_LOST: &str = "These are the data of an empty cluster, and the nodes have shards: all sentinels have lost their folders.\n\
+    Shards, nodes and settings can be taken from the nodes. Lost would be all users, operators and credentials, and the events;\n\
+    the password is that of the sentinels' configuration again.";
+
 /// What the sentinels say, by address.
 type Asked = Vec<(String, Option<SentinelIntroduction>)>;
 
@@ -200,32 +206,51 @@ async fn recover_sentinels(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow:
         let said = access.client().introduction(&addr).await.ok();
         asked.push((addr, said));
     }
-    let best = best_sentinel(&asked, &args.lost);
+    let order = order_for_sentinels(&asked, &args.lost);
     if !cluster.json {
         print_sentinels(&asked);
+        if order.as_ref().is_ok_and(|(_, order)| order.from_nodes) {
+            say!("\n{ALL_LOST}");
+        }
     }
-    let done = match &best {
-        Ok((addr, raft_id)) if confirmed(args, cluster, SENTINELS)? => {
-            access.client().refound_sentinels(addr, *raft_id).await?;
+    let done = match &order {
+        Ok((addr, order)) if confirmed(args, cluster, SENTINELS)? => {
+            access.client().refound_sentinels(addr, order.clone()).await?;
             true
         }
         _ => false,
     };
     if cluster.json {
-        say!("{}", sentinels_json(&asked, best.as_ref().err(), done));
+        say!("{}", sentinels_json(&asked, order.as_ref().err(), done));
     }
-    let (addr, _) = best.map_err(anyhow::Error::msg)?;
-    if !cluster.json {
-        match done {
-            true => {
-                say!("the group is founded anew from {addr}; the others join it when they start")
-            }
-            false => {
-                say!("\nNothing was done yet. To go on: holdfast recover sentinels --yes sentinels")
-            }
+    let (addr, order) = order.map_err(anyhow::Error::msg)?;
+    match done {
+        _ if cluster.json => {}
+        true if order.from_nodes => say!("the sentinels go on from what the nodes know"),
+        true => say!("the group is founded anew from {addr}; the others join it when they start"),
+        false => {
+            say!("\nNothing was done yet. To go on: holdfast recover sentinels --yes sentinels")
         }
     }
     Ok(())
+}
+
+/// Whom to tell what, or why nothing is to be done.
+fn order_for_sentinels(
+    asked: &Asked,
+    lost: &[String],
+) -> Result<(String, RefoundSentinelsRequest), String> {
+    let is_reminded =
+        |said: &SentinelIntroduction| said.forgotten_shards > 0 && said.leader == said.sentinel;
+    if let Some((addr, _)) = asked.iter().find(|(_, said)| said.as_ref().is_some_and(is_reminded)) {
+        let lost = lost.to_vec();
+        return Ok((
+            addr.clone(),
+            RefoundSentinelsRequest { from_nodes: true, lost, ..Default::default() },
+        ));
+    }
+    let (addr, raft_id) = best_sentinel(asked, lost)?;
+    Ok((addr, RefoundSentinelsRequest { raft_id, ..Default::default() }))
 }
 
 /// Address and raft id of the one with the best log, or why nothing is to be done.
@@ -236,7 +261,8 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
     let said = |(_, said): &&(String, Option<SentinelIntroduction>)| said.is_some();
     if let Some((addr, _)) = asked.iter().find(|(_, s)| s.as_ref().is_some_and(|s| s.leader != 0)) {
         return Err(format!(
-            "the sentinels have a leader, says {addr}: there is nothing to recover"
+            "the sentinels have a leader, says {addr}: there is nothing to recover. If they have all lost their data, \
+             restart one node: it tells them so"
         ));
     }
     let has_data = |said: &SentinelIntroduction| {

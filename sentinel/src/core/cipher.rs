@@ -119,7 +119,10 @@ fn nonce() -> Nonce {
 
 /// Or may have, by mistake: a change is logged before it is refused.
 fn has_password(command: &Command) -> bool {
-    matches!(command, Command::Found(_) | Command::SetSettings(_) | Command::ChangeAccess(_))
+    matches!(
+        command,
+        Command::Found(_) | Command::Recall(_) | Command::SetSettings(_) | Command::ChangeAccess(_)
+    )
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub struct LogRecord {
     pub time_ms: u64,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 40, 50, 51, 52, 53, 54, 55, 56, 57, 59, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 30, 40, 50, 51, 52, 53, 54, 55, 56, 57, 59, 70"
     )]
     pub command: Option<Command>,
     /// The operator whose order it is, for the history.
@@ -76,6 +76,9 @@ pub enum Command {
     /// A node will not come back: its copies are made anew elsewhere. One that has none is forgotten.
     #[prost(message, tag = "21")]
     RemoveNode(RemoveNode),
+    /// All sentinels have lost their data and founded an empty cluster: an operator has it go on from a node's topology.
+    #[prost(message, tag = "22")]
+    Recall(v1::Topology),
     /// A backup begins, comes on or ends.
     #[prost(message, tag = "30")]
     Backup(super::backups::BackupChange),

@@ -19,6 +19,8 @@ use super::limits::{
 };
 
 const BACKUP_SCHEDULE: &str = "backup-schedule";
+/// Worker ids that may have been given without any node hearing of it. One given twice would share a lane.
+const WORKERS_UNHEARD_MAX: u64 = 1 << 16;
 
 /// The state itself; also the content of snapshots. Tags are part of the disk format.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -221,6 +223,7 @@ impl Metadata {
             Command::RecoverShard(c) => self.recover_shard(c),
             Command::RefoundShard(c) => self.refound_shard(c),
             Command::RemoveNode(c) => self.remove_node(c),
+            Command::Recall(c) => self.recall(c),
             Command::AddReserve(c) => self.add_reserve(c),
             Command::DropReserve(c) => self.drop_reserve(c),
             Command::TakePlace(c) => self.take_place(c),
@@ -267,6 +270,33 @@ impl Metadata {
         });
         self.backups.schedule_from(self.time_ms);
         self.event("cluster-founded", 0, 0, text);
+        Ok(Outcome::Done)
+    }
+
+    fn recall(&mut self, heard: &v1::Topology) -> Applied {
+        let own = self.topology_mut()?;
+        if own.cluster_id != heard.cluster_id {
+            return Err(Rejection::AnotherCluster);
+        }
+        if !own.shards.is_empty() {
+            return Err(Rejection::ShardsExist);
+        }
+        if !own.nodes.is_empty() || !own.proxies.is_empty() {
+            let text = "new nodes or proxies have registered since the sentinels lost their data, under ids that \
+                        others have: stop those, empty their folders, and start all sentinels on empty folders again";
+            return Err(Rejection::Invalid(text.to_owned()));
+        }
+        // Newer than anything that was heard, from the lost sentinels or from these.
+        let version = heard.version + std::mem::take(&mut own.version);
+        self.adopt(v1::Topology { version, ..heard.clone() });
+        self.last_worker_id += WORKERS_UNHEARD_MAX;
+        let text = format!(
+            "all sentinels had lost their data: an operator had them go on from what the nodes know, {} shard(s) on {} \
+             node(s). Users and passwords are those of the founding again, and backups are known only to their store",
+            heard.shards.len(),
+            heard.nodes.len()
+        );
+        self.event("sentinels-refounded", 0, 0, text);
         Ok(Outcome::Done)
     }
 

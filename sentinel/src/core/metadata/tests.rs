@@ -746,3 +746,37 @@ mod properties {
         assert_eq!(LogRecord::decode(&record.encode_to_vec()[..]).unwrap(), record);
     }
 }
+
+#[test]
+fn an_empty_cluster_goes_on_from_a_nodes_topology_and_gives_no_id_again() {
+    let founded = || {
+        let mut state = Metadata::default();
+        apply(&mut state, found(1, 1)).unwrap();
+        state
+    };
+    let proxy = || Command::RegisterProxy(RegisterProxy { workers: 2, ..Default::default() });
+    let mut lost = founded();
+    for command in [register(node("a", 1000, 1)), create(&[&[1]]), proxy()] {
+        apply(&mut lost, command).unwrap();
+    }
+    let heard = lost.topology().unwrap().clone();
+    let recall = || Command::Recall(heard.clone());
+    assert_eq!(apply(&mut lost, recall()), Err(Rejection::ShardsExist));
+
+    let mut crowded = founded();
+    apply(&mut crowded, register(node("new", 2000, 1))).unwrap();
+    assert!(apply(&mut crowded, recall()).is_err(), "two nodes would be number 1");
+
+    let mut state = founded();
+    apply(&mut state, recall()).unwrap();
+    assert!(state.version() > heard.version);
+    assert_eq!(state.topology().unwrap().shards, heard.shards);
+    let back = v1::NodeInfo { id: 1, ..node("a", 1000, 2) };
+    assert_eq!(apply(&mut state, register(back)), Ok(Outcome::NodeRegistered { id: 1 }));
+    let new = apply(&mut state, register(node("b", 2000, 1)));
+    assert!(matches!(new, Ok(Outcome::NodeRegistered { id: 2.. })));
+    let Ok(Outcome::ProxyRegistered { id: 2.., workers }) = apply(&mut state, proxy()) else {
+        panic!()
+    };
+    assert!(workers[0] > 2);
+}
