@@ -194,6 +194,20 @@ fn a_refused_record_takes_its_place_and_ends_waits() {
 }
 
 #[test]
+fn a_follower_looks_only_once_where_fields_were_due_before_they_were_prolonged() {
+    let mut client = Client::new();
+    let fields = |value| (0..1000).map(|number| format!(" f{number}{value}")).collect::<String>();
+    client.run(&format!("HSET h{}", fields(" x")));
+    for at_ms in [2_000_000, 9_000_000] {
+        client.run(&format!("HPEXPIREAT h {at_ms} FIELDS 1000{}", fields("")));
+    }
+    client.time_ms = 3_000_000;
+    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(2_000_000));
+    client.run("HRANDFIELD h");
+    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(9_000_000));
+}
+
+#[test]
 fn sets_and_gets() {
     let mut client = Client::new();
     assert_eq!(client.run("SET k hello"), "+OK\r\n");

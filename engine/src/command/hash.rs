@@ -250,6 +250,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let picks = picks_args(&args[2..], "WITHVALUES")?;
+    ctx.keys.tighten_bounds(args[1]);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
     let Some((picks, with_values)) = picks else {

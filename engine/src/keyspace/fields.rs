@@ -26,6 +26,12 @@ impl DatedKeys {
         self.0.len()
     }
 
+    /// No field is due before.
+    #[cfg(test)]
+    pub(crate) fn earliest_ms(&self) -> Option<u64> {
+        self.0.first().map(|(at_ms, _)| *at_ms)
+    }
+
     pub(super) fn memory(&self) -> usize {
         self.0.len() * INDEXED_BYTES
     }
@@ -157,6 +163,22 @@ impl Keys<'_> {
             self.changed_by(key, EventClasses::HASH, "hexpired");
         }
         forgotten > 0
+    }
+
+    /// To be called before the fields of a hash are counted by a command that is not charged for looking at all of them.
+    /// Only the primary searches for due fields, so elsewhere the bounds may be far too early: a record that was quick
+    /// there would take hundreds of times as long on the followers, and in each replay.
+    pub(crate) fn tighten_bounds(&mut self, key: &[u8]) {
+        let (db, now_ms) = (self.db, self.clock.now_ms);
+        if !self.clock.apply || self.space.dbs[usize::from(db)].dated.len() == 0 {
+            return;
+        }
+        let (slot, hash) = self.place(key);
+        let value = self.space.entry_mut(db, slot, hash, key).and_then(Entry::dated_hash);
+        if let Some(value) = value.filter(|value| value.earliest_ms() <= now_ms) {
+            value.look_for_due(now_ms);
+            self.space.index_fields(db, slot, hash, key);
+        }
     }
 
     /// A hash to be read, counted as a hit or a miss; WRONGTYPE for another type.

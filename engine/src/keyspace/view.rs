@@ -107,7 +107,7 @@ impl Keys<'_> {
 
     /// Where a key lives: its slot and its hash.
     #[inline]
-    fn place(&self, key: &[u8]) -> (usize, u64) {
+    pub(super) fn place(&self, key: &[u8]) -> (usize, u64) {
         (Slot::of_key(key).index(), hash::hash(self.space.seed, key))
     }
 
