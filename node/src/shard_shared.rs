@@ -52,6 +52,8 @@ pub(crate) struct ShardShared {
     /// No database from this one on has keys; `u64::MAX` until the executor has looked.
     pub(crate) databases_used: AtomicU64,
     pub(crate) used_memory: AtomicU64,
+    /// Of slots that are on their way here.
+    pub(crate) staged_bytes: AtomicU64,
     pub(crate) checkpoint_index: AtomicU64,
     /// By the host: the last checkpoint that the log records.
     pub(crate) checkpoint_recorded: AtomicU64,
@@ -159,6 +161,7 @@ impl ShardShared {
             keys: AtomicU64::new(0),
             databases_used: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
+            staged_bytes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             checkpoint_recorded: AtomicU64::new(0),
             engine: OnceLock::new(),

@@ -14,6 +14,9 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_millis(250);
 /// The longest commands read or write all data of the shard. The slowest manage this much per second.
 const BYTES_PER_S: u64 = 32 * 1024 * 1024;
+/// One record installs all that a move has staged, and one reads its longest value. The stream is far more compact
+/// than the data, and to end this would help nobody: the move is decided.
+const STAGED_BYTES_PER_S: u64 = 1024 * 1024;
 const AT_LEAST: Duration = Duration::from_secs(4);
 /// A script's budget ends it after some seconds.
 const SCRIPT: Duration = Duration::from_secs(20);
@@ -39,7 +42,11 @@ impl Watchdog {
 fn allowed(shared: &ShardShared) -> Duration {
     let bytes = shared.used_memory.load(Ordering::Relaxed);
     let script = if shared.script.is_busy() { SCRIPT } else { Duration::ZERO };
-    AT_LEAST + script + Duration::from_secs(bytes / BYTES_PER_S)
+    script + allowed_with(bytes, shared.staged_bytes.load(Ordering::Relaxed))
+}
+
+fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
+    AT_LEAST + Duration::from_secs(bytes / BYTES_PER_S + staged_bytes / STAGED_BYTES_PER_S)
 }
 
 /// Watches until the process ends.
@@ -104,6 +111,11 @@ mod tests {
         assert!(!look(1, 7, 105, 24), "a script may take longer");
         assert!(!look(1, 8, 106, 4));
         assert!(!look(2, 7, 9, 4), "it sleeps");
+    }
+
+    #[test]
+    fn an_empty_shard_has_time_to_install_ten_million_keys() {
+        assert!(allowed_with(0, 10_000_000 * 16) > Duration::from_secs(100));
     }
 
     #[test]

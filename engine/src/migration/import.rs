@@ -51,6 +51,11 @@ impl Import {
 }
 
 impl Engine {
+    /// The length of the stream that is staged. [`Engine::memory_used`] does not count it.
+    pub fn staged_bytes(&self) -> usize {
+        self.migration.import.as_ref().map_or(0, |import| import.stream.len())
+    }
+
     pub(super) fn stage(
         &mut self,
         step: &v1::MoveStep,

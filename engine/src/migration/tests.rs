@@ -162,6 +162,17 @@ impl Pair {
 }
 
 #[test]
+fn what_is_staged_is_counted_until_it_is_installed() {
+    let mut pair = Pair::with(&[&format!("SET {{m}}a {}", "x".repeat(1000))]);
+    pair.copy();
+    pair.seal().unwrap();
+    pair.target.restart();
+    assert!(pair.target.engine.staged_bytes() > 1000);
+    pair.commit();
+    assert_eq!(pair.target.engine.staged_bytes(), 0);
+}
+
+#[test]
 fn what_changes_during_the_copy_arrives_and_nothing_shows_before_the_commit() {
     let mut pair = Pair::with(&[
         "MSET {m}a 1 {m}gone 1 {m}ttl 1 {s} 1",

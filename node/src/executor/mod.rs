@@ -524,6 +524,7 @@ impl Executor {
     /// Publishes what others read without asking.
     fn publish(&mut self) {
         // Says how long a command may take.
+        self.shared.staged_bytes.store(self.engine.staged_bytes() as u64, Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
         if used / GROWTH_BYTES
             > self.shared.used_memory.swap(used, Ordering::Relaxed) / GROWTH_BYTES
