@@ -1,7 +1,7 @@
 //! A shard as it was at some entry of its log: its checkpoint in a backup, and the archived log applied to that.
 //! Restores, drills and the simulation all go this way. Everything here blocks.
 
-use crate::archive::{Entry, EntryReader, Heading, Part, folder};
+use crate::archive::{Entry, EntryReader, Heading, Part, ShardLog, folder};
 use crate::{BackupError, KeyRing, Manifest, Store, StoreConfig, transfer};
 use anyhow::{Context, ensure};
 use holdfast_engine::replay::{Record, Replay};
@@ -84,7 +84,12 @@ impl ShardArchive<'_> {
     fn begin(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
         Ok(Replay::new(match backup {
             Some(backup) => {
-                self.check_history(backup, parts)?;
+                ensure!(
+                    self.follows(backup, parts)?,
+                    "backup {} has writes that shard {} lost afterwards: the log does not follow on it",
+                    backup.id,
+                    self.shard
+                );
                 self.load(backup)?
             }
             None => {
@@ -115,14 +120,42 @@ impl ShardArchive<'_> {
         Ok(replay)
     }
 
+    /// The way to the latest state in the store: a backup, or the empty shard, and the log behind it. The newest
+    /// backup may have writes that the shard lost afterwards; then an earlier one is taken, if the log leads from there to
+    /// its end. The flag says that something is missing: the log goes further than this way does.
+    pub fn way_to_latest<'b>(
+        &self,
+        backups: &'b [Manifest],
+        log: &ShardLog,
+    ) -> (Option<&'b Manifest>, Vec<Part>, bool) {
+        let own = backups.iter().rev().filter(|backup| backup.part(self.shard).is_some());
+        let newest = own.clone().next();
+        for backup in own.map(Some).chain([None]) {
+            let part = backup.and_then(|backup| backup.part(self.shard));
+            let chain = log.after_checkpoint(part);
+            let last = chain.last().map(|part| part.last).or_else(|| Some(part?.index));
+            let is_short = last < log.end().map(|(index, _)| index);
+            let is_lost = part.is_some_and(|part| log.contradicts(part.index, part.term))
+                // What cannot be read now is read again on the way.
+                || backup.is_some_and(|backup| matches!(self.follows(backup, &chain), Ok(false)));
+            if !is_lost && (!is_short || backup == newest) {
+                return (backup, chain, is_short);
+            }
+        }
+        (newest, Vec::new(), true)
+    }
+
     /// A shard that lost entries goes on with others in their places. Names of pieces tell that only at their ends.
-    fn check_history(&self, backup: &Manifest, parts: &[Part]) -> anyhow::Result<()> {
+    fn follows(&self, backup: &Manifest, parts: &[Part]) -> anyhow::Result<bool> {
         let checkpoint = backup.part(self.shard).filter(|part| part.term > 0);
-        let Some((checkpoint, first)) = checkpoint.zip(parts.first()) else { return Ok(()) };
-        self.read_log(&[Part { first: first.piece.first, last: checkpoint.index, ..*first }], |_, entry| {
-            ensure!(entry.term <= checkpoint.term, "backup {} has writes that shard {} lost afterwards: the log does not follow on it", backup.id, self.shard);
-            Ok(true)
-        })
+        let Some((checkpoint, first)) = checkpoint.zip(parts.first()) else { return Ok(true) };
+        let (mut follows, before) =
+            (true, Part { first: first.piece.first, last: checkpoint.index, ..*first });
+        self.read_log(&[before], |_, entry| {
+            follows = entry.term <= checkpoint.term;
+            Ok(follows)
+        })?;
+        Ok(follows)
     }
 
     /// Of the first of these parts.

@@ -294,6 +294,43 @@ async fn a_shard_that_has_lost_all_of_three_copies_is_restored_when_an_operator_
     crate::losses::all_vote(&cluster).await;
 }
 
+#[tokio::test]
+async fn a_restore_does_not_bring_back_what_a_recovery_has_given_up() {
+    use crate::losses::{holdfast, lose_disks, recoverable};
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    let recover = async || {
+        recoverable(&cluster, "1").await;
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while !holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]).status.success() {
+            assert!(Instant::now() < deadline);
+        }
+    };
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    archived(&cluster, "first").await;
+    // So the archive does not show where the two histories part, and no new backup is made.
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=3600"]).await;
+    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+    cluster.signal("node-3", Signal::STOP).unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    for _ in 0..200 {
+        call(&mut client, &["INCR", "given-up"]).await;
+    }
+    json(&cluster.folder, &["backup", "create"]).await;
+    lose_disks(&cluster, &["node-1".to_owned(), "node-2".to_owned()]);
+    cluster.signal("node-3", Signal::KILL).unwrap();
+    recover().await;
+    until_it_serves(&cluster, "later").await;
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    archived(&cluster, "last").await;
+    let before = content(&mut client).await;
+
+    lose_disks(&cluster, &[1, 2, 3].map(|node| format!("node-{node}")));
+    recover().await;
+    until_it_serves(&cluster, "first").await;
+    assert!(content(&mut client).await == before);
+}
+
 /// Node 1 is started again on the folder `other`, which may not exist; the one that it had is `aside` then.
 fn change_folder(cluster: &Cluster, aside: &Path, other: &Path) {
     let folder = cluster.folder.join("node-1");

@@ -167,7 +167,7 @@ impl Archiver {
     }
 }
 
-/// The entry after which this log goes on where the archive ends, and whether something is missing in between.
+/// The entry after which this log goes on where the archive ends, and whether the two do not meet.
 /// `None`: this log does not go that far yet.
 pub(crate) fn follow(
     shard: ShardId,
@@ -183,8 +183,8 @@ pub(crate) fn follow(
             (archived, false)
         }
         // The shard has lost what was archived last, and went on from an earlier entry: from there on all is
-        // archived again. The same if there is no archive yet.
-        Some(_) => (first, false),
+        // archived again. The last backup may have those writes too, so a new one is needed, as after a gap.
+        Some(_) => (first, true),
         None => (first, first.0 > StoredState::GENESIS),
     })
 }
@@ -280,8 +280,8 @@ mod tests {
         assert_eq!(follow(&stored, Some(place(4, 1))), Some((place(4, 1), false)));
         assert_eq!(follow(&stored, Some(place(9, 3))), Some((place(9, 3), false)), "nothing new");
         let lost = "archived, and lost in a recovery";
-        assert_eq!(follow(&stored, Some(place(8, 2))), Some((genesis, false)), "{lost}");
-        assert_eq!(follow(&stored, Some(place(12, 2))), Some((genesis, false)), "{lost}");
+        assert_eq!(follow(&stored, Some(place(8, 2))), Some((genesis, true)), "{lost}");
+        assert_eq!(follow(&stored, Some(place(12, 2))), Some((genesis, true)), "{lost}");
         assert_eq!(follow(&stored, Some(place(12, 3))), None, "a replica that lags");
         stored.truncated = place(5, 1);
         assert_eq!(follow(&stored, Some(place(5, 1))), Some((place(5, 1), false)));

@@ -4,7 +4,7 @@
 use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
 use crate::kept::{self, Kept};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use holdfast_backup::StoreConfig;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_engine::replay::Replay;
@@ -14,6 +14,10 @@ use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
 use holdfast_proto::v1;
 use std::path::Path;
+
+/// Nobody here can tell a store that is away from a file that is damaged for good.
+const UNREADABLE: &str = "it cannot be restored. If a piece of the log is damaged for good, take it out of the store: the shard \
+    goes on from before it. A damaged backup: `holdfast backup delete --force`";
 
 /// A checkpoint that was made of what is in the store.
 pub(crate) struct Restored {
@@ -38,10 +42,10 @@ pub(crate) fn run(
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
     let backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
-    let backup = backups.iter().rfind(|backup| backup.part(shard.id).is_some());
-    let part = backup.and_then(|backup| backup.part(shard.id));
     let log = vault.runtime.block_on(vault.store.log(cluster_id, shard.id))?;
-    let chain = log.after_checkpoint(part);
+    let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
+    let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
+    let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
     // Whoever had served in its place would have done so in a later term.
@@ -54,7 +58,7 @@ pub(crate) fn run(
     let mut replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
-        ShardArchive { objects: &vault, cluster_id, shard: shard.id }.latest(backup, &chain)?
+        archive.latest(backup, &chain).context(UNREADABLE)?
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
@@ -65,8 +69,13 @@ pub(crate) fn run(
     };
     let lacks = match end {
         None => Some("the store has nothing of it: it goes on empty"),
-        _ if replay.engine().slots_epoch() == shard.slots_epoch => None,
-        _ => Some("slots have moved since it was archived: keys that came with them are missing"),
+        _ if replay.engine().slots_epoch() != shard.slots_epoch => {
+            Some("slots have moved since it was archived: keys that came with them are missing")
+        }
+        _ if is_short && kept.is_none() => Some(
+            "its archived log does not lead from a backup to its end: later writes are missing, and any that a recovery gave up are back",
+        ),
+        _ => None,
     };
     let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
     replay.adopt_slots(shard, rules)?;

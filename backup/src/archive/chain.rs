@@ -114,6 +114,13 @@ impl ShardLog {
         self.after(index, Some(term).filter(|term| *term > 0))
     }
 
+    /// Whether the names of the pieces show that the shard has lost entry `index` of `term`, and gone on without it.
+    pub fn contradicts(&self, index: u64, term: u64) -> bool {
+        let is_later = |at, of| at <= index && of > term;
+        let mut pieces = self.pieces.iter();
+        term > 0 && pieces.any(|p| is_later(p.last, p.term) || is_later(p.first - 1, p.before))
+    }
+
     /// Index and term of the last entry; `None`: nothing is archived.
     pub fn end(&self) -> Option<(u64, u64)> {
         self.parts().last().map(|part| (part.last, part.piece.term))
@@ -185,6 +192,8 @@ mod tests {
     fn what_was_lost_in_a_recovery_is_not_mixed_with_what_came_after() {
         let log = log(&[(2, 100, 1, 1), (101, 200, 1, 1), (150, 220, 1, 3), (221, 230, 3, 3)]);
         assert_eq!(after(&log, 1, None), [(2, 100), (101, 149), (150, 220), (221, 230)]);
+        assert!(!log.contradicts(149, 1) && !log.contradicts(225, 3));
+        assert!(log.contradicts(220, 1) && log.contradicts(900, 2));
         // A piece that follows on an entry which is not there any more.
         let torn = self::log(&[(2, 100, 1, 1), (101, 130, 2, 3)]);
         assert_eq!(after(&torn, 1, None), [(2, 100)]);

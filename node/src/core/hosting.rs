@@ -135,6 +135,8 @@ pub(crate) struct Hosting {
     amnesiacs: BTreeMap<RaftId, String>,
     /// Replicas that only another build can run, and why.
     unreadable: BTreeMap<RaftId, String>,
+    /// Replicas that did not open, which operators were told.
+    told: BTreeSet<RaftId>,
     topology: Arc<v1::Topology>,
     places: BTreeMap<ShardId, Place>,
     /// Whose data the disk has.
@@ -152,6 +154,7 @@ impl Hosting {
             node,
             amnesiacs: BTreeMap::new(),
             unreadable: BTreeMap::new(),
+            told: BTreeSet::new(),
             topology: Arc::default(),
             places: BTreeMap::new(),
             restarts: BTreeSet::new(),
@@ -231,6 +234,7 @@ impl Hosting {
         let (again_at, reason) = match result {
             Ok(()) => {
                 self.stored.insert(shard, raft_id);
+                self.told.remove(&raft_id);
                 return drop(self.places.insert(shard, Place::Runs(raft_id)));
             }
             Err(OpenError::Newer(reason)) => {
@@ -241,7 +245,16 @@ impl Hosting {
                 self.amnesiacs.insert(raft_id, reason.clone());
                 (Some(now), reason)
             }
-            Err(OpenError::Other(error)) => (Some(now + REOPEN_AFTER), format!("{error:#}")),
+            Err(OpenError::Other(error)) => {
+                if self.told.insert(raft_id) {
+                    let node = self.node;
+                    let text = format!(
+                        "the copy of shard {shard:#} on node {node:#} does not open, and is tried again: {error:#}"
+                    );
+                    out.push(Effect::Report { shard, kind: "replica-does-not-open", text });
+                }
+                (Some(now + REOPEN_AFTER), format!("{error:#}"))
+            }
         };
         self.places.insert(shard, Place::Waits { raft_id, again_at, reason });
     }

@@ -116,7 +116,7 @@ fn a_replica_that_does_not_open_is_tried_again_and_at_once_when_asked() {
     let mut node = Node::new();
     node.step(Input::Topology(topology(&[11])));
     let failed = || Err(anyhow::anyhow!("no such file").into());
-    assert!(node.opened(SHARD, failed()).is_empty());
+    assert_eq!(node.opened(SHARD, failed()), ["replica-does-not-open"]);
     assert_eq!(node.step(Input::Restart { shard: SHARD }), ["open r11 of s1"]);
     let answer = node.opened(SHARD, failed());
     assert!(answer[0].contains("no such file"), "{answer:?}");

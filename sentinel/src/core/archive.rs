@@ -137,7 +137,7 @@ impl Archivist {
                 progress.trouble.clear();
                 if reply.gap {
                     self.gap_ms = unix_ms;
-                    let text = "a part of the log was not archived in time: a full backup follows";
+                    let text = "a part of the log was not archived in time, or the shard has lost what was: a full backup follows";
                     return Some(event("log-archive-gap", order, text.to_owned()));
                 }
                 told.then(|| event("log-archived", order, "the log is archived again".to_owned()))
