@@ -178,6 +178,75 @@ async fn the_sentinels_go_on_from_the_nodes_when_all_their_folders_are_lost() {
 }
 
 #[tokio::test]
+async fn sentinels_that_were_given_up_and_come_back_together_join_the_new_group() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    let said = holdfast(&cluster, &["--json", "recover", "sentinels"]).stdout;
+    let said: serde_json::Value = serde_json::from_slice(&said).unwrap();
+    // With their leader they lack nothing.
+    let leader = cluster.status().await.unwrap().topology.unwrap().sentinel_leader as usize;
+    let lost = [leader, leader % 3 + 1];
+    let signal = |signal| lost.map(|id| cluster.signal(&format!("sentinel-{id}"), signal).unwrap());
+    let [second, third] = lost.map(|id| said["sentinels"][id - 1]["address"].as_str().unwrap());
+    signal(Signal::STOP);
+    let order = ["recover", "sentinels", "--yes", "sentinels", "--lost", second, "--lost", third];
+    let begun = Instant::now();
+    while !holdfast(&cluster, &order).status.success() {
+        assert!(begun.elapsed() < LIMIT, "the last one still knows a leader");
+    }
+    signal(Signal::CONT);
+    loop {
+        let status = cluster.status().await.unwrap_or_default();
+        let is_new = status.topology.is_some_and(|topology| topology.rank().refoundings == 1);
+        if is_new && status.sentinels.iter().filter(|s| s.votes && s.seen).count() == 3 {
+            break;
+        }
+        assert!(begun.elapsed() < 2 * LIMIT, "{:?}", status.sentinels);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn sentinels_whose_folders_are_put_back_learn_a_resharding_from_the_nodes() {
+    let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    let copy = |from: &std::path::Path, to: &std::path::Path| {
+        for name in ["sentinel-1", "sentinel-2", "sentinel-3"] {
+            let _ = std::fs::remove_dir_all(to.join(name));
+            assert!(
+                Command::new("cp")
+                    .arg("-a")
+                    .arg(from.join(name))
+                    .arg(to)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        }
+    };
+    let folder = cluster.kill_all();
+    copy(&folder, old.path());
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    assert!(holdfast(&cluster, &["shard", "add"]).status.success());
+    let folder = cluster.kill_all();
+    copy(old.path(), &folder);
+
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    let begun = Instant::now();
+    while cluster.status().await.unwrap().topology.unwrap().shards.len() < 2 {
+        assert!(begun.elapsed() < LIMIT, "the second shard is forgotten");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    for key in 0..KEYS {
+        assert_eq!(call(&mut client, &["INCR", &format!("key:{key}")]).await, Value::Integer(2));
+    }
+}
+
+#[tokio::test]
 async fn a_sentinel_that_missed_a_resharding_learns_it_from_the_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

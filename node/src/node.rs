@@ -310,7 +310,15 @@ impl Joining<'_> {
             Some(known) => {
                 let registered = register(&sentinels, &info, Some(&known));
                 match tokio::time::timeout(SENTINELS_TIMEOUT, registered).await {
-                    Ok(reply) => reply?,
+                    Ok(reply) => {
+                        // The sentinels' folders may be old copies: they will ask for what this node knows.
+                        let reply = reply?;
+                        let topology = [known]
+                            .into_iter()
+                            .chain(reply.topology)
+                            .max_by_key(v1::Topology::rank);
+                        v1::RegisterNodeReply { topology, ..reply }
+                    }
                     Err(_) => {
                         let version = known.version;
                         tracing::warn!(

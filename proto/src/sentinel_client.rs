@@ -510,9 +510,7 @@ impl SentinelClient {
             self.learn(&topology);
             if topology.cluster_id == self.shared.cluster_id {
                 sender.send_if_modified(|current| {
-                    // Sentinels that have all lost their data found an empty cluster, and count from 1 again.
-                    let forgetful = topology.shards.is_empty() && !current.shards.is_empty();
-                    let newer = topology.version > current.version && !forgetful;
+                    let newer = topology.rank() > current.rank();
                     if newer {
                         *current = Arc::new(topology);
                     }

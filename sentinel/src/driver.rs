@@ -124,8 +124,7 @@ impl Driver {
                     let own = entrance.introduction();
                     let own = v1::SentinelIntroduction { last_term, last_entry_ms, ..own };
                     let _ = asker.send(own);
-                    entrance.found();
-                    entrance.hear(other);
+                    entrance.asked(other);
                 }
                 (Input::Answered(other), Part::Member(group)) => group.answered(&other),
                 (Input::Answered(other), Part::Outside(entrance)) => entrance.hear(other),

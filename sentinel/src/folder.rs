@@ -258,6 +258,7 @@ impl Disk {
                 ),
             },
         };
+        metadata.begin_anew();
         // Slots may have moved since its first parts were stored.
         if let Some(number) = metadata.backups().under_way().map(|backup| backup.number) {
             let error = "the sentinels' group was founded anew".to_owned();

@@ -3,17 +3,48 @@
 //! Sentinels whose folders are all empty cannot tell that the cluster is not new, and found an empty one. A node that
 //! starts tells them otherwise. They do not go on from that by themselves: users and passwords would be those of the
 //! founding again. Until an operator says so, nodes and proxies work as they do when no sentinel answers.
+//!
+//! Sentinels whose folders were all put back from old copies have forgotten already, and shards have acted on what they
+//! lack. They take it from the nodes unasked, if it still ranks higher when they have started.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
+use crate::core::metadata::Command;
 use crate::orders::Orders;
+use crate::shared::Sentinel;
+
+/// A folder is changed only between two processes, so the nodes are asked often at first.
+const YOUNG_FOR: Duration = Duration::from_secs(15);
+const ASK_EVERY_YOUNG: Duration = Duration::from_millis(500);
+const ASK_EVERY: Duration = Duration::from_secs(30);
 
 /// For whoever starts meanwhile.
 pub(crate) const FORGOTTEN: &str = "all sentinels have lost their data: `holdfast recover sentinels` has them go on from the nodes'";
+
+/// Runs as long as the process.
+pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let began = Instant::now();
+    loop {
+        sleep(if began.elapsed() < YOUNG_FOR { ASK_EVERY_YOUNG } else { ASK_EVERY }).await;
+        let own = || sentinel.group.published().topology;
+        if !sentinel.group.leads() || own().shards.is_empty() {
+            continue;
+        }
+        let inquiry = Inquiry::make(&sentinel.orders, &own()).await;
+        if let Some(later) = inquiry.later_than(&own())
+            && let Err(error) = sentinel.group.propose(Command::Recall(Box::new(later))).await
+        {
+            tracing::warn!(%error, "the nodes know a later topology, which is not taken");
+        }
+    }
+}
 
 /// The newest topology that a node has brought to a cluster without shards.
 #[derive(Default)]
@@ -24,7 +55,7 @@ impl Reminder {
     pub(crate) fn keep(&self, brought: v1::Topology) -> bool {
         let mut kept = self.lock();
         let first = kept.is_none();
-        if kept.as_ref().is_none_or(|kept| kept.version < brought.version) {
+        if kept.as_ref().is_none_or(|kept| kept.rank() < brought.rank()) {
             *kept = Some(brought);
         }
         first
@@ -45,8 +76,8 @@ impl Reminder {
 pub(crate) struct Inquiry {
     /// `None`: nobody has answered.
     pub(crate) newest: Option<v1::Topology>,
-    /// Control addresses.
-    answered: BTreeSet<String>,
+    /// By control address.
+    answered: BTreeMap<String, Rank>,
 }
 
 impl Inquiry {
@@ -68,12 +99,22 @@ impl Inquiry {
                 let Some(heard) = answer.ok().filter(|t| t.cluster_id == start.cluster_id) else {
                     continue;
                 };
-                found.answered.insert(addr);
-                if found.newest.as_ref().is_none_or(|newest| newest.version < heard.version) {
+                found.answered.insert(addr, heard.rank());
+                if found.newest.as_ref().is_none_or(|newest| newest.rank() < heard.rank()) {
                     found.newest = Some(heard);
                 }
             }
         }
+    }
+
+    /// What most nodes of `own` are ahead with: one alone is not believed. If they follow a group that was founded anew,
+    /// this one is to go instead.
+    fn later_than(self, own: &v1::Topology) -> Option<v1::Topology> {
+        let nodes = own.nodes.iter().filter(|node| !node.control_addr.is_empty());
+        let is_ahead =
+            |node: &&v1::NodeInfo| self.answered.get(&node.control_addr) > Some(&own.rank());
+        let most_are = nodes.clone().filter(is_ahead).count() * 2 > nodes.count();
+        self.newest.filter(|newest| most_are && newest.rank().refoundings == own.rank().refoundings)
     }
 
     /// The topology to go on from. A node that is silent may know a newer one, unless it is `lost` anyway.
@@ -81,7 +122,7 @@ impl Inquiry {
         let newest = self.newest.ok_or("no node answers: start them")?;
         let is_silent = |node: &&v1::NodeInfo| {
             !node.control_addr.is_empty()
-                && !self.answered.contains(&node.control_addr)
+                && !self.answered.contains_key(&node.control_addr)
                 && !lost.contains(&node.link_addr)
         };
         let silent: Vec<&str> =
@@ -101,6 +142,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn one_node_alone_does_not_change_the_sentinels_mind() {
+        let node =
+            |addr: &str| v1::NodeInfo { control_addr: addr.to_owned(), ..Default::default() };
+        let at = |version| v1::Topology {
+            version,
+            nodes: ["a", "b", "c"].map(node).into(),
+            ..Default::default()
+        };
+        let taken = |a, b| {
+            let answered = [("a".to_owned(), at(a).rank()), ("b".to_owned(), at(b).rank())].into();
+            Inquiry { newest: Some(at(a)), answered }.later_than(&at(5)).is_some()
+        };
+        assert!(taken(7, 6) && !taken(7, 5) && !taken(1 << 32, 1 << 32));
+    }
+
+    #[test]
     fn every_node_has_answered_or_is_given_up() {
         let node = |name: &str| v1::NodeInfo {
             link_addr: format!("{name}:1"),
@@ -110,7 +167,7 @@ mod tests {
         let nodes = vec![node("a"), node("b"), v1::NodeInfo::default()];
         let inquiry = || Inquiry {
             newest: Some(v1::Topology { nodes: nodes.clone(), ..Default::default() }),
-            answered: ["a:4".to_owned()].into(),
+            answered: [("a:4".to_owned(), v1::Topology::default().rank())].into(),
         };
         assert!(inquiry().verdict(&[]).unwrap_err().ends_with("--lost b:1"));
         assert!(inquiry().verdict(&["b:1".to_owned()]).is_ok());

@@ -112,6 +112,7 @@ async fn serve(
     tokio::spawn(backups::run(Arc::clone(&sentinel)));
     tokio::spawn(crate::resharding::run(Arc::clone(&sentinel)));
     tokio::spawn(expiry::run(sentinel.group.clone()));
+    tokio::spawn(crate::recall::run(Arc::clone(&sentinel)));
     tokio::spawn(archive::run(Arc::clone(&sentinel)));
     if let Some(listener) = metrics {
         let (sentinel, group) = (Arc::clone(&sentinel), sentinel.group.clone());

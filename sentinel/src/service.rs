@@ -179,7 +179,8 @@ impl Service {
     async fn check_memory(&self, known: Option<v1::Topology>) -> Result<(), Status> {
         let has_none = self.sentinel.group.published().topology.shards.is_empty();
         let Some(known) = known.filter(|known| has_none && !known.shards.is_empty()) else {
-            return Ok(());
+            // A new node would get the id of another one.
+            return self.forgotten().map_or(Ok(()), |_| Err(Status::unavailable(FORGOTTEN)));
         };
         // A leader that has only begun may not have applied its log yet.
         let leader = self.sentinel.group.published().topology.sentinel_leader;
@@ -203,7 +204,7 @@ impl Service {
             brought.ok_or_else(|| Status::aborted("no node knows more than this sentinel"))?;
         let inquiry = Inquiry::make(&self.sentinel.orders, &brought).await;
         let newest = inquiry.verdict(&order.lost).map_err(Status::aborted)?;
-        self.propose_for(order.author, Command::Recall(newest)).await.map(drop)
+        self.propose_for(order.author, Command::Recall(Box::new(newest))).await.map(drop)
     }
 
     /// An operator has decided about a record that may have been answered.
@@ -252,7 +253,18 @@ impl Api for Service {
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
         self.check_memory(request.known).await?;
-        self.await_place(&request.node.clone().unwrap_or_default()).await?;
+        let node = request.node.clone().unwrap_or_default();
+        self.await_place(&node).await?;
+        let displaced = self.sentinel.observer().view().displaced(&node);
+        if let Some(other) = displaced {
+            let (id, mover) = (other.id, node.id);
+            self.propose(Command::RegisterNode(RegisterNode { node: Some(other) })).await?;
+            let text = format!(
+                "node {mover} has moved to the address of node {id}, which has an only copy: start that one at another \
+                 address, or give it up with `holdfast node remove {id} --force`"
+            );
+            self.note(String::new(), "node-displaced", 0, id, text).await;
+        }
         let command = Command::RegisterNode(RegisterNode { node: request.node });
         let Outcome::NodeRegistered { id } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));

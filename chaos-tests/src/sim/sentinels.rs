@@ -614,8 +614,7 @@ impl World {
             let answer = match &mut p.part {
                 Part::Member(group) => group.introduced(now, &other),
                 Part::Outside(entrance) => {
-                    entrance.found();
-                    entrance.hear(other);
+                    entrance.asked(other);
                     entrance.introduction()
                 }
             };

@@ -1,6 +1,6 @@
 //! How a member whose data folder is new comes into the group, and how one learns that it is out.
 //!
-//! A member that does not vote, or hears no leader, tells the others each second who it is. The leader lets
+//! A member that does not vote, hears no leader, or leads and misses another one, tells the others each second who it is. The leader lets
 //! it in, one change at a time: it adds a learner, waits until that has caught up, then has it vote and
 //! removes its former self in a single joint change. Nothing is remembered: the next leader goes on from the membership.
 

@@ -138,6 +138,15 @@ impl Entrance {
         self.found = true;
     }
 
+    /// Another one asks. A leader does so whenever it misses this one; what it knows of this one's log is only in
+    /// its answer.
+    pub fn asked(&mut self, other: v1::SentinelIntroduction) {
+        self.found();
+        if self.place.standing != Standing::Member || other.leader != other.sentinel {
+            self.hear(other);
+        }
+    }
+
     /// Another one has answered, or asks itself.
     pub fn hear(&mut self, mut other: v1::SentinelIntroduction) {
         if other.standing() == Standing::Unspecified

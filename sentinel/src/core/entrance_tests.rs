@@ -81,6 +81,8 @@ fn a_member_needs_another_one_who_may_know_that_its_folder_is_an_old_copy() {
     whole.hear(member(2, 40));
     assert_eq!(whole.next(5), Next::Enter(RaftId(1)));
     let mut old = restarted(39);
+    old.asked(v1::SentinelIntroduction { leader: 2, ..member(2, 0) });
+    assert_eq!(old.next(5), Next::Wait, "a question is no answer");
     old.hear(member(2, 40));
     assert_eq!(old.next(5), Next::Become(Place::LOST));
     let Next::Become(anew) = old.next(0x7700) else { panic!("it can join") };

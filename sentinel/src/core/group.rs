@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_consensus::{
-    Committed, EntryKind, LogReader, LogWrite, OpenError, Outputs,
+    Committed, EntryKind, LogReader, LogWrite, OpenError, Outputs, PeerProgress,
     ProposeError as RaftProposeError, Replica, ReplicaConfig, Role, RoleChange, SnapshotToInstall,
     StoredState,
 };
@@ -219,8 +219,15 @@ impl<T> Group<T> {
     /// Every [`TICK`].
     pub fn tick(&mut self, now: Now) {
         self.replica.tick(now.monotonic);
-        let settled = self.state.leader.is_some() && self.votes();
+        let settled = self.state.leader.is_some() && self.votes() && !self.misses_a_member();
         self.introduces |= self.admission.asks(now.monotonic, settled);
+    }
+
+    /// That one may have founded the group anew, and will say so only if it is asked.
+    fn misses_a_member(&self) -> bool {
+        let own = self.replica.config().raft_id;
+        let is_missed = |member: &PeerProgress| member.raft_id != own && !member.active;
+        self.is_leader() && self.replica.progress().iter().any(is_missed)
     }
 
     pub fn receive(&mut self, now: Now, message: v1::RaftMessage) {

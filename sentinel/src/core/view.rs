@@ -4,6 +4,7 @@
 
 use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -187,6 +188,28 @@ impl ClusterView {
             "{} is node {}, which runs: is its configuration or its data folder used twice?",
             owner.peer_addr, owner.id
         ))
+    }
+
+    /// A node that moves to the address of another one says nothing of that one's folder, as a new one there does: the two
+    /// may be changing places. If the other has an only copy, this is its entry meanwhile, so that it is waited for.
+    pub fn displaced(&self, mover: &v1::NodeInfo) -> Option<v1::NodeInfo> {
+        let nodes = &self.topology.nodes;
+        let known = nodes.iter().find(|n| n.id == mover.id && n.instance == mover.instance)?;
+        if known.peer_addr.is_empty() || known.incarnation > mover.incarnation {
+            return None;
+        }
+        let other = nodes.iter().find(|n| n.id != mover.id && n.peer_addr == mover.peer_addr)?;
+        let is_alone = |shard: &v1::ShardInfo| places(shard).map(|r| r.node).eq([other.id]);
+        // Nobody answers at port 0.
+        let nowhere = format!("{}:0", Ipv4Addr::from(other.id as u32));
+        self.topology.shards.iter().any(is_alone).then(|| v1::NodeInfo {
+            link_addr: nowhere.clone(),
+            peer_addr: nowhere.clone(),
+            heartbeat_addr: nowhere.clone(),
+            control_addr: nowhere,
+            metrics_addr: String::new(),
+            ..other.clone()
+        })
     }
 
     /// Whether a node was heard within the last seconds, or has only just come, and is not known to have ended.
@@ -393,6 +416,25 @@ pub(crate) mod testing {
 mod tests {
     use super::testing::*;
     use super::*;
+
+    #[test]
+    fn an_only_copy_is_waited_for_when_a_known_node_moves_to_its_address() {
+        let mut view = three_nodes();
+        let topology = topology_mut(&mut view);
+        topology.nodes.iter_mut().for_each(|node| node.peer_addr = format!("db{}:1", node.id));
+        let mover = v1::NodeInfo { peer_addr: "db1:1".to_owned(), ..topology.nodes[1].clone() };
+        assert_eq!(view.displaced(&mover), None, "its shard has other copies");
+        topology_mut(&mut view).shards[0].replicas.truncate(1);
+        let waiting = view.displaced(&mover).unwrap();
+        assert_eq!((waiting.id, waiting.peer_addr.as_str()), (1, "0.0.0.1:0"));
+        assert_eq!(
+            view.displaced(&v1::NodeInfo { id: 0, ..mover.clone() }),
+            None,
+            "an empty folder"
+        );
+        topology_mut(&mut view).nodes[1].peer_addr.clear();
+        assert_eq!(view.displaced(&mover), None, "it takes its address back");
+    }
 
     #[test]
     fn a_node_that_is_gone_leads_nothing_whatever_it_said_last() {

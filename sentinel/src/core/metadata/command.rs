@@ -76,9 +76,9 @@ pub enum Command {
     /// A node will not come back: its copies are made anew elsewhere. One that has none is forgotten.
     #[prost(message, tag = "21")]
     RemoveNode(RemoveNode),
-    /// All sentinels have lost their data and founded an empty cluster: an operator has it go on from a node's topology.
+    /// All sentinels have lost their data, or the latest: they go on from a node's topology, if that is later.
     #[prost(message, tag = "22")]
-    Recall(v1::Topology),
+    Recall(Box<v1::Topology>),
     /// A backup begins, comes on or ends.
     #[prost(message, tag = "30")]
     Backup(super::backups::BackupChange),

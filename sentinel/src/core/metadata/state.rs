@@ -1,6 +1,7 @@
 //! Applies commands to the metadata. Deterministic: equal logs give equal states.
 
 use bytes::Bytes;
+use holdfast_proto::topology::REFOUNDING;
 use holdfast_proto::{acl, internal, parameters, placement, v1};
 use jiff::Timestamp;
 use prost::Message;
@@ -144,13 +145,15 @@ impl Metadata {
         self.topology().map_or(0, |t| t.version)
     }
 
-    /// For a sentinel that is left alone: takes a node's topology if that is newer, and says by how many versions.
-    /// Shards have acted on it, and no id in it may be given again.
+    /// Takes a node's topology if that is later, and says how many changes were missed at least. Shards have acted on
+    /// it, and no id in it may be given again.
     pub fn adopt(&mut self, mut heard: v1::Topology) -> u64 {
-        let Some(own) = self.topology_field.take_if(|own| own.version < heard.version) else {
+        let Some(own) = self.topology_field.take_if(|own| own.rank() < heard.rank()) else {
             return 0;
         };
-        let missed = heard.version - own.version;
+        let changes = heard.version % REFOUNDING;
+        let missed = changes.saturating_sub(own.version % REFOUNDING).max(1);
+        heard.version = heard.version.max(own.version);
         // Nodes are not told those.
         let v1::ClusterSpec { password, users, .. } = own.spec.unwrap_or_default();
         heard.spec = Some(v1::ClusterSpec { password, users, ..heard.spec.unwrap_or_default() });
@@ -158,11 +161,20 @@ impl Metadata {
         let workers = workers.chain(heard.retired_workers.iter().map(|range| range.last));
         self.last_worker_id = workers.fold(self.last_worker_id, u64::max);
         // Each change gives one id at most, also to those that have gone again.
-        self.last_proxy_id += missed;
-        self.last_node_id += missed;
+        let proxies = heard.proxies.iter().map(|proxy| proxy.id);
+        self.last_proxy_id = proxies.fold(self.last_proxy_id + missed, u64::max);
+        self.last_node_id =
+            heard.nodes.iter().map(|n| n.id).fold(self.last_node_id + missed, u64::max);
         self.last_raft_id = self.last_raft_id.max(heard.last_raft_id);
         self.topology_field = Some(heard);
         missed
+    }
+
+    /// The sentinels' group is founded anew: whatever its former members may still decide is outdated.
+    pub fn begin_anew(&mut self) {
+        if let Some(topology) = &mut self.topology_field {
+            topology.version += REFOUNDING;
+        }
     }
 
     pub fn backups(&self) -> &Backups {
@@ -195,7 +207,9 @@ impl Metadata {
         // The proposer's clock, also when it was set back: the order of events is that of their ids.
         self.time_ms = record.time_ms;
         let before = self.last_event_id;
+        let rank = self.topology().map(v1::Topology::rank);
         let applied = self.apply_command(record);
+        debug_assert!(rank <= self.topology().map(v1::Topology::rank), "nobody would follow it");
         if !record.author.is_empty() {
             let new = self.events.iter_mut().rev().take_while(|event| event.id > before);
             new.for_each(|event| event.author = cut(record.author.clone()));
@@ -278,25 +292,36 @@ impl Metadata {
         if own.cluster_id != heard.cluster_id {
             return Err(Rejection::AnotherCluster);
         }
-        if !own.shards.is_empty() {
-            return Err(Rejection::ShardsExist);
+        if own.rank() >= heard.rank() {
+            return Ok(Outcome::Unchanged);
         }
-        if !own.nodes.is_empty() || !own.proxies.is_empty() {
+        let is_empty = own.shards.is_empty();
+        if is_empty && !(own.nodes.is_empty() && own.proxies.is_empty()) {
             let text = "new nodes or proxies have registered since the sentinels lost their data, under ids that \
                         others have: stop those, empty their folders, and start all sentinels on empty folders again";
             return Err(Rejection::Invalid(text.to_owned()));
         }
-        // Newer than anything that was heard, from the lost sentinels or from these.
-        let version = heard.version + std::mem::take(&mut own.version);
-        self.adopt(v1::Topology { version, ..heard.clone() });
+        self.adopt(heard.clone());
         self.last_worker_id += WORKERS_UNHEARD_MAX;
+        if !is_empty {
+            // These sentinels may have given ids again: all proxies begin new sessions.
+            let next_worker = self.last_worker_id + 1;
+            let topology = self.topology_mut()?;
+            topology.proxies.clear();
+            retire_workers(topology, next_worker);
+        }
+        let (shards, nodes) = (heard.shards.len(), heard.nodes.len());
+        let (what, users) = match is_empty {
+            true => ("all sentinels had lost their data", "the founding"),
+            false => {
+                ("the sentinels' folders were older than what the nodes know", "those folders")
+            }
+        };
         let text = format!(
-            "all sentinels had lost their data: an operator had them go on from what the nodes know, {} shard(s) on {} \
-             node(s). Users and passwords are those of the founding again, and backups are known only to their store",
-            heard.shards.len(),
-            heard.nodes.len()
+            "{what}: they go on from the nodes' topology, {shards} shard(s) on {nodes} node(s). Users and passwords are \
+             those of {users} again, and later backups are known only to their store"
         );
-        self.event("sentinels-refounded", 0, 0, text);
+        self.event("sentinels-reminded", 0, 0, text);
         Ok(Outcome::Done)
     }
 

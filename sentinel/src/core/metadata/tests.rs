@@ -760,8 +760,8 @@ fn an_empty_cluster_goes_on_from_a_nodes_topology_and_gives_no_id_again() {
         apply(&mut lost, command).unwrap();
     }
     let heard = lost.topology().unwrap().clone();
-    let recall = || Command::Recall(heard.clone());
-    assert_eq!(apply(&mut lost, recall()), Err(Rejection::ShardsExist));
+    let recall = || Command::Recall(Box::new(heard.clone()));
+    assert_eq!(apply(&mut lost, recall()), Ok(Outcome::Unchanged));
 
     let mut crowded = founded();
     apply(&mut crowded, register(node("new", 2000, 1))).unwrap();

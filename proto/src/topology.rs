@@ -1,0 +1,56 @@
+//! Which of two topologies is the later one.
+//!
+//! While the sentinels keep their data, the version says it. Sentinels that have lost some (an old copy of their folders,
+//! empty ones, members that were given up and have come back) count the same versions again, with other content.
+
+use crate::v1;
+
+/// What a version leaps by when an operator founds the sentinels' group anew; so many changes are never made.
+pub const REFOUNDING: u64 = 1 << 32;
+
+/// Grows with every change of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    /// How often the sentinels' group was founded anew.
+    pub refoundings: u64,
+    /// Of the last move; `None`: there are no shards. Shards have acted on it for good.
+    slots_epoch: Option<u64>,
+    /// The start of a process raises the version, but not this.
+    last_raft_id: u64,
+    version: u64,
+}
+
+impl v1::Topology {
+    /// Nobody goes from a topology to one of a lower rank.
+    pub fn rank(&self) -> Rank {
+        let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();
+        let Self { version, last_raft_id, .. } = *self;
+        Rank { refoundings: version / REFOUNDING, slots_epoch, last_raft_id, version }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_changes_do_not_make_up_for_a_forgotten_move() {
+        let rank = |version, epochs: &[u64]| {
+            let shard = |&slots_epoch| v1::ShardInfo { slots_epoch, ..Default::default() };
+            v1::Topology {
+                version,
+                shards: epochs.iter().map(shard).collect(),
+                ..Default::default()
+            }
+            .rank()
+        };
+        let ascending = [
+            rank(90, &[]),
+            rank(9, &[0]),
+            rank(90, &[0]),
+            rank(20, &[0, 15]),
+            rank(REFOUNDING + 10, &[0]),
+        ];
+        assert!(ascending.is_sorted());
+    }
+}
