@@ -208,6 +208,21 @@ fn a_follower_looks_only_once_where_fields_were_due_before_they_were_prolonged()
 }
 
 #[test]
+fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
+    let (mut client, long) = (Client::new(), "x".repeat(100));
+    for command in
+        ["HSET h f 1 LONG 1", "HDEL h LONG", "ZADD z 1 m 2 LONG", "ZREM z LONG", "HSET small f 1"]
+    {
+        client.run(&command.replace("LONG", &long));
+    }
+    client.restart();
+    for (key, encoding) in [("h", "hashtable"), ("z", "skiplist"), ("small", "listpack")] {
+        let (_, reply) = client.read(client.time_ms, &format!("OBJECT ENCODING {key}"));
+        assert!(reply.contains(encoding), "{key}: {reply}");
+    }
+}
+
+#[test]
 fn sets_and_gets() {
     let mut client = Client::new();
     assert_eq!(client.run("SET k hello"), "+OK\r\n");

@@ -176,7 +176,7 @@ impl<R: Read> Loader<R> {
         let entry = if kind == kind::STRING {
             Entry::new_string(&self.key, self.input.string()?, expire_at)
         } else {
-            let value = rdb::value::read(kind, &mut self.input, &self.engine.cfg.limits)?;
+            let value = rdb::value::read_own(kind, &mut self.input, &self.engine.cfg.limits)?;
             Entry::new(&self.key, value, expire_at)
         };
         let announced = self.announcement.filter(|(db, _)| *db == self.db);

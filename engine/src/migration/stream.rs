@@ -171,7 +171,7 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
     let mut entry = match input.0.byte()? {
         kind::STRING => Entry::new_string(&key, input.0.string()?, expire_at),
         kind => {
-            let mut value = rdb::value::read(kind, &mut input.0, &cfg.limits)?;
+            let mut value = rdb::value::read_own(kind, &mut input.0, &cfg.limits)?;
             if let Value::Stream(stream) = &mut value {
                 stream.shift_times(by_ms.saturating_add(input.number()? as i64));
             }

@@ -223,6 +223,24 @@ pub(super) fn write_item(item: Item<'_>, strings: &mut StringWriter, out: &mut V
     }
 }
 
+/// As [`read`], for what an engine has written: a table stays one, also if it has shrunk. Packed, each command on it would take
+/// many times as long here as on the primary, which is what clients wait for.
+pub(crate) fn read_own<S: Source>(
+    kind: u8,
+    input: &mut Decoder<S>,
+    limits: &EncodingLimits,
+) -> Result<Value, Error> {
+    if ![kind::HASH, kind::ZSET_2].contains(&kind) {
+        return read(kind, input, limits);
+    }
+    let tables = EncodingLimits {
+        hash_max_listpack_entries: 0,
+        zset_max_listpack_entries: 0,
+        ..limits.clone()
+    };
+    read(kind, input, &tables)
+}
+
 /// Reads a value whose type byte was `kind`. Unless it is a stream, it has at least one element.
 pub(crate) fn read<S: Source>(
     kind: u8,
