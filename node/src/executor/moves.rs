@@ -29,8 +29,12 @@ impl Executor {
         let result = match &step.action {
             Some(Action::Weigh(weigh)) => self.weigh(step, weigh.measure),
             Some(Action::Fetch(fetch)) => {
-                let piece = self.engine.export(self.shared.now_ms(), step, fetch);
-                piece.map(|piece| v1::OrderReply { piece: Some(piece), ..Default::default() })
+                let begun = clock::instant();
+                self.engine.export(self.shared.now_ms(), step, fetch).map(|mut piece| {
+                    // A huge key takes seconds to write out, and the target would blame the clocks.
+                    piece.clock_ms += clock::since(begun).as_millis() as u64;
+                    v1::OrderReply { piece: Some(piece), ..Default::default() }
+                })
             }
             _ => return self.propose_move_step(step, asker),
         };

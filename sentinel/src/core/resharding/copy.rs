@@ -37,8 +37,8 @@ pub(super) struct Copy {
     primaries: [Option<Primary>; 2],
     stage: Stage,
     offset: u64,
-    /// Fetched, and not known to be staged.
-    pieces: VecDeque<v1::MovePiece>,
+    /// Fetched, and when; not known to be staged.
+    pieces: VecDeque<(v1::MovePiece, Duration)>,
     pub(super) frozen_at: Option<Duration>,
 }
 
@@ -82,8 +82,11 @@ impl Copy {
     ) {
         let part = self.of.transfer.unwrap_or_default();
         let (from, to, first, last) = (part.from(), part.to(), part.first, part.last);
-        if let Some(piece) = self.pieces.front() {
-            orders.ask(view, to, first..=last, Action::Stage(piece.clone()), out);
+        if let Some((piece, fetched_at)) = self.pieces.front() {
+            // The source's clock has gone on while the piece waited for the one before it.
+            let clock_ms = piece.clock_ms + now.saturating_sub(*fetched_at).as_millis() as u64;
+            let piece = v1::MovePiece { clock_ms, ..piece.clone() };
+            orders.ask(view, to, first..=last, Action::Stage(piece), out);
         }
         let action = match self.stage {
             Stage::Copying | Stage::Frozen if self.pieces.len() < 2 => {
@@ -105,7 +108,7 @@ impl Copy {
     }
 
     /// A step is done.
-    pub(super) fn done(&mut self, action: &Action, piece: Option<v1::MovePiece>) {
+    pub(super) fn done(&mut self, now: Duration, action: &Action, piece: Option<v1::MovePiece>) {
         match (action, piece) {
             _ if self.stage == Stage::Failed => {}
             (Action::Fetch(_), Some(piece)) => {
@@ -115,7 +118,7 @@ impl Copy {
                 } else if piece.caught_up && self.stage == Stage::Copying {
                     self.stage = Stage::CaughtUp;
                 }
-                self.pieces.push_back(piece);
+                self.pieces.push_back((piece, now));
             }
             (Action::Freeze(_), _) => self.stage = Stage::Frozen,
             (Action::Stage(piece), _) if piece.last => self.stage = Stage::Sealed,

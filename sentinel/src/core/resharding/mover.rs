@@ -290,7 +290,7 @@ impl Mover {
                     self.resume_at =
                         Some(now + Duration::from_micros(len * 1_000_000 / self.rate_max));
                 }
-                copy.done(&action, reply.piece);
+                copy.done(now, &action, reply.piece);
             }
             _ => {}
         }

@@ -63,6 +63,24 @@ fn transfers(view: &ClusterView, order: Order, first: &[u64]) -> Vec<(u32, u32, 
 }
 
 #[test]
+fn a_piece_that_has_waited_shows_the_sources_clock_of_now() {
+    use crate::core::observer::{Effect, NodeOrder};
+    use v1::move_step::Action;
+    let (view, second) = (cluster(2), Duration::from_secs(1));
+    let transfer = v1::SlotTransfer { from: 1, to: 2, ..Default::default() };
+    let mut copy = super::copy::Copy::new(&view, transfer);
+    let piece = v1::MovePiece { clock_ms: 50_000, ..Default::default() };
+    copy.done(second, &Action::Fetch(Default::default()), Some(piece));
+    let mut out = Vec::new();
+    copy.go_on(9 * second, &view, 0, &mut Default::default(), &mut out);
+    let Effect::Order(NodeOrder { order: v1::order_request::Order::MoveSlots(step), .. }) = &out[0]
+    else {
+        panic!("{out:?}")
+    };
+    assert!(matches!(&step.action, Some(Action::Stage(piece)) if piece.clock_ms == 58_000));
+}
+
+#[test]
 fn no_more_slots_move_than_must() {
     assert_eq!(transfers(&cluster(2), Order::AddShards(2), &[]), [(1, 3, 4096), (2, 4, 4096)]);
     assert_eq!(
