@@ -17,6 +17,7 @@ use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_platform::clock;
 use holdfast_platform::mtls::Mode;
+use holdfast_proto::v1;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
@@ -203,11 +204,9 @@ async fn live(
         if !ready && access.is_serving().await {
             ready = true;
             let took = started.elapsed();
-            let topology = access.topology().await.ok();
-            let settings = topology.and_then(|topology| topology.spec).map(|spec| spec.settings);
-            let maxmemory = settings.and_then(|settings| settings.get("maxmemory")?.parse().ok());
+            let topology = access.topology().await.unwrap_or_default();
             let token = sign_in::token(&args.data_dir, &access).await;
-            announce(args, layout, took, maxmemory.unwrap_or(0), token.ok().as_deref());
+            announce(args, layout, took, &topology, token.ok().as_deref());
         }
         if ready && Instant::now() >= next_status {
             next_status = Instant::now() + Duration::from_secs(1);
@@ -297,14 +296,24 @@ fn write_cluster_file(
     files::write_secret(&data_dir.join(ClusterFile::NAME), text.as_bytes())
 }
 
-fn announce(args: &UpArgs, layout: &Layout, took: Duration, maxmemory: u64, token: Option<&str>) {
+fn announce(
+    args: &UpArgs,
+    layout: &Layout,
+    took: Duration,
+    topology: &v1::Topology,
+    token: Option<&str>,
+) {
+    // Shards and copies may have changed since the founding.
+    let spec = topology.spec.clone().unwrap_or_default();
+    let maxmemory: u64 =
+        spec.settings.get("maxmemory").and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
     let ca = args.data_dir.join("tls").join(CA_CERT);
     let uri = layout.uri(0);
     let port = layout.proxies[0].tls;
     say!(
         "holdfast is up ({} shards x {} replicas on {} nodes, {} sentinels, {} proxies; {:.1} s)\n",
-        layout.shards,
-        layout.replicas,
+        topology.shards.len(),
+        spec.replicas,
         layout.nodes.len(),
         layout.sentinels.len(),
         layout.proxies.len(),
