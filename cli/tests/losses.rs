@@ -9,6 +9,7 @@ use holdfast_proto::resp::reply::Value;
 use holdfast_proto::v1::{ReplicaRole, SentinelStatus};
 use rustix::process::Signal;
 
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -206,32 +207,57 @@ async fn sentinels_that_were_given_up_and_come_back_together_join_the_new_group(
     }
 }
 
+/// Of all sentinels, while none runs.
+fn copy_folders(from: &Path, to: &Path) {
+    for name in ["sentinel-1", "sentinel-2", "sentinel-3"] {
+        let _ = std::fs::remove_dir_all(to.join(name));
+        let copied = Command::new("cp").arg("-a").arg(from.join(name)).arg(to).status();
+        assert!(copied.unwrap().success());
+    }
+}
+
+#[tokio::test]
+async fn sentinels_that_no_node_follows_any_more_ask_for_an_operator() {
+    let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = Cluster::start(folder.path(), &options(1, 3)).await.unwrap().kill_all();
+    copy_folders(&folder, old.path());
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    let recover = async |cluster: &Cluster| {
+        let begun = Instant::now();
+        while !holdfast(cluster, &["recover", "sentinels", "--yes", "sentinels"]).status.success() {
+            assert!(begun.elapsed() < LIMIT, "nothing is recovered");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(holdfast(cluster, &["status", "--wait", "60"]).status.success());
+    };
+    lose_disks(&cluster, &["sentinel-1".to_owned(), "sentinel-3".to_owned()]);
+    recover(&cluster).await;
+    assert!(holdfast(&cluster, &["shard", "add"]).status.success());
+    write_keys(&cluster).await;
+    copy_folders(old.path(), &cluster.kill_all());
+
+    let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
+    let begun = Instant::now();
+    while !text(&holdfast(&cluster, &["status"]).stdout).contains("recover sentinels") {
+        assert!(begun.elapsed() < LIMIT, "the operator is not told");
+    }
+    recover(&cluster).await;
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
 #[tokio::test]
 async fn sentinels_whose_folders_are_put_back_learn_a_resharding_from_the_nodes() {
     let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
     write_keys(&cluster).await;
-    let copy = |from: &std::path::Path, to: &std::path::Path| {
-        for name in ["sentinel-1", "sentinel-2", "sentinel-3"] {
-            let _ = std::fs::remove_dir_all(to.join(name));
-            assert!(
-                Command::new("cp")
-                    .arg("-a")
-                    .arg(from.join(name))
-                    .arg(to)
-                    .status()
-                    .unwrap()
-                    .success()
-            );
-        }
-    };
     let folder = cluster.kill_all();
-    copy(&folder, old.path());
+    copy_folders(&folder, old.path());
     let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
     write_keys(&cluster).await;
     assert!(holdfast(&cluster, &["shard", "add"]).status.success());
     let folder = cluster.kill_all();
-    copy(old.path(), &folder);
+    copy_folders(old.path(), &folder);
 
     let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
     let begun = Instant::now();

@@ -15,8 +15,10 @@ pub struct Rank {
     pub refoundings: u64,
     /// Of the last move; `None`: there are no shards. Shards have acted on it for good.
     slots_epoch: Option<u64>,
-    /// The start of a process raises the version, but not this.
+    /// The start of a process raises the version, but not these two.
     last_raft_id: u64,
+    /// Changes of the members of all shards with slots. Those lose their slots only by a move.
+    epochs: u64,
     version: u64,
 }
 
@@ -24,8 +26,14 @@ impl v1::Topology {
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();
+        let epochs = self
+            .shards
+            .iter()
+            .filter(|shard| !shard.slots.is_empty())
+            .map(|shard| shard.epoch)
+            .sum();
         let Self { version, last_raft_id, .. } = *self;
-        Rank { refoundings: version / REFOUNDING, slots_epoch, last_raft_id, version }
+        Rank { refoundings: version / REFOUNDING, slots_epoch, last_raft_id, epochs, version }
     }
 }
 
@@ -52,5 +60,15 @@ mod tests {
             rank(REFOUNDING + 10, &[0]),
         ];
         assert!(ascending.is_sorted());
+    }
+
+    #[test]
+    fn nor_for_a_copy_that_came_or_went() {
+        let rank = |version, last_raft_id, epoch| {
+            let shard =
+                v1::ShardInfo { epoch, slots: vec![Default::default()], ..Default::default() };
+            v1::Topology { version, last_raft_id, shards: vec![shard], ..Default::default() }.rank()
+        };
+        assert!([rank(90, 3, 1), rank(20, 3, 2), rank(10, 4, 2)].is_sorted());
     }
 }

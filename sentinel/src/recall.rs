@@ -5,7 +5,7 @@
 //! founding again. Until an operator says so, nodes and proxies work as they do when no sentinel answers.
 //!
 //! Sentinels whose folders were all put back from old copies have forgotten already, and shards have acted on what they
-//! lack. They take it from the nodes unasked, if it still ranks higher when they have started.
+//! lack. They take it unasked from most of the nodes that they know. If fewer are ahead, an operator decides here too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,10 +13,12 @@ use std::time::Duration;
 
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::metadata::Command;
+use crate::core::metadata::command::RecordEvent;
 use crate::orders::Orders;
 use crate::shared::Sentinel;
 
@@ -25,49 +27,70 @@ const YOUNG_FOR: Duration = Duration::from_secs(15);
 const ASK_EVERY_YOUNG: Duration = Duration::from_millis(500);
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
-/// For whoever starts meanwhile.
-pub(crate) const FORGOTTEN: &str = "all sentinels have lost their data: `holdfast recover sentinels` has them go on from the nodes'";
+/// What such sentinels wait for.
+pub(crate) const OPERATOR: &str = "an operator: nodes know of changes that the sentinels have lost. `holdfast recover sentinels` takes them from the nodes";
 
 /// Runs as long as the process.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let began = Instant::now();
+    let (began, reminder, mut told) = (Instant::now(), &sentinel.reminder, false);
+    let own = || sentinel.group.published().topology;
     loop {
-        sleep(if began.elapsed() < YOUNG_FOR { ASK_EVERY_YOUNG } else { ASK_EVERY }).await;
-        let own = || sentinel.group.published().topology;
-        if !sentinel.group.leads() || own().shards.is_empty() {
+        if began.elapsed() > YOUNG_FOR && reminder.beside(&own()).is_none() {
+            let _ = timeout(ASK_EVERY, reminder.brought.notified()).await;
+        }
+        sleep(ASK_EVERY_YOUNG).await;
+        if !sentinel.group.leads() {
             continue;
         }
+        // Only what outlasts a look: a node may hear of a change a moment before this task does.
+        let lasts = reminder.beside(&own()).is_some();
         let inquiry = Inquiry::make(&sentinel.orders, &own()).await;
-        if let Some(later) = inquiry.later_than(&own())
-            && let Err(error) = sentinel.group.propose(Command::Recall(Box::new(later))).await
-        {
-            tracing::warn!(%error, "the nodes know a later topology, which is not taken");
+        inquiry.newest.iter().for_each(|newest| reminder.keep(newest, &own()));
+        let command = match inquiry.later_than(&own()).filter(|_| !own().shards.is_empty()) {
+            Some(later) => Command::Recall(Box::new(later)),
+            None if lasts && !told => {
+                let (kind, text) =
+                    ("sentinels-forgot".to_owned(), format!("waiting for {OPERATOR}"));
+                tracing::error!(text);
+                Command::RecordEvent(RecordEvent { kind, text, ..Default::default() })
+            }
+            None => continue,
+        };
+        let tells = matches!(command, Command::RecordEvent(_));
+        match sentinel.group.propose(command).await {
+            Ok(_) => told = tells,
+            Err(error) => {
+                tracing::warn!(%error, "the nodes know a later topology, which is not taken")
+            }
         }
     }
 }
 
-/// The newest topology that a node has brought to a cluster without shards.
+/// The latest topology that a node was found to be ahead with.
 #[derive(Default)]
-pub(crate) struct Reminder(Mutex<Option<v1::Topology>>);
+pub(crate) struct Reminder {
+    kept: Mutex<Option<v1::Topology>>,
+    brought: Notify,
+}
 
 impl Reminder {
-    /// True for the first one.
-    pub(crate) fn keep(&self, brought: v1::Topology) -> bool {
+    /// Takes note of what a node knows, if that is more than `own`.
+    pub(crate) fn keep(&self, known: &v1::Topology, own: &v1::Topology) {
         let mut kept = self.lock();
-        let first = kept.is_none();
-        if kept.as_ref().is_none_or(|kept| kept.rank() < brought.rank()) {
-            *kept = Some(brought);
+        if known.rank() > own.rank() && kept.as_ref().is_none_or(|kept| kept.rank() < known.rank())
+        {
+            *kept = Some(known.clone());
+            self.brought.notify_one();
         }
-        first
     }
 
     /// What a cluster like `own` has forgotten.
     pub(crate) fn beside(&self, own: &v1::Topology) -> Option<v1::Topology> {
-        self.lock().clone().filter(|_| own.shards.is_empty())
+        self.lock().as_ref().filter(|kept| kept.rank() > own.rank()).cloned()
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<v1::Topology>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -108,7 +131,7 @@ impl Inquiry {
     }
 
     /// What most nodes of `own` are ahead with: one alone is not believed. If they follow a group that was founded anew,
-    /// this one is to go instead.
+    /// this one may be the one to go.
     fn later_than(self, own: &v1::Topology) -> Option<v1::Topology> {
         let nodes = own.nodes.iter().filter(|node| !node.control_addr.is_empty());
         let is_ahead =

@@ -35,7 +35,7 @@ use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::resharding::plan;
 use crate::core::view::Primary;
-use crate::recall::{FORGOTTEN, Inquiry, Reminder};
+use crate::recall::{Inquiry, OPERATOR};
 use crate::shared::Sentinel;
 use crate::{backups, certificates, now, roles};
 
@@ -55,14 +55,13 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
     began: Instant,
-    reminder: Reminder,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
     pub(crate) fn new(sentinel: Arc<Sentinel>) -> Self {
-        Self { sentinel, began: Instant::now(), reminder: Reminder::default() }
+        Self { sentinel, began: Instant::now() }
     }
 
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
@@ -175,27 +174,24 @@ impl Service {
         }
     }
 
-    /// A node may know of shards that these sentinels do not.
-    async fn check_memory(&self, known: Option<v1::Topology>) -> Result<(), Status> {
-        let has_none = self.sentinel.group.published().topology.shards.is_empty();
-        let Some(known) = known.filter(|known| has_none && !known.shards.is_empty()) else {
-            // A new node would get the id of another one.
-            return self.forgotten().map_or(Ok(()), |_| Err(Status::unavailable(FORGOTTEN)));
-        };
+    /// A node may know more than these sentinels. Then it starts as if none had answered.
+    fn check_memory(&self, known: Option<&v1::Topology>) -> Result<(), Status> {
+        let own = self.sentinel.group.published().topology;
+        let ahead = known.filter(|known| !known.shards.is_empty() && known.rank() > own.rank());
         // A leader that has only begun may not have applied its log yet.
-        let leader = self.sentinel.group.published().topology.sentinel_leader;
-        if leader != self.sentinel.config.id {
+        if ahead.is_some() && own.sentinel_leader != self.sentinel.config.id {
             return Err(Status::unavailable("this sentinel has only begun to lead"));
         }
-        if self.reminder.keep(known) {
-            tracing::error!(FORGOTTEN);
-            self.note(String::new(), "sentinels-forgot", 0, 0, FORGOTTEN.to_owned()).await;
+        ahead.into_iter().for_each(|known| self.sentinel.reminder.keep(known, &own));
+        // A new node would get the id of another one.
+        if ahead.is_some() || own.shards.is_empty() && self.forgotten().is_some() {
+            return Err(Status::unavailable(format!("the sentinels wait for {OPERATOR}")));
         }
-        Err(Status::unavailable(FORGOTTEN))
+        Ok(())
     }
 
     fn forgotten(&self) -> Option<v1::Topology> {
-        self.reminder.beside(&self.sentinel.group.published().topology)
+        self.sentinel.reminder.beside(&self.sentinel.group.published().topology)
     }
 
     async fn recall(&self, order: v1::RefoundSentinelsRequest) -> Result<(), Status> {
@@ -252,7 +248,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
-        self.check_memory(request.known).await?;
+        self.check_memory(request.known.as_ref())?;
         let node = request.node.clone().unwrap_or_default();
         self.await_place(&node).await?;
         let displaced = self.sentinel.observer().view().displaced(&node);
@@ -260,8 +256,8 @@ impl Api for Service {
             let (id, mover) = (other.id, node.id);
             self.propose(Command::RegisterNode(RegisterNode { node: Some(other) })).await?;
             let text = format!(
-                "node {mover} has moved to the address of node {id}, which has an only copy: start that one at another \
-                 address, or give it up with `holdfast node remove {id} --force`"
+                "node {mover} has moved to the address of node {id}: start that one at another address, or give it \
+                 up with `holdfast node remove {id}`"
             );
             self.note(String::new(), "node-displaced", 0, id, text).await;
         }
@@ -399,7 +395,11 @@ impl Api for Service {
         if !self.sentinel.group.leads() && !must_do() {
             return Err(self.not_leader());
         }
-        let sentinels = self.sentinel.observer().sentinels(clock::monotonic());
+        let mut sentinels = self.sentinel.observer().sentinels(clock::monotonic());
+        if self.forgotten().is_some() {
+            let own = sentinels.iter_mut().filter(|s| s.sentinel == self.sentinel.config.id);
+            own.for_each(|own| OPERATOR.clone_into(&mut own.waits_for));
+        }
         let resharding = self.sentinel.observer().resharding();
         Ok(Response::new(v1::StatusReply {
             resharding,

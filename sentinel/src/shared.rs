@@ -20,6 +20,7 @@ use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
 use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
 use crate::orders::Orders;
+use crate::recall::Reminder;
 use crate::sight::Sight;
 use crate::{certificates, now};
 
@@ -53,6 +54,7 @@ pub(crate) struct Sentinel {
     pub(crate) sight: Arc<Sight>,
     /// The core was told something: it may want to be woken earlier.
     pub(crate) stepped: Notify,
+    pub(crate) reminder: Reminder,
     observer: Mutex<Observer>,
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
@@ -88,6 +90,7 @@ impl Sentinel {
             group,
             sight,
             stepped: Notify::new(),
+            reminder: Reminder::default(),
             operators: Mutex::default(),
             last_ticket: AtomicU64::new(0),
             counters: Mutex::default(),

@@ -193,9 +193,9 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
 
 // ----- the sentinels --------------------------------------------------------------------------
 
-const ALL_LOST: &str = "These are the data of an empty cluster, and the nodes have shards: all sentinels have lost their folders.\n\
-    Shards, nodes and settings can be taken from the nodes. Lost would be all users, operators and credentials, and the events;\n\
-    the password is that of the sentinels' configuration again.";
+const ALL_LOST: &str = "The nodes know more than that: the folders of all sentinels were lost, or put back from old copies.\n\
+    Shards, nodes and settings can be taken from the nodes. Users, operators, credentials and events stay as the sentinels\n\
+    have them now: on empty folders, none but the password of their configuration.";
 
 /// What the sentinels say, by address.
 type Asked = Vec<(String, Option<SentinelIntroduction>)>;

@@ -191,7 +191,7 @@ impl ClusterView {
     }
 
     /// A node that moves to the address of another one says nothing of that one's folder, as a new one there does: the two
-    /// may be changing places. If the other has an only copy, this is its entry meanwhile, so that it is waited for.
+    /// may be changing places. This is the other's entry meanwhile: it counts as away, and not as gone.
     pub fn displaced(&self, mover: &v1::NodeInfo) -> Option<v1::NodeInfo> {
         let nodes = &self.topology.nodes;
         let known = nodes.iter().find(|n| n.id == mover.id && n.instance == mover.instance)?;
@@ -199,10 +199,9 @@ impl ClusterView {
             return None;
         }
         let other = nodes.iter().find(|n| n.id != mover.id && n.peer_addr == mover.peer_addr)?;
-        let is_alone = |shard: &v1::ShardInfo| places(shard).map(|r| r.node).eq([other.id]);
         // Nobody answers at port 0.
         let nowhere = format!("{}:0", Ipv4Addr::from(other.id as u32));
-        self.topology.shards.iter().any(is_alone).then(|| v1::NodeInfo {
+        Some(v1::NodeInfo {
             link_addr: nowhere.clone(),
             peer_addr: nowhere.clone(),
             heartbeat_addr: nowhere.clone(),
@@ -418,13 +417,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_only_copy_is_waited_for_when_a_known_node_moves_to_its_address() {
+    fn a_node_is_waited_for_when_a_known_one_moves_to_its_address() {
         let mut view = three_nodes();
         let topology = topology_mut(&mut view);
         topology.nodes.iter_mut().for_each(|node| node.peer_addr = format!("db{}:1", node.id));
         let mover = v1::NodeInfo { peer_addr: "db1:1".to_owned(), ..topology.nodes[1].clone() };
-        assert_eq!(view.displaced(&mover), None, "its shard has other copies");
-        topology_mut(&mut view).shards[0].replicas.truncate(1);
         let waiting = view.displaced(&mover).unwrap();
         assert_eq!((waiting.id, waiting.peer_addr.as_str()), (1, "0.0.0.1:0"));
         assert_eq!(

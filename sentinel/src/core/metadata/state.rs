@@ -717,7 +717,8 @@ impl Metadata {
     #[cfg(test)]
     pub(crate) fn set_topology_for_test(&mut self, topology: v1::Topology) {
         let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
-        self.last_raft_id = replicas.map(|replica| replica.raft_id).max().unwrap_or(0);
+        self.last_raft_id =
+            replicas.map(|replica| replica.raft_id).fold(topology.last_raft_id, u64::max);
         self.topology_field = Some(topology);
     }
 
