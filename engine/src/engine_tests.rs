@@ -9,8 +9,12 @@ use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp, UnblockReason};
 use proptest::prelude::*;
 
+#[path = "cost_tests.rs"]
+mod costs;
 #[path = "eviction_tests.rs"]
 mod eviction;
+#[path = "replica_tests.rs"]
+mod replicas;
 #[path = "stream_tests.rs"]
 mod streams;
 #[path = "waiter_tests.rs"]
@@ -191,35 +195,6 @@ fn a_refused_record_takes_its_place_and_ends_waits() {
     assert_eq!(client.send(header, &encode("RPUSH k x"))[0].2, "-ERR no\r\n");
     client.next = 3;
     assert_eq!(client.run("RPUSH k y"), ":1\r\n");
-}
-
-#[test]
-fn a_follower_looks_only_once_where_fields_were_due_before_they_were_prolonged() {
-    let mut client = Client::new();
-    let fields = |value| (0..1000).map(|number| format!(" f{number}{value}")).collect::<String>();
-    client.run(&format!("HSET h{}", fields(" x")));
-    for at_ms in [2_000_000, 9_000_000] {
-        client.run(&format!("HPEXPIREAT h {at_ms} FIELDS 1000{}", fields("")));
-    }
-    client.time_ms = 3_000_000;
-    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(2_000_000));
-    client.run("HRANDFIELD h");
-    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(9_000_000));
-}
-
-#[test]
-fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
-    let (mut client, long) = (Client::new(), "x".repeat(100));
-    for command in
-        ["HSET h f 1 LONG 1", "HDEL h LONG", "ZADD z 1 m 2 LONG", "ZREM z LONG", "HSET small f 1"]
-    {
-        client.run(&command.replace("LONG", &long));
-    }
-    client.restart();
-    for (key, encoding) in [("h", "hashtable"), ("z", "skiplist"), ("small", "listpack")] {
-        let (_, reply) = client.read(client.time_ms, &format!("OBJECT ENCODING {key}"));
-        assert!(reply.contains(encoding), "{key}: {reply}");
-    }
 }
 
 #[test]
@@ -474,32 +449,6 @@ fn what_scripts_run_is_told_to_those_who_want_to_know() {
 
 /// Or a script could keep a shard for as long as it likes.
 #[test]
-fn what_commands_look_at_costs_scripts_something() {
-    let mut client = Client::new();
-    let members: String = (0..1000).map(|member| format!(" {member}")).collect();
-    client.run(&format!("SADD s{members}"));
-    client.run(&format!("SET t {}", "x".repeat(1 << 20)));
-    for entry in 1..=100 {
-        client.run(&format!("XADD x {entry} f v"));
-    }
-    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut cost = |command: &str| {
-        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
-        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
-    };
-    for command in ["SDIFFCARD 1 s", "SUNIONCARD 2 none s"] {
-        assert_eq!(cost(command), 20_000, "{command}");
-    }
-    for command in ["DIGEST t", "DELEX t IFDEQ 0123456789abcdef", "SET t v IFEQ w"] {
-        assert_eq!(cost(command), 8 << 10, "{command}");
-    }
-    assert_eq!(cost("SET t v"), 0);
-    assert_eq!(cost("XADD x ACKED MAXLEN 1 * f v"), 2000);
-    assert_eq!(cost("XADD x * f v"), 0);
-}
-
-#[test]
 fn due_keys_are_found_once() {
     let mut client = Client::new();
     for key in 0..500 {
@@ -583,38 +532,6 @@ fn who_waits_is_told_when_its_session_ends() {
 }
 
 #[test]
-fn a_short_command_cannot_ask_for_minutes_of_work() {
-    let mut client = Client::new();
-    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
-    client.run(&format!("SADD big{members}"));
-    assert_eq!(client.run("SUNIONSTORE out big big big big"), ":2000\r\n");
-    for command in ["SUNIONSTORE out", "SINTERCARD 3000", "ZUNIONSTORE out 3000"] {
-        let reply = client.run(&format!("{command}{}", " big".repeat(3000)));
-        assert!(reply.contains("named too often"), "{command}: {reply}");
-    }
-    client.run("SADD small m1 m2 other");
-    assert_eq!(client.run(&format!("SDIFFSTORE out big{}", " small".repeat(3000))), ":1998\r\n");
-}
-
-#[test]
-fn a_read_gives_a_pattern_up_that_would_take_minutes() {
-    let mut client = Client::new();
-    let name = "a".repeat(200);
-    for command in ["SET {} 1", "SADD set {}", "HSET hash {} 1", "ZADD zset 1 {}"] {
-        client.run(&command.replace("{}", &name));
-    }
-    let pattern = format!("*[{}]", "b".repeat(1 << 20));
-    let refused = format!("-{}\r\n", holdfast_proto::glob::TOO_SLOW);
-    for command in
-        ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "HSCAN hash 0 MATCH", "ZSCAN zset 0 MATCH"]
-    {
-        assert_eq!(client.read(0, &format!("{command} {pattern}")).1, refused, "{command}");
-        assert!(client.read(0, &format!("{command} *[ab]")).1.contains(&name), "{command}");
-    }
-    assert_eq!(client.run(&format!("KEYS {pattern}")), "*0\r\n", "the log does what it did");
-}
-
-#[test]
 fn code_that_a_transaction_loads_is_seen_before_the_log() {
     let commands = ["SET script load", "script load 12345", "EVAL 12345 0", "FUNCTION RESTORE 12"];
     let mut body = vec![0, 0, commands.len() as u8, 0, 0, 0];
@@ -623,37 +540,6 @@ fn code_that_a_transaction_loads_is_seen_before_the_log() {
     let mut len = 0;
     visit_loaded_code(RecordOp::Exec, &body, |code| len += code.len());
     assert_eq!(len, 7);
-}
-
-#[test]
-fn only_fast_commands_on_small_values_are_cheap() {
-    let mut client = Client::new();
-    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
-    for command in [&format!("SADD big{members}"), "SETRANGE long 100000 x", "HSET small f v"] {
-        client.run(command);
-    }
-    let is_cheap = |command: &str| {
-        let mut request = Vec::new();
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        holdfast_proto::resp::encode::command(&mut request, words.into_iter());
-        client.engine.is_cheap(crate::Coming { db: 0, slot: Slot::default(), request: &request })
-    };
-    for command in ["SET new 1", "get new", "HGET small f", "SET small 1"] {
-        assert!(is_cheap(command), "{command}");
-    }
-    for command in [
-        "SET big 1",
-        "GET long",
-        "MGET new long",
-        "SETRANGE new 9 x",
-        "RPUSH new 1",
-        "KEYS *",
-        "MOVE small 1",
-        "HMGET small f f f f f f f f",
-        "EVAL 1 0",
-    ] {
-        assert!(!is_cheap(command), "{command}");
-    }
 }
 
 #[test]
@@ -676,129 +562,7 @@ fn a_payload_may_come_in_pieces() {
     assert_eq!(run(&[b"GET", b"k"]), "$12\r\na long value\r\n");
 }
 
-#[test]
-fn a_short_command_cannot_ask_for_gigabytes() {
-    let mut client = Client::new();
-    client.run("SETRANGE big 67108864 x");
-    client.run(&format!("RPUSH names{}", " g".repeat(9)));
-    let many = format!("MGET{}", " big".repeat(9));
-    let refusal = format!("-{TOO_LONG}\r\n");
-    // Not assert_eq: it would print them.
-    assert!(client.read(0, &many).1 == refusal);
-    let commands = [&["GET big"; 9][..], &["INCR n"]].concat();
-    assert!(client.exec(&[], &commands)[0].2 == refusal);
-    assert_eq!(client.run("INCR n"), ":2\r\n", "the transaction was whole");
-    let member = "m".repeat(1 << 20);
-    for (add, pick) in [
-        (format!("SADD s {member}"), "SRANDMEMBER s"),
-        (format!("HSET h {member} v"), "HRANDFIELD h"),
-        (format!("ZADD z 1 {member}"), "ZRANDMEMBER z"),
-    ] {
-        client.run(&add);
-        assert!(client.run(&format!("{pick} -1000000")) == refusal, "{pick}");
-    }
-    for sort in ["BY nosort GET bi* STORE out", "BY bi* ALPHA"] {
-        assert!(client.run(&format!("SORT names {sort}")).contains("too long together"), "{sort}");
-    }
-}
-
 // ---- accounts and determinism --------------------------------------------------------------------------
-
-#[test]
-fn memory_returns_to_where_it_was() {
-    let mut client = Client::new();
-    let empty = client.engine.space.memory();
-    for round in 0..4 {
-        // In one slot: its table grows and shrinks, and lookups finish what growing began.
-        let tag = if round % 2 == 0 { "" } else { "{t}" };
-        for key in 0..300 {
-            client.run(&format!("SET {tag}s{key} {}", "x".repeat(key * 7)));
-            client.run(&format!("APPEND {tag}s{key} tail"));
-            // Any step of these may be the one that ends a rehash.
-            (0..key % 5).for_each(|_| drop(client.run(&format!("GET {tag}s0"))));
-            client.run(&format!("COPY {tag}s{key} {tag}a{key}"));
-            client.run(&format!("SETBIT {tag}b{key} 1 1"));
-            client.run(&format!("RPUSH {tag}l{} element{key}", key % 7));
-            client.run(&format!("HSET {tag}h{} f{key} {}", key % 5, "y".repeat(key)));
-            client.run(&format!("SADD {tag}t{} {key}", key % 3));
-            client.run(&format!("ZADD {tag}z{} {key} m{key}", key % 3));
-            client.run(&format!("EXPIRE {tag}s{key} 1000"));
-            client.run(&format!("SET {tag}s{key} short KEEPTTL"));
-            client.run(&format!("PERSIST {tag}s{}", key / 2));
-        }
-        assert!(client.engine.space.memory() > empty + 30_000);
-        if round == 0 {
-            client.run("FLUSHALL");
-        } else {
-            let mut keys = Vec::new();
-            for (_, entry) in client.engine.space.dbs[0].iter() {
-                use crate::table::Keyed;
-                keys.push(String::from_utf8(entry.key().to_vec()).unwrap());
-            }
-            for key in keys {
-                client.run(&format!("DEL {key}"));
-            }
-        }
-        assert_eq!(client.engine.space.memory(), empty, "round {round}");
-        assert_eq!(client.engine.expires_count(0), 0);
-    }
-}
-
-/// Commands whose effects could depend on layout, encoding or time, if they were wrong.
-fn any_command() -> impl Strategy<Value = String> {
-    let key = 0u8..6;
-    let member = 0u16..400;
-    (0u8..26, key, member, any::<i16>()).prop_map(|(form, key, member, number)| match form {
-        0 => format!("SET s{key} {number}"),
-        1 => format!("APPEND s{key} {member}"),
-        2 => format!("INCRBY s{key} {number}"),
-        3..=5 => format!("SADD t{key} {member} {number} m{member}"),
-        6 => format!("SPOP t{key}"),
-        7 => format!("SPOP t{key} 5"),
-        8 => format!("SREM t{key} {member} m{member}"),
-        9 | 10 => format!("HSET h{key} f{member} {number} {number} {member}"),
-        11 => format!("HDEL h{key} f{member}"),
-        12 => format!("RPUSH l{key} {member} x{number}"),
-        13 => format!("LPOP l{key}"),
-        14 => format!("ZADD z{key} {number} m{member} {member} {number}"),
-        15 => format!("ZPOPMIN z{key} 3"),
-        16 => format!("SORT t{key} BY nosort STORE l{key}"),
-        17 => format!("SDIFFSTORE t{key} t{} t0", (key + 1) % 6),
-        18 => format!("ZUNIONSTORE z{key} 2 z0 t{key}"),
-        19 => format!("PEXPIRE t{key} {}", number.unsigned_abs()),
-        20 => format!("PEXPIRE s{key} {}", number.unsigned_abs() / 100),
-        21 => format!("RENAME t{key} t{}", (key + 1) % 6),
-        22 => format!("BLPOP l{key} 0"),
-        23 => "RANDOMKEY".to_owned(),
-        24 => format!("ZRANGESTORE z{key} z1 0 10"),
-        _ => format!("DEL s{key} t{key} l{key}"),
-    })
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
-
-    /// Tables restored from a file have another history, size and layout than tables that grew:
-    /// replies and states must be equal all the same.
-    #[test]
-    fn a_restored_replica_stays_equal(
-        commands in prop::collection::vec((any_command(), 0u8..40), 1..400),
-    ) {
-        let mut plain = Client::new();
-        let mut restored = Client::new();
-        for (command, restart) in commands {
-            prop_assert_eq!(plain.all(&command), restored.all(&command), "{}", command);
-            if restart == 0 {
-                restored.restart();
-                prop_assert_eq!(
-                    plain.engine.key_count(0),
-                    restored.engine.key_count(0)
-                );
-            }
-        }
-        prop_assert_eq!(plain.engine.digest(), restored.engine.digest());
-    }
-}
 
 #[test]
 fn effects_are_told_to_who_watches_and_cost_nothing_else() {

@@ -65,6 +65,8 @@ struct Loader<R> {
     version: u16,
     db: u16,
     expire_at: Option<Deadline>,
+    /// The next value is one.
+    table: bool,
     key: Vec<u8>,
     head: Option<Head>,
     end: Option<Totals>,
@@ -95,6 +97,7 @@ impl<R: Read> Loader<R> {
             version,
             db: 0,
             expire_at: None,
+            table: false,
             key: Vec::new(),
             head: None,
             end: None,
@@ -137,6 +140,8 @@ impl<R: Read> Loader<R> {
                 }
                 opcode::FREQ => {
                     self.input.byte()?;
+                    // See `super::TABLE`.
+                    self.table = self.head.is_some();
                 }
                 opcode::AUX => self.auxiliary()?,
                 opcode::FUNCTION_2 => {
@@ -172,11 +177,12 @@ impl<R: Read> Loader<R> {
     fn key_of(&mut self, kind: u8) -> Result<(), LoadError> {
         self.key.clear();
         self.key.extend_from_slice(self.input.string()?);
-        let expire_at = self.expire_at.take();
+        let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
         let entry = if kind == kind::STRING {
             Entry::new_string(&self.key, self.input.string()?, expire_at)
         } else {
-            let value = rdb::value::read_own(kind, &mut self.input, &self.engine.cfg.limits)?;
+            let value =
+                rdb::value::read_own(kind, table, &mut self.input, &self.engine.cfg.limits)?;
             Entry::new(&self.key, value, expire_at)
         };
         let announced = self.announcement.filter(|(db, _)| *db == self.db);

@@ -83,6 +83,8 @@ pub(crate) struct Checkpoint {
 
 /// Says that an expiry was given as a moment of the clock. For Redis it says that the key was just used.
 const MOMENT: [u8; 2] = [opcode::IDLE, 0];
+/// Says that a value is a table where its kind does not tell. For Redis it says that the key is new.
+const TABLE: [u8; 2] = [opcode::FREQ, 5];
 
 /// How far the walk over databases has come.
 #[derive(Clone, Copy, Debug, Default)]
@@ -325,6 +327,9 @@ impl Checkpoint {
             if at.is_moment() {
                 out.extend_from_slice(&MOMENT);
             }
+        }
+        if rdb::value::is_hidden_table(entry.value()) {
+            out.extend_from_slice(&TABLE);
         }
         out.push(rdb::value::kind_of(entry.value()));
         self.strings.string(entry.key(), out);

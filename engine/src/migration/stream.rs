@@ -171,7 +171,8 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
     let mut entry = match input.0.byte()? {
         kind::STRING => Entry::new_string(&key, input.0.string()?, expire_at),
         kind => {
-            let mut value = rdb::value::read_own(kind, &mut input.0, &cfg.limits)?;
+            // All replicas of the target read the same, so none is slower than its primary.
+            let mut value = rdb::value::read_own(kind, false, &mut input.0, &cfg.limits)?;
             if let Value::Stream(stream) = &mut value {
                 stream.shift_times(by_ms.saturating_add(input.number()? as i64));
             }

@@ -223,18 +223,30 @@ pub(super) fn write_item(item: Item<'_>, strings: &mut StringWriter, out: &mut V
     }
 }
 
+/// Whether a value is a table, and is written under a kind that packed ones have too.
+pub(crate) fn is_hidden_table(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::Set(set) => set.is_table(),
+        ValueRef::Hash(hash) => hash.is_dated() && hash.is_table(),
+        _ => false,
+    }
+}
+
 /// As [`read`], for what an engine has written: a table stays one, also if it has shrunk. Packed, each command on it would take
-/// many times as long here as on the primary, which is what clients wait for.
+/// many times as long here as on the primary, which is what clients wait for. `hidden_table`: see [`is_hidden_table`].
 pub(crate) fn read_own<S: Source>(
     kind: u8,
+    hidden_table: bool,
     input: &mut Decoder<S>,
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
-    if ![kind::HASH, kind::ZSET_2].contains(&kind) {
+    if !hidden_table && ![kind::HASH, kind::ZSET_2].contains(&kind) {
         return read(kind, input, limits);
     }
     let tables = EncodingLimits {
         hash_max_listpack_entries: 0,
+        set_max_intset_entries: 0,
+        set_max_listpack_entries: 0,
         zset_max_listpack_entries: 0,
         ..limits.clone()
     };

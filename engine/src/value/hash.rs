@@ -90,6 +90,10 @@ impl Hash {
         (valid && small).then_some(Self(Repr::Packed(packed)))
     }
 
+    pub(crate) fn is_table(&self) -> bool {
+        matches!(self.0, Repr::Table(_))
+    }
+
     /// The packed pairs of a small hash without deadlines.
     pub(crate) fn as_packed(&self) -> Option<&Packed> {
         match &self.0 {

@@ -73,6 +73,10 @@ impl Set {
         self.len() == 0
     }
 
+    pub(crate) fn is_table(&self) -> bool {
+        matches!(self.0, Repr::Table(_))
+    }
+
     /// The integers of a set that is stored as such.
     pub(crate) fn as_ints(&self) -> Option<&IntSet> {
         match &self.0 {
@@ -192,7 +196,7 @@ impl Set {
 
     /// Takes out `count` random members, fewer than there are; the same for any encoding.
     pub(crate) fn take_random(&mut self, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
-        if matches!(self.0, Repr::Table(_)) {
+        if self.is_table() {
             return (0..count)
                 .map(|_| {
                     let member = self.random(rng);

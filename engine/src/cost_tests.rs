@@ -1,0 +1,158 @@
+//! What commands may cost in time and memory.
+
+use super::*;
+
+#[test]
+fn what_commands_look_at_costs_scripts_something() {
+    let mut client = Client::new();
+    let members: String = (0..1000).map(|member| format!(" {member}")).collect();
+    client.run(&format!("SADD s{members}"));
+    client.run(&format!("SET t {}", "x".repeat(1 << 20)));
+    for entry in 1..=100 {
+        client.run(&format!("XADD x {entry} f v"));
+    }
+    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
+    let mut cost = |command: &str| {
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
+        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
+    };
+    for command in ["SDIFFCARD 1 s", "SUNIONCARD 2 none s"] {
+        assert_eq!(cost(command), 20_000, "{command}");
+    }
+    for command in ["DIGEST t", "DELEX t IFDEQ 0123456789abcdef", "SET t v IFEQ w"] {
+        assert_eq!(cost(command), 8 << 10, "{command}");
+    }
+    assert_eq!(cost("SET t v"), 0);
+    assert_eq!(cost("XADD x ACKED MAXLEN 1 * f v"), 2000);
+    assert_eq!(cost("XADD x * f v"), 0);
+}
+
+#[test]
+fn a_short_command_cannot_ask_for_minutes_of_work() {
+    let mut client = Client::new();
+    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
+    client.run(&format!("SADD big{members}"));
+    assert_eq!(client.run("SUNIONSTORE out big big big big"), ":2000\r\n");
+    for command in ["SUNIONSTORE out", "SINTERCARD 3000", "ZUNIONSTORE out 3000"] {
+        let reply = client.run(&format!("{command}{}", " big".repeat(3000)));
+        assert!(reply.contains("named too often"), "{command}: {reply}");
+    }
+    client.run("SADD small m1 m2 other");
+    assert_eq!(client.run(&format!("SDIFFSTORE out big{}", " small".repeat(3000))), ":1998\r\n");
+}
+
+#[test]
+fn a_read_gives_a_pattern_up_that_would_take_minutes() {
+    let mut client = Client::new();
+    let name = "a".repeat(200);
+    for command in ["SET {} 1", "SADD set {}", "HSET hash {} 1", "ZADD zset 1 {}"] {
+        client.run(&command.replace("{}", &name));
+    }
+    let pattern = format!("*[{}]", "b".repeat(1 << 20));
+    let refused = format!("-{}\r\n", holdfast_proto::glob::TOO_SLOW);
+    for command in
+        ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "HSCAN hash 0 MATCH", "ZSCAN zset 0 MATCH"]
+    {
+        assert_eq!(client.read(0, &format!("{command} {pattern}")).1, refused, "{command}");
+        assert!(client.read(0, &format!("{command} *[ab]")).1.contains(&name), "{command}");
+    }
+    assert_eq!(client.run(&format!("KEYS {pattern}")), "*0\r\n", "the log does what it did");
+}
+
+#[test]
+fn only_fast_commands_on_small_values_are_cheap() {
+    let mut client = Client::new();
+    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
+    for command in [&format!("SADD big{members}"), "SETRANGE long 100000 x", "HSET small f v"] {
+        client.run(command);
+    }
+    let is_cheap = |command: &str| {
+        let mut request = Vec::new();
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        holdfast_proto::resp::encode::command(&mut request, words.into_iter());
+        client.engine.is_cheap(crate::Coming { db: 0, slot: Slot::default(), request: &request })
+    };
+    for command in ["SET new 1", "get new", "HGET small f", "SET small 1"] {
+        assert!(is_cheap(command), "{command}");
+    }
+    for command in [
+        "SET big 1",
+        "GET long",
+        "MGET new long",
+        "SETRANGE new 9 x",
+        "RPUSH new 1",
+        "KEYS *",
+        "MOVE small 1",
+        "HMGET small f f f f f f f f",
+        "EVAL 1 0",
+    ] {
+        assert!(!is_cheap(command), "{command}");
+    }
+}
+
+#[test]
+fn a_short_command_cannot_ask_for_gigabytes() {
+    let mut client = Client::new();
+    client.run("SETRANGE big 67108864 x");
+    client.run(&format!("RPUSH names{}", " g".repeat(9)));
+    let many = format!("MGET{}", " big".repeat(9));
+    let refusal = format!("-{TOO_LONG}\r\n");
+    // Not assert_eq: it would print them.
+    assert!(client.read(0, &many).1 == refusal);
+    let commands = [&["GET big"; 9][..], &["INCR n"]].concat();
+    assert!(client.exec(&[], &commands)[0].2 == refusal);
+    assert_eq!(client.run("INCR n"), ":2\r\n", "the transaction was whole");
+    let member = "m".repeat(1 << 20);
+    for (add, pick) in [
+        (format!("SADD s {member}"), "SRANDMEMBER s"),
+        (format!("HSET h {member} v"), "HRANDFIELD h"),
+        (format!("ZADD z 1 {member}"), "ZRANDMEMBER z"),
+    ] {
+        client.run(&add);
+        assert!(client.run(&format!("{pick} -1000000")) == refusal, "{pick}");
+    }
+    for sort in ["BY nosort GET bi* STORE out", "BY bi* ALPHA"] {
+        assert!(client.run(&format!("SORT names {sort}")).contains("too long together"), "{sort}");
+    }
+}
+
+#[test]
+fn memory_returns_to_where_it_was() {
+    let mut client = Client::new();
+    let empty = client.engine.space.memory();
+    for round in 0..4 {
+        // In one slot: its table grows and shrinks, and lookups finish what growing began.
+        let tag = if round % 2 == 0 { "" } else { "{t}" };
+        for key in 0..300 {
+            client.run(&format!("SET {tag}s{key} {}", "x".repeat(key * 7)));
+            client.run(&format!("APPEND {tag}s{key} tail"));
+            // Any step of these may be the one that ends a rehash.
+            (0..key % 5).for_each(|_| drop(client.run(&format!("GET {tag}s0"))));
+            client.run(&format!("COPY {tag}s{key} {tag}a{key}"));
+            client.run(&format!("SETBIT {tag}b{key} 1 1"));
+            client.run(&format!("RPUSH {tag}l{} element{key}", key % 7));
+            client.run(&format!("HSET {tag}h{} f{key} {}", key % 5, "y".repeat(key)));
+            client.run(&format!("SADD {tag}t{} {key}", key % 3));
+            client.run(&format!("ZADD {tag}z{} {key} m{key}", key % 3));
+            client.run(&format!("EXPIRE {tag}s{key} 1000"));
+            client.run(&format!("SET {tag}s{key} short KEEPTTL"));
+            client.run(&format!("PERSIST {tag}s{}", key / 2));
+        }
+        assert!(client.engine.space.memory() > empty + 30_000);
+        if round == 0 {
+            client.run("FLUSHALL");
+        } else {
+            let mut keys = Vec::new();
+            for (_, entry) in client.engine.space.dbs[0].iter() {
+                use crate::table::Keyed;
+                keys.push(String::from_utf8(entry.key().to_vec()).unwrap());
+            }
+            for key in keys {
+                client.run(&format!("DEL {key}"));
+            }
+        }
+        assert_eq!(client.engine.space.memory(), empty, "round {round}");
+        assert_eq!(client.engine.expires_count(0), 0);
+    }
+}

@@ -1,0 +1,91 @@
+//! Replicas with different pasts do the same, at about the same cost.
+
+use super::*;
+
+#[test]
+fn a_follower_looks_only_once_where_fields_were_due_before_they_were_prolonged() {
+    let mut client = Client::new();
+    let fields = |value| (0..1000).map(|number| format!(" f{number}{value}")).collect::<String>();
+    client.run(&format!("HSET h{}", fields(" x")));
+    for at_ms in [2_000_000, 9_000_000] {
+        client.run(&format!("HPEXPIREAT h {at_ms} FIELDS 1000{}", fields("")));
+    }
+    client.time_ms = 3_000_000;
+    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(2_000_000));
+    client.run("HRANDFIELD h");
+    assert_eq!(client.engine.space.dbs[0].dated.earliest_ms(), Some(9_000_000));
+}
+
+#[test]
+fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
+    let (mut client, long) = (Client::new(), "x".repeat(100));
+    let commands = "HSET h f 1 LONG 1; HDEL h LONG; ZADD z 1 m 2 LONG; ZREM z LONG; HSET small f 1; \
+        SADD s m LONG; SREM s LONG; SADD ints 1 LONG; SREM ints LONG; SADD few m; \
+        HSET dated f 1 LONG 1; HDEL dated LONG; HEXPIRE dated 100 FIELDS 1 f";
+    for command in commands.split("; ") {
+        client.run(&command.replace("LONG", &long));
+    }
+    client.restart();
+    let tables = ["h", "s", "ints", "dated"].map(|key| (key, "hashtable"));
+    let others = [("z", "skiplist"), ("small", "listpack"), ("few", "listpack")];
+    for (key, encoding) in tables.into_iter().chain(others) {
+        let (_, reply) = client.read(client.time_ms, &format!("OBJECT ENCODING {key}"));
+        assert!(reply.contains(encoding), "{key}: {reply}");
+    }
+}
+
+/// Commands whose effects could depend on layout, encoding or time, if they were wrong.
+fn any_command() -> impl Strategy<Value = String> {
+    let key = 0u8..6;
+    let member = 0u16..400;
+    (0u8..26, key, member, any::<i16>()).prop_map(|(form, key, member, number)| match form {
+        0 => format!("SET s{key} {number}"),
+        1 => format!("APPEND s{key} {member}"),
+        2 => format!("INCRBY s{key} {number}"),
+        3..=5 => format!("SADD t{key} {member} {number} m{member}"),
+        6 => format!("SPOP t{key}"),
+        7 => format!("SPOP t{key} 5"),
+        8 => format!("SREM t{key} {member} m{member}"),
+        9 | 10 => format!("HSET h{key} f{member} {number} {number} {member}"),
+        11 => format!("HDEL h{key} f{member}"),
+        12 => format!("RPUSH l{key} {member} x{number}"),
+        13 => format!("LPOP l{key}"),
+        14 => format!("ZADD z{key} {number} m{member} {member} {number}"),
+        15 => format!("ZPOPMIN z{key} 3"),
+        16 => format!("SORT t{key} BY nosort STORE l{key}"),
+        17 => format!("SDIFFSTORE t{key} t{} t0", (key + 1) % 6),
+        18 => format!("ZUNIONSTORE z{key} 2 z0 t{key}"),
+        19 => format!("PEXPIRE t{key} {}", number.unsigned_abs()),
+        20 => format!("PEXPIRE s{key} {}", number.unsigned_abs() / 100),
+        21 => format!("RENAME t{key} t{}", (key + 1) % 6),
+        22 => format!("BLPOP l{key} 0"),
+        23 => "RANDOMKEY".to_owned(),
+        24 => format!("ZRANGESTORE z{key} z1 0 10"),
+        _ => format!("DEL s{key} t{key} l{key}"),
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Tables restored from a file have another history, size and layout than tables that grew:
+    /// replies and states must be equal all the same.
+    #[test]
+    fn a_restored_replica_stays_equal(
+        commands in prop::collection::vec((any_command(), 0u8..40), 1..400),
+    ) {
+        let mut plain = Client::new();
+        let mut restored = Client::new();
+        for (command, restart) in commands {
+            prop_assert_eq!(plain.all(&command), restored.all(&command), "{}", command);
+            if restart == 0 {
+                restored.restart();
+                prop_assert_eq!(
+                    plain.engine.key_count(0),
+                    restored.engine.key_count(0)
+                );
+            }
+        }
+        prop_assert_eq!(plain.engine.digest(), restored.engine.digest());
+    }
+}
