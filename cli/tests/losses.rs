@@ -14,6 +14,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// Other processes tell nobody when they are ready: they are asked so often.
+const POLL: Duration = Duration::from_millis(100);
 const KEYS: usize = 300;
 
 /// Runs an operator's command.
@@ -38,7 +40,7 @@ pub(crate) async fn recoverable(cluster: &Cluster, what: &str) -> serde_json::Va
             return said;
         }
         assert!(begun.elapsed() < LIMIT, "{said} {}", text(&output.stderr));
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -82,7 +84,7 @@ pub(crate) async fn all_vote(cluster: &Cluster) {
             return;
         }
         assert!(begun.elapsed() < LIMIT, "{:?}", topology.shards);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -138,7 +140,7 @@ async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
             break;
         }
         assert!(begun.elapsed() < LIMIT, "{:?}", status.sentinels);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(POLL).await;
     }
     lose_disks(&cluster, &["sentinel-2".to_owned()]);
     cluster.wait_healthy(LIMIT).await.unwrap();
@@ -203,7 +205,7 @@ async fn sentinels_that_were_given_up_and_come_back_together_join_the_new_group(
             break;
         }
         assert!(begun.elapsed() < 2 * LIMIT, "{:?}", status.sentinels);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -226,7 +228,7 @@ async fn sentinels_that_no_node_follows_any_more_ask_for_an_operator() {
         let begun = Instant::now();
         while !holdfast(cluster, &["recover", "sentinels", "--yes", "sentinels"]).status.success() {
             assert!(begun.elapsed() < LIMIT, "nothing is recovered");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(POLL).await;
         }
         assert!(holdfast(cluster, &["status", "--wait", "60"]).status.success());
     };
@@ -263,7 +265,7 @@ async fn sentinels_whose_folders_are_put_back_learn_a_resharding_from_the_nodes(
     let begun = Instant::now();
     while cluster.status().await.unwrap().topology.unwrap().shards.len() < 2 {
         assert!(begun.elapsed() < LIMIT, "the second shard is forgotten");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(POLL).await;
     }
     cluster.wait_healthy(LIMIT).await.unwrap();
     let mut client = cluster.connect().await.unwrap();
@@ -348,7 +350,7 @@ fn end_of(mut command: Command) -> Output {
         if begun.elapsed() > LIMIT {
             child.kill().unwrap();
         }
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(POLL);
     }
     child.wait_with_output().unwrap()
 }
@@ -378,14 +380,14 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
     let begun = Instant::now();
     while nodes().await.len() < 4 {
         assert!(begun.elapsed() < LIMIT);
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(POLL).await;
     }
     let removed = holdfast(&cluster, &["node", "remove", "4"]);
     assert!(text(&removed.stderr).contains("stop it first"), "{removed:?}");
     fourth.end();
     while !holdfast(&cluster, &["node", "remove", "4"]).status.success() {
         assert!(begun.elapsed() < LIMIT);
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(POLL).await;
     }
     assert_eq!(nodes().await.len(), 3);
 }

@@ -9,4 +9,11 @@ impl ReplicaStatus {
     pub fn takes_part(&self) -> bool {
         self.membership.is_some() && !self.held && !self.recovering && !self.stands_still
     }
+
+    /// Whether it could serve in a moment, if the primary has committed so much. Few entries may take minutes.
+    pub fn is_up_to_date(&self, commit_index: u64) -> bool {
+        /// Some hundred milliseconds of a busy shard.
+        const LAG_ENTRIES_MAX: u64 = 10_000;
+        self.applied_index + LAG_ENTRIES_MAX >= commit_index && (self.serving || !self.applies_late)
+    }
 }

@@ -21,6 +21,9 @@ const ANSWERS_WITHIN: Duration = Duration::from_millis(600);
 /// A copy has caught up when at most this many entries are missing.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
+/// A script that uses up its budget takes some seconds.
+const APPLIED_WITHIN: Duration = Duration::from_secs(15);
+
 /// Beyond every pause that a process recovers from in time.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
@@ -46,6 +49,17 @@ pub struct NodeView {
     /// The highest behaviour level that it knows.
     pub level: u32,
     pub replicas: Vec<v1::ReplicaStatus>,
+    /// By shard and Raft id, of the replicas that have not applied all that they know to be committed.
+    backlogs: BTreeMap<(u32, u64), Backlog>,
+}
+
+/// One committed entry at a time is watched until it is applied.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Backlog {
+    index: u64,
+    due: Duration,
+    /// The one before was applied late.
+    was_late: bool,
 }
 
 /// A process was replaced by a new one of the same node.
@@ -99,6 +113,23 @@ impl NodeView {
             persistence: v1::PersistenceMode::Unspecified,
             level: 0,
             replicas: Vec::new(),
+            backlogs: BTreeMap::new(),
+        }
+    }
+
+    /// Marks the replicas that apply their logs late; `former` is the node's last answer.
+    fn note_lag(&mut self, former: Option<&Self>) {
+        let now = self.last_reply;
+        for status in self.replicas.iter_mut().filter(|s| s.applied_index < s.commit_index) {
+            let replica = (status.shard, status.raft_id);
+            let watched = former.and_then(|node| node.backlogs.get(&replica).copied());
+            let backlog = watched.filter(|it| status.applied_index < it.index).unwrap_or_else(|| Backlog {
+                index: status.commit_index,
+                due: now + APPLIED_WITHIN,
+                was_late: watched.is_some_and(|it| it.due < now),
+            });
+            status.applies_late = backlog.was_late || backlog.due < now;
+            self.backlogs.insert(replica, backlog);
         }
     }
 }
@@ -125,7 +156,7 @@ impl ClusterView {
             restarted.map(|n| Restarted { node: NodeId(reply.node), last_alive: n.last_reply });
         let verdict = former.map_or(Verdict::Unknown, |n| n.verdict);
         reply.replicas.iter().for_each(|status| self.audits.hear(status));
-        let view = NodeView {
+        let mut view = NodeView {
             verdict,
             last_reply: now,
             incarnation: reply.incarnation,
@@ -138,7 +169,9 @@ impl ClusterView {
             persistence: reply.persistence(),
             level: reply.level,
             replicas: reply.replicas,
+            backlogs: BTreeMap::new(),
         };
+        view.note_lag(former);
         self.nodes.insert(NodeId(reply.node), view);
         restarted
     }
@@ -161,13 +194,10 @@ impl ClusterView {
 
     /// How many voters have nearly all that the primary has; 0 without a primary.
     pub fn copies(&self, shard: &v1::ShardInfo) -> usize {
-        /// Some hundred milliseconds of a busy shard.
-        const LAG_ENTRIES_MAX: u64 = 10_000;
         let Some(primary) = self.serving(shard.id()) else { return 0 };
         let committed = self.live_voters(shard).find(|(replica, _)| replica.node() == primary.node);
         let wanted = committed.map_or(0, |(_, status)| status.commit_index);
-        let has_it = |status: &v1::ReplicaStatus| status.applied_index + LAG_ENTRIES_MAX >= wanted;
-        self.live_voters(shard).filter(|(_, status)| has_it(status)).count()
+        self.live_voters(shard).filter(|(_, status)| status.is_up_to_date(wanted)).count()
     }
 
     /// Why a node must not register now: whose address or data folder it has answers heartbeats itself.
@@ -415,6 +445,27 @@ pub(crate) mod testing {
 mod tests {
     use super::testing::*;
     use super::*;
+
+    #[test]
+    fn a_follower_that_takes_long_for_few_entries_is_no_copy_meanwhile() {
+        let mut view = three_nodes();
+        for (second, applied, committed, copies) in [
+            (2, 50, 60, 3),
+            (10, 60, 70, 3),
+            (20, 65, 80, 3),
+            (26, 69, 90, 2),
+            (27, 70, 91, 2),
+            (30, 91, 92, 3),
+            (60, 91, 92, 2),
+            (61, 92, 92, 3),
+        ] {
+            let mut reply = reply(2);
+            let status = &mut reply.replicas[0];
+            (status.applied_index, status.commit_index) = (applied, committed);
+            view.heartbeat(Duration::from_secs(second), reply);
+            assert_eq!(view.copies(&view.topology.shards[0]), copies, "second {second}");
+        }
+    }
 
     #[test]
     fn a_node_is_waited_for_when_a_known_one_moves_to_its_address() {

@@ -9,9 +9,6 @@ use holdfast_proto::v1::{
 /// A proxy reports each second.
 const PROXY_SILENCE_MS: u64 = 5_000;
 
-/// A copy that misses more entries than this is not counted: it has just begun to catch up.
-const LAG_ENTRIES_MAX: u64 = 10_000;
-
 /// How a cluster is, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
@@ -179,7 +176,7 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
         member.is_some_and(|member| votes.contains(&member.role()))
             && replica.takes_part()
-            && replica.applied_index + LAG_ENTRIES_MAX >= primary.commit_index
+            && replica.is_up_to_date(primary.commit_index)
     };
     let copies = replicas.iter().filter(is_copy).count();
     let done = status.copies.iter().find(|copies| copies.shard == shard.id);
