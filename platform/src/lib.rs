@@ -5,7 +5,7 @@
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes,
-//! [`systemd`] hears that it is ready; [`faults`] and [`power`] make all of this fail
+//! [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
 //! in tests.
 
 #![forbid(unsafe_code)]
@@ -19,6 +19,7 @@ pub mod faults;
 pub mod http;
 pub mod metrics;
 pub mod mtls;
+pub mod names;
 pub mod power;
 pub mod random;
 pub mod room;
