@@ -72,11 +72,13 @@ pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
 pub(crate) fn sentinel(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_sentinel::Config::from_file(&args.config)?;
     args.prepare(&config.log_level)?;
+    holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
     holdfast_sentinel::run(config)
 }
 
 pub(crate) fn proxy(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_proxy::Config::from_file(&args.config)?;
     args.prepare(&config.log_level)?;
+    holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
     holdfast_proxy::run(config)
 }

@@ -3,6 +3,8 @@
 //! A *waiter* keeps the command as it came. When one of its keys changes, the command is executed
 //! again at the end of the record that changed it; if it does not block this time, that was its
 //! answer. Waiters of a key are served in the order in which they blocked.
+//!
+//! While its worker has no link to the primary a waiter is *suspended*: if the proxy is dead, what it took would be lost.
 
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -54,6 +56,8 @@ pub(crate) struct Waiter {
     pub(crate) db: u16,
     pub(crate) resp3: bool,
     pub(crate) tag: u64,
+    /// It is passed over until it is sent again.
+    pub(crate) suspended: bool,
     pub(crate) request: BlockRequest,
     /// The command as a RESP array.
     pub(crate) command: Box<[u8]>,
@@ -123,11 +127,38 @@ impl Waiters {
         self.by_name.get(&name).copied()
     }
 
-    pub(crate) fn set_tag(&mut self, name: WaiterName, tag: u64) {
-        let waiter = self.by_name.get(&name).and_then(|order| self.waiters.get_mut(order));
-        if let Some(waiter) = waiter {
-            waiter.tag = tag;
+    /// The command has come again. One that was suspended is looked at: it may have missed something.
+    pub(crate) fn sent_again(&mut self, name: WaiterName, tag: u64) {
+        let Some(waiter) = self.named_mut(name) else { return };
+        waiter.tag = tag;
+        if std::mem::take(&mut waiter.suspended) {
+            let (db, keys) = (waiter.db, waiter.request.keys.clone());
+            keys.iter().for_each(|key| self.key_changed(db, key));
         }
+    }
+
+    /// Does nothing if the command has come again since it had this tag.
+    pub(crate) fn suspend(&mut self, name: WaiterName, tag: u64) {
+        if let Some(waiter) = self.named_mut(name).filter(|waiter| waiter.tag == tag) {
+            waiter.suspended = true;
+        }
+    }
+
+    fn named_mut(&mut self, name: WaiterName) -> Option<&mut Waiter> {
+        self.waiters.get_mut(self.by_name.get(&name)?)
+    }
+
+    /// Those of other workers than these that are not suspended. Those of the present ones are not looked at.
+    pub(crate) fn of_absent(&self, present: &[WorkerId]) -> impl Iterator<Item = &Waiter> {
+        let from = |worker| WaiterName { worker: WorkerId(worker), slot: Slot::default(), seq: 0 };
+        let next = move |id| self.by_name.range(from(id)..).next().map(|(name, _)| name.worker);
+        std::iter::successors(next(0), move |worker| next(worker.0.checked_add(1)?))
+            .filter(|worker| !present.contains(worker))
+            .flat_map(move |worker| {
+                self.by_name.range(from(worker.0)..).take_while(move |(it, _)| it.worker == worker)
+            })
+            .filter_map(|(_, order)| self.waiters.get(order))
+            .filter(|waiter| !waiter.suspended)
     }
 
     pub(crate) fn remove(&mut self, order: u64) -> Option<Waiter> {
@@ -229,6 +260,10 @@ impl Waiters {
         for (db, key) in places {
             self.key_changed(db, &key);
         }
+    }
+
+    pub(crate) fn ready_count(&self) -> usize {
+        self.ready.len()
     }
 
     pub(crate) fn take_ready(&mut self) -> Option<(u16, Box<[u8]>)> {

@@ -37,52 +37,95 @@ pub enum Effect {
     AllChanged,
 }
 
+/// Of one record or read. More is not told: a short script can publish gigabytes, and subscribers that are so far behind
+/// are cut off anyway.
+const BYTES_MAX: usize = 256 << 20;
+
 /// Effects gathered by the keyspace until the record or read ends.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) watched: Watched,
     pub(crate) list: Vec<Effect>,
+    /// Of the list, unless that is empty.
+    bytes: usize,
 }
 
 impl Effects {
+    /// Adds an effect that holds about `len` bytes, if there is room.
+    fn add(&mut self, len: usize, effect: impl FnOnce() -> Effect) {
+        if self.list.is_empty() {
+            self.bytes = 0;
+        }
+        if self.bytes >= BYTES_MAX {
+            return;
+        }
+        self.bytes += 2 * size_of::<Effect>() + len;
+        self.list.push(effect());
+        if self.bytes >= BYTES_MAX {
+            tracing::warn!("a command publishes or changes too much: the rest is not told");
+            // Nobody may keep a key of whose change it does not hear.
+            self.list.extend(self.watched.keys.then_some(Effect::AllChanged));
+        }
+    }
+
     #[inline]
     pub(crate) fn event(&mut self, class: EventClasses, event: &'static str, db: u16, key: &[u8]) {
         if self.watched.events.intersects(class) {
-            self.list.push(Effect::Event { class, event, db, key: key.into() });
+            self.add(key.len(), || Effect::Event { class, event, db, key: key.into() });
         }
     }
 
     #[inline]
     pub(crate) fn changed(&mut self, key: &[u8]) {
         if self.watched.keys {
-            self.list.push(Effect::Changed { key: key.into() });
+            self.add(key.len(), || Effect::Changed { key: key.into() });
         }
     }
 
     pub(crate) fn all_changed(&mut self) {
         if self.watched.keys {
-            self.list.push(Effect::AllChanged);
+            self.add(0, || Effect::AllChanged);
         }
     }
 
     pub(crate) fn called(&mut self, db: u16, args: &[&[u8]]) {
         if self.watched.calls {
-            let mut command = Vec::new();
-            encode::command(&mut command, args.iter().copied());
-            self.list.push(Effect::Called { db, command: command.into() });
+            self.add(args.iter().map(|arg| arg.len() + 8).sum(), || {
+                let mut command = Vec::new();
+                encode::command(&mut command, args.iter().copied());
+                Effect::Called { db, command: command.into() }
+            });
         }
     }
 
     pub(crate) fn denied(&mut self, object: Denied, name: &[u8]) {
         if self.watched.publications {
-            self.list.push(Effect::Denied { object, name: name.into() });
+            self.add(name.len(), || Effect::Denied { object, name: name.into() });
         }
     }
 
     pub(crate) fn published(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
         if self.watched.publications {
-            let (channel, message) = (channel.into(), message.into());
-            self.list.push(Effect::Published { channel, message, sharded });
+            let effect =
+                || Effect::Published { channel: channel.into(), message: message.into(), sharded };
+            self.add(channel.len() + message.len(), effect);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_one_command_has_to_tell_is_bounded() {
+        let watched = Watched { keys: true, publications: true, ..Watched::default() };
+        let (mut effects, message) = (Effects { watched, ..Effects::default() }, vec![0; 64 << 20]);
+        (0..8).for_each(|_| effects.published(b"c", &message, false));
+        effects.changed(b"k");
+        assert!(effects.list.len() == 5 && effects.list[4] == Effect::AllChanged);
+        effects.list.clear();
+        effects.changed(b"k");
+        assert_eq!(effects.list.len(), 1);
     }
 }

@@ -240,6 +240,16 @@ impl Engine {
         due.extend(names.map(|name| (name.worker, name.slot, name.seq)));
     }
 
+    /// Blocked commands of other workers than these which may still take something: worker, slot, seq and tag. The
+    /// primary proposes to suspend them.
+    pub fn waiters_of_absent(
+        &self,
+        present: &[WorkerId],
+    ) -> impl Iterator<Item = (WorkerId, Slot, u64, u64)> {
+        let waiters = self.space.waiters.of_absent(present);
+        waiters.map(|waiter| (waiter.name.worker, waiter.name.slot, waiter.name.seq, waiter.tag))
+    }
+
     /// When the next blocked command times out.
     pub fn next_unblock_at(&self) -> Option<u64> {
         self.space.waiters.next_deadline()
@@ -415,6 +425,9 @@ impl Engine {
             digest.number(waiter.name.worker.0);
             digest.number(u64::from(waiter.name.slot.get()));
             digest.number(waiter.name.seq);
+            if waiter.suspended {
+                digest.number(1);
+            }
         }
         for sha in self.space.scripting.cache.names() {
             digest.bytes(sha);

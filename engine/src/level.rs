@@ -19,6 +19,8 @@
 //! | 2 | `MEMORY USAGE` of short strings and numbers is less; `RESTORE … JOIN`; naming a key again and again has a bound; links carry moments (`Request::After`) |
 //! | 3 | a stream without groups is trimmed as one that never had any; what a library registers has a bound; numbers cost scripts what their text does; formats of `struct`, encodings that fail and what decoders make are paid for |
 //! | 3 | the sentinels recover a copy that had gone on alone |
+//! | 4 | waiters whose worker has no link are suspended; one that reads streams is run once for all keys that have changed together; scripts pay for the bytes of their commands |
+//! | 4 | the sentinels' worker ids go on with time |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -26,7 +28,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 3;
+pub const LEVEL: u16 = 4;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -125,3 +125,46 @@ fn how_a_string_is_stored_does_not_decide_who_is_served_first() {
         assert_eq!(outcome(false), outcome(true), "{make}, {change}");
     }
 }
+
+fn suspend(client: &mut Client, seq: u64, tag: u64) {
+    let body = [&seq.to_le_bytes()[..], &[UnblockReason::Suspended as u8], &tag.to_le_bytes()];
+    assert_eq!(client.own(RecordOp::Unblock, client.worker, &body.concat()), []);
+}
+
+#[test]
+fn a_suspended_wait_takes_nothing_until_it_is_sent_again() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP other k 0"), blocked(1));
+    let absent = |client: &Client, one| client.engine.waiters_of_absent(&[WorkerId(one)]).count();
+    assert_eq!((absent(&client, 1), absent(&client, 2)), (0, 1));
+    suspend(&mut client, 1, 1);
+    assert_eq!(absent(&client, 2), 0);
+    client.restart();
+    assert_eq!(client.run("RPUSH k x"), ":1\r\n");
+    let header = RecordHeader { tag: 77, ..client.header(RecordOp::Command, 1) };
+    let answers = client.send(header, &encode("BLPOP other k 0"));
+    assert_eq!(answers[1], reply(77, "*2\r\n$1\r\nk\r\n$1\r\nx\r\n"));
+}
+
+#[test]
+fn a_suspension_that_was_overtaken_by_the_workers_return_is_void() {
+    let mut client = Client::new();
+    assert_eq!(client.all("BLPOP k 0"), blocked(1));
+    let header = RecordHeader { tag: 77, ..client.header(RecordOp::Command, 1) };
+    assert_eq!(client.send(header, &encode("BLPOP k 0")), blocked(77));
+    suspend(&mut client, 1, 1);
+    assert_eq!(client.all("LPUSH k x")[1].0, 77);
+}
+
+#[test]
+fn a_wait_for_many_streams_is_run_once_when_all_change() {
+    let mut client = Client::new();
+    let keys: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
+    let wait = format!("XREAD BLOCK 0 STREAMS {}{}", keys.join(" "), " 99-0".repeat(100));
+    assert_eq!(client.all(&wait), blocked(1));
+    let adds: Vec<_> = keys.iter().map(|key| format!("XADD {key} 1-1 f v")).collect();
+    let before = client.engine.stats().commands;
+    client.exec(&[], &adds.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(client.engine.stats().commands - before, 101);
+    assert_eq!(client.all("XADD s50 100-0 f v")[1].0, 1);
+}

@@ -75,7 +75,7 @@ mod topology_cache;
 mod turns;
 mod watchdog;
 
-pub use allocator::{Allocator, tune_allocator};
+pub use allocator::{Allocator, trim_now_and_then, tune_allocator};
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
 pub use identity::DataDirError;

@@ -137,8 +137,16 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
         result = reader.run(&mut read, buffer) => result,
         _ = writer => Ok(()),
     };
-    node.links.remove(&link);
+    part(node, &link);
     result
+}
+
+/// Forgets the link of a worker. Primaries hear of it at once: its clients may have been waiting for elements.
+pub(crate) fn part(node: &NodeShared, link: &Link) {
+    node.links.remove(link);
+    for handle in node.shards.all().iter().filter(|handle| handle.shared.is_serving()) {
+        handle.executor.send(ToExecutor::LinkLost);
+    }
 }
 
 /// Opens the link of a worker and says which shards are served here.

@@ -110,6 +110,8 @@ pub(crate) enum ToExecutor {
     },
     /// The replica became or ceased to be the primary; the shared state says which.
     RoleChanged,
+    /// A proxy worker's link is gone.
+    LinkLost,
     /// A checkpoint is wanted for log compaction, a lagging replica or an operator. The answer,
     /// if wanted, comes when the file is durable.
     Checkpoint(Option<oneshot::Sender<LogIndex>>),

@@ -76,6 +76,12 @@ impl InternalRecord {
         Self::new(RecordOp::Unblock, 0, slot, worker.0, &body)
     }
 
+    /// The wait of (`worker`, `slot`, `seq`), as it was sent under `tag`, takes nothing for now.
+    pub(crate) fn suspend((worker, slot, seq, tag): (WorkerId, Slot, u64, u64)) -> Self {
+        let body = [&seq.to_le_bytes()[..], &[UnblockReason::Suspended as u8], &tag.to_le_bytes()];
+        Self::new(RecordOp::Unblock, 0, slot, worker.0, &body.concat())
+    }
+
     pub(crate) fn expire<'a>(
         db: u16,
         slot: Slot,

@@ -785,7 +785,7 @@ impl SimNode {
     /// A proxy worker's connection is gone.
     pub fn disconnect(&self, connection: &Connection) {
         if let Some(link) = &connection.link {
-            self.shared.links.remove(link);
+            crate::link_server::part(&self.shared, link);
         }
     }
 

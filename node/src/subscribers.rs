@@ -3,6 +3,7 @@
 //! so that a new primary delivers from its first moment on.
 
 use crate::lock::lock;
+use holdfast_platform::names::prefixes_of;
 use holdfast_proto::frame::FrameError;
 use holdfast_proto::frame::push::{Registration, Topic};
 use holdfast_proto::glob;
@@ -94,6 +95,7 @@ impl Subscribers {
         &self,
         channel: &[u8],
         sharded: bool,
+        allowance: &mut glob::Allowance,
         out: &mut SmallVec<[(WorkerId, u32); 8]>,
     ) {
         if !self.any.load(Ordering::Acquire) {
@@ -103,10 +105,10 @@ impl Subscribers {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let direct = table.names[topic as usize].get(channel).into_iter().flatten();
         let patterns = &table.names[Topic::Pattern as usize];
-        let mut matcher = glob::Matcher::new(channel);
+        let mut matches = allowance.matcher(channel);
         let patterns = patterns
             .iter()
-            .filter(|(pattern, _)| !sharded && matcher.matches(pattern))
+            .filter(|(pattern, _)| !sharded && matches(pattern))
             .flat_map(|(_, receivers)| receivers);
         for &(worker, clients) in direct.chain(patterns) {
             match out.iter_mut().find(|(known, _)| *known == worker) {
@@ -142,8 +144,7 @@ impl Subscribers {
             return;
         }
         let table = lock(&self.table);
-        let prefixes = table.names[Topic::Prefix as usize].iter();
-        for (_, receivers) in prefixes.filter(|(prefix, _)| key.starts_with(prefix)) {
+        for (_, receivers) in prefixes_of(&table.names[Topic::Prefix as usize], key) {
             for (worker, _) in receivers {
                 if !out.contains(worker) {
                     out.push(*worker);
@@ -229,7 +230,7 @@ mod tests {
 
     fn receivers(of: &Subscribers, channel: &str, sharded: bool) -> Vec<(u64, u32)> {
         let mut out = SmallVec::new();
-        of.receivers(channel.as_bytes(), sharded, &mut out);
+        of.receivers(channel.as_bytes(), sharded, &mut glob::Allowance::default(), &mut out);
         out.iter().map(|(worker, clients)| (worker.0, *clients)).collect()
     }
 

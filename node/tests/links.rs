@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Helpers outside of test functions.
 
-use crate::common::{Client, Cluster, Link, command};
+use crate::common::{Client, Cluster, Link, command, wait_until};
 use bytes::BytesMut;
 use holdfast_proto::frame::{AnswerStatus, ReadOp, ReadRequest, Request, Response};
 use holdfast_proto::ids::ShardId;
@@ -38,6 +38,29 @@ fn a_write_is_not_earlier_than_its_cause_on_a_shard_whose_clock_is_ahead() {
     let now = moment_of_effect(&mut client, tomorrow);
     assert!((1..tomorrow).contains(&now), "a wrong clock is not believed");
     assert!(moment_of_effect(&mut client, now + 25) >= now + 25);
+}
+
+#[test]
+fn a_wait_takes_nothing_while_its_worker_has_no_link() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    cluster.change_topology(|topology| topology.level = holdfast_engine::LEVEL.into());
+    cluster.start_node(1);
+    let [mut waiter, mut pusher] = [1, 2].map(|worker| Client::new(&cluster.topology, worker, 1));
+    waiter.write(&[b"INCR", b"n"]);
+    let (pop, mut frame) = (waiter.next_write(b"q", &[b"BLPOP", b"q", b"0"]), BytesMut::new());
+    pop.encode(&mut frame);
+    waiter.link.as_mut().unwrap().send_bytes(&frame).unwrap();
+    waiter.write(&[b"INCR", b"n"]);
+    waiter.link = None;
+    wait_until("no link", PATIENCE, || cluster.metric(1, "redis_connected_clients") == 0);
+    // Once through the executor, which has been told by then.
+    pusher.write(&[b"INCR", b"n"]);
+    pusher.write(&[b"RPUSH", b"q", b"job"]);
+    assert_eq!(pusher.read(&[b"LLEN", b"q"]), ":1\r\n");
+
+    let mut link = Link::connect(cluster.link_addr(1), 1, 1).unwrap();
+    link.send_bytes(&frame).unwrap();
+    wait_until("it is taken", PATIENCE, || pusher.read(&[b"LLEN", b"q"]) == ":0\r\n");
 }
 
 const READS: u64 = 300;

@@ -32,6 +32,32 @@ impl<'a> Matcher<'a> {
     }
 }
 
+/// As [`Matcher`], for all the messages that a thread hands out until it takes a new one.
+pub struct Allowance(usize);
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Self(STEPS_MAX)
+    }
+}
+
+impl Allowance {
+    /// Tells which patterns match `text`.
+    pub fn matcher(&mut self, text: &[u8]) -> impl FnMut(&[u8]) -> bool {
+        self.0 = self.0.min(STEPS_MAX) + STEPS_PER_BYTE * text.len();
+        move |pattern| {
+            self.0 = self.0.max(STEPS_MIN);
+            // A single attempt may read all of it.
+            if pattern.len() > self.0 {
+                return false;
+            }
+            let (found, unread) = search(pattern, text, &mut self.0);
+            self.0 = self.0.saturating_sub(pattern.len() - unread);
+            found
+        }
+    }
+}
+
 /// All that one command matches, within bounded time. When that is used up nothing matches any more, and the command
 /// is to be answered with [`TOO_SLOW`].
 #[derive(Debug)]
@@ -193,6 +219,14 @@ mod tests {
         assert!(matcher.matches(b"*ab"));
         assert!(!matcher.matches(format!("*[{}]b", "a".repeat(1000)).as_bytes()));
         assert!(matcher.matches(b"aa*"));
+    }
+
+    #[test]
+    fn messages_share_what_slow_patterns_may_take() {
+        let (mut allowance, slow) = (Allowance::default(), format!("*[{}]", "b".repeat(1 << 20)));
+        let matched = (0..100).filter(|_| allowance.matcher(b"aaab")(slow.as_bytes())).count();
+        assert!((1..10).contains(&matched), "{matched}");
+        assert!(allowance.matcher(b"news.today")(b"*s.t*"));
     }
 
     #[test]

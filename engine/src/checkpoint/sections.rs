@@ -217,7 +217,7 @@ pub(crate) fn write_waiter(waiter: &Waiter, out: &mut Vec<u8>) {
     length(slot.get().into(), out);
     length(seq, out);
     length(waiter.db.into(), out);
-    out.push(waiter.resp3.into());
+    out.push(u8::from(waiter.resp3) | u8::from(waiter.suspended) << 1);
     length(waiter.tag, out);
     out.push(match waiter.request.kind {
         BlockKind::List => 0,
@@ -373,7 +373,8 @@ impl<'a> Section<'a> {
             seq: self.number()?,
         };
         let db = self.narrow()?;
-        let resp3 = self.0.byte()? != 0;
+        let flags = self.0.byte()?;
+        let (resp3, suspended) = (flags & 1 != 0, flags & 2 != 0);
         let tag = self.number()?;
         let kind = match self.0.byte()? {
             0 => BlockKind::List,
@@ -386,7 +387,7 @@ impl<'a> Section<'a> {
         let look_again_ms = self.number()?.checked_sub(1);
         let keys = (0..self.0.count(1)?).map(|_| self.bytes()).collect::<Result<_, LoadError>>()?;
         let request = BlockRequest { keys, deadline_ms, kind, look_again_ms, command: None };
-        Ok(Waiter { name, db, resp3, tag, request, command: self.bytes()? })
+        Ok(Waiter { name, db, resp3, tag, suspended, request, command: self.bytes()? })
     }
 
     pub(crate) fn number(&mut self) -> Result<u64, LoadError> {

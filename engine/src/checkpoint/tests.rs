@@ -390,6 +390,7 @@ fn waiters_are_kept_in_order() {
             db: 2,
             resp3: seq == 2,
             tag: 70 + seq,
+            suspended: seq == 3,
             request: BlockRequest {
                 keys: vec![b"list".as_slice().into(), b"{list}2".as_slice().into()],
                 deadline_ms,

@@ -31,7 +31,7 @@ impl Engine {
                 AnswerStatus::Reply
             }
             Admission::StillBlocked => {
-                self.space.waiters.set_tag(WaiterName { worker, slot, seq }, tag);
+                self.space.waiters.sent_again(WaiterName { worker, slot, seq }, tag);
                 AnswerStatus::Blocked
             }
             Admission::Forgotten => {
@@ -161,6 +161,7 @@ impl Engine {
             db: place.db,
             resp3: place.resp3,
             tag,
+            suspended: false,
             request,
             command,
         });

@@ -10,6 +10,7 @@ use crate::value::ValueRef;
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
+use std::collections::BTreeSet;
 
 impl Engine {
     /// Ends the wait of a blocked command and answers it (unless its client is gone); whether it
@@ -27,6 +28,14 @@ impl Engine {
         };
         let seq = u64::from_le_bytes(*seq);
         let name = WaiterName { worker, slot, seq };
+        if *reason == UnblockReason::Suspended as u8
+            && self.space.level >= UnblockReason::SUSPENDED_LEVEL
+        {
+            if let Some(tag) = body[9..].first_chunk() {
+                self.space.waiters.suspend(name, u64::from_le_bytes(*tag));
+            }
+            return false;
+        }
         let waiter = match self.space.waiters.find(name) {
             Some(order) if *reason == UnblockReason::Timeout as u8 => {
                 // A time-out proposed too early (by a primary whose clock ran ahead) is void.
@@ -65,10 +74,20 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        while let Some(place) = self.space.waiters.take_ready() {
-            for order in self.space.waiters.waiting_for(&place) {
-                let kind = self.kind_of(&place);
-                self.serve(order, kind, seed, index, position, out);
+        while let together @ 1.. = self.space.waiters.ready_count() {
+            // A command looks at all its keys: to run it for each would take the square of their number.
+            let mut in_vain = BTreeSet::new();
+            for _ in 0..together {
+                let Some(place) = self.space.waiters.take_ready() else { return };
+                for order in self.space.waiters.waiting_for(&place) {
+                    let kind = self.kind_of(&place);
+                    if !in_vain.contains(&order)
+                        && self.serve(order, kind, seed, index, position, out)
+                        && self.space.level >= 4
+                    {
+                        in_vain.insert(order);
+                    }
+                }
             }
         }
     }
@@ -85,6 +104,7 @@ impl Engine {
         }
     }
 
+    /// Whether it has read streams in vain: nothing that another waiter does changes that.
     fn serve(
         &mut self,
         order: u64,
@@ -93,11 +113,11 @@ impl Engine {
         index: u32,
         position: &mut u32,
         out: &mut Outcomes,
-    ) {
-        let Some(waiter) = self.space.waiters.get(order) else { return };
+    ) -> bool {
+        let Some(waiter) = self.space.waiters.get(order) else { return false };
         let wanted = waiter.request.kind;
-        if Some(wanted) != kind && wanted != BlockKind::StreamGroup {
-            return;
+        if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
+            return false;
         }
         let waiter = waiter.clone();
         *position += 1;
@@ -116,10 +136,12 @@ impl Engine {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
-            return out.buf.truncate(start);
+            out.buf.truncate(start);
+            return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
         self.space.waiters.remove(order);
         self.answer_waiter(&waiter, start, out);
+        false
     }
 
     /// Keeps and sends the final reply of a blocked command, which stands from `start` on.

@@ -16,6 +16,8 @@ use tracing::Level;
 const CALL_COST: u64 = 100;
 /// Each argument: it is converted, hashed and maybe stored.
 const ARGUMENT_COST: u64 = 20;
+/// From behaviour level 4 on, bytes of arguments that cost one instruction. A key is hashed twice.
+const ARGUMENT_BYTES_PER_INSTRUCTION: u64 = 4;
 /// Reply bytes that cost one instruction.
 const REPLY_BYTES_PER_INSTRUCTION: u64 = 8;
 /// What an element costs that was put in order or copied (`Keys::charge`): about 0.3 µs.
@@ -384,6 +386,10 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
         owned.push(argument);
     }
     let slices: SmallVec<[&[u8]; 8]> = owned.iter().map(Argument::bytes).collect();
+    if shared.host().level() >= 4 {
+        let bytes: usize = slices.iter().map(|argument| argument.len()).sum();
+        shared.meter.charge(bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
+    }
     let mut host = shared.host();
     let result = host.call(&slices, &shared.meter);
     let reply = std::mem::take(&mut host.reply);

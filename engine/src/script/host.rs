@@ -273,7 +273,7 @@ impl Host {
         }
     }
 
-    fn level(&self) -> u16 {
+    pub(super) fn level(&self) -> u16 {
         self.space.as_ref().map_or(0, |space| space.level)
     }
 

@@ -156,6 +156,17 @@ fn formats_and_encodings_that_fail_are_charged() {
 }
 
 #[test]
+fn the_bytes_of_commands_are_charged() {
+    let work =
+        "local s = ('x'):rep(1e5) for i = 1, 50 do redis.call('exists', s) end return 'free'";
+    for (level, expected) in [(3, "free"), (4, STOPPED)] {
+        let mut engine = small_budget();
+        engine.level = level;
+        assert!(engine.text(work).starts_with(expected), "level {level}");
+    }
+}
+
+#[test]
 fn a_script_that_reads_pays_for_its_patterns() {
     let mut engine = small_budget();
     engine.run(&format!("SET {} 1", "a".repeat(100)));

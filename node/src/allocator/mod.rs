@@ -40,6 +40,19 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
     }
 }
 
+/// For processes without data, whose heap is small but for bursts: starts a thread that gives those back.
+pub fn trim_now_and_then() -> std::io::Result<()> {
+    const PAUSE: Duration = Duration::from_secs(20);
+    const RESIDENT_BYTES_MIN: u64 = 64 << 20;
+    let run = || loop {
+        std::thread::sleep(PAUSE);
+        if holdfast_platform::usage::Usage::now().resident_bytes >= RESIDENT_BYTES_MIN {
+            trim();
+        }
+    };
+    std::thread::Builder::new().name("trim".to_owned()).spawn::<_, ()>(run).map(drop)
+}
+
 #[allow(unsafe_code)]
 fn trim() {
     #[cfg(target_env = "gnu")]

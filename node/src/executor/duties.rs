@@ -7,13 +7,16 @@ use crate::shard_shared::{Follower, ShardShared};
 use crate::shared::NodeShared;
 use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
-use holdfast_proto::frame::{RecordHeader, RecordOp};
+use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
+use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::time::{Duration, Instant};
 
 /// Waits ended by one proposal.
 const UNBLOCKS_MAX: usize = 1024;
+/// Waits suspended by one proposal: about a megabyte.
+const SUSPENSIONS_MAX: usize = 16 * 1024;
 /// Keys looked at by one turn of the expiry cycle, times `active-expire-effort`; with ten turns per second a
 /// shard keeps up with 200,000 keys falling due per second.
 const EXPIRE_BUDGET: usize = 20_000;
@@ -30,6 +33,7 @@ const SHORTAGE_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Duties {
     tick: Option<Instant>,
     unblock: Option<Instant>,
+    suspend: Option<Instant>,
     expire: Option<Instant>,
     limits: Option<Instant>,
     /// Since when there are too few replicas.
@@ -41,7 +45,7 @@ impl Duties {
     pub(crate) fn applied(&mut self, header: &RecordHeader) {
         match header.op {
             RecordOp::Tick => self.tick = None,
-            RecordOp::Unblock => self.unblock = None,
+            RecordOp::Unblock => (self.unblock, self.suspend) = (None, None),
             RecordOp::Expire | RecordOp::ExpireFields => self.expire = None,
             RecordOp::SetLimits => self.limits = None,
             _ => {}
@@ -80,10 +84,14 @@ impl Executor {
         self.remind_of_trials();
         self.count_replicas();
         self.renew_code_room();
+        self.matching = Allowance::default();
         if !self.shared.is_serving() {
             return;
         }
         self.propose_audit();
+        if may_propose(self.duties.suspend) {
+            self.suspend_waiters_of_absent();
+        }
         let now_ms = self.shared.now_ms().max(self.engine.time_ms());
         let mut records = Vec::new();
         if may_propose(self.duties.unblock) {
@@ -100,6 +108,21 @@ impl Executor {
         if !records.is_empty() {
             let shard = self.shared.shard;
             self.node.consensus.send(ToConsensus::Internal { shard, records });
+        }
+    }
+
+    /// A worker that comes back sends all its waits again, whether it has lost the link or never had one.
+    pub(super) fn suspend_waiters_of_absent(&mut self) {
+        if !self.shared.is_serving() || self.engine.level() < UnblockReason::SUSPENDED_LEVEL {
+            return;
+        }
+        self.replies.refresh(&self.node.links);
+        let present = self.replies.workers();
+        let waiters = self.engine.waiters_of_absent(&present).take(SUSPENSIONS_MAX);
+        let records: Vec<_> = waiters.map(InternalRecord::suspend).collect();
+        if !records.is_empty() {
+            self.duties.suspend = Some(clock::instant());
+            self.node.consensus.send(ToConsensus::Internal { shard: self.shared.shard, records });
         }
     }
 

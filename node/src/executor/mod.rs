@@ -43,6 +43,7 @@ use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, sets_aside,
 };
+use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
@@ -115,6 +116,8 @@ pub(crate) struct Executor {
     limits: EncodingLimits,
     /// Who read what, for client tracking.
     tracked: Tracked,
+    /// For subscribers' patterns, until the next duties.
+    matching: Allowance,
     /// What the engine reports.
     watched: Watched,
     stopped: bool,
@@ -153,6 +156,7 @@ impl Executor {
             events: EventClasses::default(),
             limits: EncodingLimits::default(),
             tracked: Tracked::default(),
+            matching: Allowance::default(),
             watched: Watched::default(),
             stopped: false,
         };
@@ -279,6 +283,7 @@ impl Executor {
             ToExecutor::ReadPoint { token, index } => self.take_read_point(token, index),
             ToExecutor::Confirm(answer) => self.confirm(answer),
             ToExecutor::RoleChanged => self.take_role(),
+            ToExecutor::LinkLost => self.suspend_waiters_of_absent(),
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
             ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),
             ToExecutor::CheckpointDamaged(index) => self.checkpoint.damaged(index),
@@ -531,6 +536,7 @@ impl Executor {
         {
             grow_ahead();
         }
+        self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
         self.shared.publish_applied(self.applied, &self.engine);
     }
 

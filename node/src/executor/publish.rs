@@ -120,7 +120,8 @@ impl Executor {
     /// Puts a message into the output of every link with a receiver; how many clients that are.
     fn hand_out(&mut self, message: &Message<'_>, encoded: &[u8]) -> u64 {
         let mut receivers = SmallVec::new();
-        self.node.links.subscribers.receivers(message.channel, message.sharded, &mut receivers);
+        let Message { channel, sharded, .. } = *message;
+        self.node.links.subscribers.receivers(channel, sharded, &mut self.matching, &mut receivers);
         if receivers.is_empty() {
             return 0;
         }

@@ -7,6 +7,7 @@
 use super::Executor;
 use bytes::BufMut;
 use holdfast_engine::Effect;
+use holdfast_platform::names::Aging;
 use holdfast_proto::command;
 use holdfast_proto::frame::push::{begin_invalidate, finish_invalidate};
 use holdfast_proto::ids::WorkerId;
@@ -20,7 +21,7 @@ type Readers = SmallVec<[WorkerId; 2]>;
 
 #[derive(Default)]
 pub(crate) struct Tracked {
-    keys: BTreeMap<Box<[u8]>, Readers>,
+    keys: Aging<Box<[u8]>, Readers>,
     bytes: usize,
     /// All that may be among the readers.
     workers: Vec<WorkerId>,
@@ -40,7 +41,7 @@ impl Tracked {
     }
 
     fn add(&mut self, key: &[u8], worker: WorkerId) {
-        let readers = self.keys.entry(key.into()).or_default();
+        let readers = self.keys.touch(key.into());
         if readers.is_empty() {
             self.bytes += key.len();
         }
@@ -75,7 +76,7 @@ impl Tracked {
         if self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
             return None;
         }
-        self.keys.pop_first().inspect(|(key, _)| self.bytes -= key.len())
+        self.keys.pop_old().inspect(|(key, _)| self.bytes -= key.len())
     }
 }
 

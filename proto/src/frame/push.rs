@@ -121,7 +121,7 @@ pub struct Message<'a> {
 
 /// Set in the source's id for [`Source::Log`].
 const SOURCE_LOG: u64 = 1 << 63;
-/// Worker ids count from 1 and stay within these bits of the source's id; the client stands above them. An older
+/// Worker ids stay within these bits of the source's id; the client stands above them. An older
 /// proxy takes each client for a worker of its own, which is all that it needs to deliver a number once.
 const WORKER_BITS: u32 = 40;
 const CLIENT_MAX: u32 = (1 << (63 - WORKER_BITS)) - 1;

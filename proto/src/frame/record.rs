@@ -87,6 +87,14 @@ pub enum UnblockReason {
     Gone = 2,
     /// `CLIENT UNBLOCK id [TIMEOUT]`: answered as if the timeout had passed, whenever that is.
     Released = 3,
+    /// Its worker has no link to the primary: it takes nothing until it is sent again. The body goes on with
+    /// `tag: u64`, the sending that is meant. From behaviour level [`UnblockReason::SUSPENDED_LEVEL`] on.
+    Suspended = 4,
+}
+
+impl UnblockReason {
+    /// Older builds would end the wait.
+    pub const SUSPENDED_LEVEL: u16 = 4;
 }
 
 /// Flags of records and read requests.
