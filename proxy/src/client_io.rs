@@ -14,6 +14,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, Interest};
@@ -113,10 +114,16 @@ async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, accept
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await {
         Err(_) => tracing::debug!(client.addr = %addr, "TLS handshake timed out"),
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
-            tracing::warn!(
-                client.addr = %addr,
-                "plain text on the TLS port: connection closed; clients must connect with rediss://"
-            );
+            static COUNT: AtomicU64 = AtomicU64::new(0);
+            let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
+            // Strangers must not fill the log.
+            if count.is_power_of_two() {
+                tracing::warn!(
+                    client.addr = %addr,
+                    count,
+                    "plain text on the TLS port: connection closed; clients must connect with rediss://"
+                );
+            }
         }
         Ok(Err(error)) => tracing::debug!(client.addr = %addr, %error, "TLS handshake failed"),
         Ok(Ok(stream)) => serve(shell, stream, addr).await,

@@ -43,6 +43,7 @@ use holdfast_proto::frame::push::Topic;
 use holdfast_proto::frame::{
     AnswerRef, AnswerStatus, FrameError, ReadOp, RecordOp, Response, flags,
 };
+use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
@@ -162,6 +163,10 @@ pub struct WorkerCore {
     census: Census,
     scripts: Scripts,
     pubsub: PubSub,
+    /// For subscribers' patterns, until the next tick.
+    matching: Allowance,
+    /// What the present local command has done that its reply does not show, in steps of a few nanoseconds.
+    local_work: usize,
     tracking: TrackingTable,
     monitors: Monitors,
     users: Users,
@@ -220,6 +225,8 @@ impl WorkerCore {
             census: Census::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0),
+            matching: Allowance::default(),
+            local_work: 0,
             tracking: TrackingTable::default(),
             monitors: Monitors::default(),
             users: Users::new(&config.secret),
@@ -435,15 +442,23 @@ impl WorkerCore {
         if self.clients.of_generation(key.index, key.generation).is_none() {
             return;
         }
-        self.end_monitor(key.index, key.generation);
-        if let Some(mut client) = self.clients.remove(key.index) {
-            self.forget_subscriptions(key.index, client.subscriptions.take());
-            self.stop_tracking(key.index, client.tracking.take());
-            if let Some(blocked) = client.blocked {
-                self.upstream.abandon_blocked(blocked);
-            }
-        }
+        self.dismiss(key.index);
+        self.clients.remove(key.index);
         self.settle();
+    }
+
+    /// A client is closed once its output is written, which it may put off for ever: it hears and takes nothing more.
+    fn dismiss(&mut self, index: ClientIndex) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        client.closing = true;
+        let (subscriptions, tracking) = (client.subscriptions.take(), client.tracking.take());
+        let (generation, blocked) = (client.generation, client.blocked.take());
+        self.end_monitor(index, generation);
+        self.forget_subscriptions(index, subscriptions);
+        self.stop_tracking(index, tracking);
+        if let Some(blocked) = blocked {
+            self.upstream.abandon_blocked(blocked);
+        }
     }
 
     // ---- links -----------------------------------------------------------------------------------
@@ -631,6 +646,7 @@ impl WorkerCore {
     /// Lets time pass; to be called after [`WorkerCore::tick_interval`].
     pub fn tick(&mut self, now: Now) {
         self.set_now(now);
+        self.matching = Allowance::default();
         self.upstream.tick();
         self.clients.end_pause(self.now_us);
         if self.clients.pause.is_none() {

@@ -2,9 +2,11 @@
 //!
 //! Each limit is one number that all workers of the proxy share (the generic cell rate algorithm): until when its
 //! allowance is spent. Without limits nothing shared is touched.
+//!
+//! A client whose local commands take much of the worker's time waits in the same way.
 
 use super::WorkerCore;
-use super::clients::Stall;
+use super::clients::{ReplyMode, Stall};
 use super::index::ClientIndex;
 use holdfast_proto::resp::RawRequest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// Steps of local commands that a client may cause in a microsecond: about a quarter of the worker's time.
+const LOCAL_STEPS_PER_US: usize = 100;
+/// The allowance of so long may be used at once.
+const LOCAL_BURST_US: u64 = 100_000;
 
 /// Where the workers of a proxy find each other's limits.
 #[derive(Clone, Default)]
@@ -94,6 +100,20 @@ impl WorkerCore {
         let limits = self.rates.of_all.iter().chain(self.rates.by_user.get(&client.account.name));
         let due_us = limits.map(|limit| limit.book(self.now_us)).max().unwrap_or(0);
         due_us > self.now_us && self.rates.waiting.insert((due_us, index, client.generation))
+    }
+
+    /// A local command has run, and its reply is so much longer than it. Replies that the client gets slow it by themselves.
+    pub(super) fn charge_local_work(&mut self, index: ClientIndex, reply_bytes: usize) {
+        let steps = std::mem::take(&mut self.local_work);
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let steps = steps + if client.reply_mode == ReplyMode::On { 0 } else { reply_bytes };
+        let cost_us = (steps / LOCAL_STEPS_PER_US) as u64;
+        client.spent_until_us = client.spent_until_us.max(self.now_us) + cost_us;
+        let due_us = client.spent_until_us.saturating_sub(LOCAL_BURST_US);
+        if due_us > self.now_us && client.stall == Stall::None {
+            client.stall = Stall::Throttled;
+            self.rates.waiting.insert((due_us, index, client.generation));
+        }
     }
 
     pub(super) fn release_throttled(&mut self, until_us: u64) {

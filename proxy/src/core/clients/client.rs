@@ -40,7 +40,7 @@ pub(crate) enum Stall {
     Script,
     /// CLIENT PAUSE.
     Paused,
-    /// Until a rate limit lets the parked request through.
+    /// Until a rate limit lets the next request through.
     Throttled,
 }
 
@@ -90,6 +90,8 @@ pub(crate) struct Client {
     pub(crate) generation: u32,
     pub(crate) addr: SocketAddr,
     pub(crate) local_addr: SocketAddr,
+    /// Until when its allowance for local commands is spent.
+    pub(crate) spent_until_us: u64,
     pub(crate) input: BytesMut,
     /// How far the unfinished request at the front of `input` is understood, if it is long.
     pub(crate) decoder: Option<Box<Decoder>>,
@@ -181,6 +183,7 @@ impl Client {
             generation,
             addr,
             local_addr,
+            spent_until_us: 0,
             input: BytesMut::new(),
             decoder: None,
             output: BytesMut::new(),

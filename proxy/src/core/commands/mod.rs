@@ -230,7 +230,10 @@ impl WorkerCore {
     fn cut_off(&mut self, index: ClientIndex) {
         self.stats.protocol_errors += 1;
         let Some(client) = self.clients.get_mut(index) else { return };
-        tracing::warn!(client.addr = %client.addr, "HTTP on a Redis port: connection closed");
+        // Strangers must not fill the log.
+        if self.stats.protocol_errors.is_power_of_two() {
+            tracing::warn!(client.addr = %client.addr, "HTTP on a Redis port: connection closed");
+        }
         client.output.clear();
         client.closing = true;
         self.clients.mark(index);
@@ -303,11 +306,14 @@ impl WorkerCore {
             && let Some(how) = other_workers::merge_of(request)
         {
             self.ask_workers(index, request, run, how);
+            // Nobody weighs the others' answers, and they go on when the client has left.
+            self.stall_for_last_reply(index);
             return self.clients.mark(index);
         }
         let before = self.subscription_changes();
         let mut reply = BytesMut::new();
         run(self, index, request, &mut reply);
+        self.charge_local_work(index, reply.len().saturating_sub(request.raw.len()));
         if reply.first() == Some(&b'-') {
             let text = String::from_utf8_lossy(&reply[1..]).into_owned();
             self.stats.count_rejected(stats::NO_COMMAND, &text);

@@ -70,6 +70,8 @@ impl WorkerCore {
     ) {
         let mut own = BytesMut::new();
         run(self, index, request, &mut own);
+        // The client waits for the others anyway.
+        self.local_work = 0;
         let Some(client) = self.clients.get_mut(index) else { return };
         if own.first() == Some(&b'-') && how != Merge::Sum {
             return client.reply_now(|out| out.extend_from_slice(&own));
@@ -96,6 +98,7 @@ impl WorkerCore {
             let request = RawRequest { raw: raw.clone(), args };
             if let Some(run) = super::local::run_of(request.arg(0)) {
                 run(self, ClientIndex::NOBODY, &request, &mut reply);
+                self.local_work = 0;
             }
         }
         self.settle();

@@ -18,6 +18,9 @@ const ARRIVAL_MAX_US: u64 = 2_000_000;
 /// How often a change of a user is tried again because another client was faster.
 const ATTEMPTS_MAX: u32 = 10;
 
+/// Changes under way for one worker. They go on when their clients have left, and others wait behind them.
+const UNDER_WAY_MAX: usize = 256;
+
 /// What is to be changed, all of it or nothing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
@@ -69,14 +72,18 @@ impl WorkerCore {
         }
     }
 
-    /// Proposes a change in the name of a client; its reply will be `answer`.
+    /// Proposes a change in the name of a client; its reply will be `answer`. A refusal is written to `out`.
     pub(crate) fn propose(
         &mut self,
         index: ClientIndex,
         request: &RawRequest,
         change: Change,
         answer: Vec<u8>,
+        out: &mut BytesMut,
     ) {
+        if self.proposals.len() >= UNDER_WAY_MAX {
+            return encode::error(out, "ERR too many changes are under way; try again");
+        }
         let Some(client) = self.clients.get_mut(index) else { return };
         let place = match client.change_place.take() {
             Some(place) => place,

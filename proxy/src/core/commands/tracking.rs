@@ -18,6 +18,7 @@ use crate::core::index::ClientIndex;
 use crate::core::upstream::{Asker, Owner, Request};
 use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
+use holdfast_platform::names::{Aging, prefixes_of};
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::flags;
@@ -28,14 +29,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Where RESP2 clients are told: a connection subscribed to this channel.
 const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
-/// Keys remembered for all clients of a worker (`tracking-table-max-keys`); beyond it the first
+/// Keys remembered for all clients of a worker (`tracking-table-max-keys`); beyond it old
 /// ones are invalidated.
 const KEYS_MAX: usize = 1_000_000;
 /// Bytes of these keys; beyond it the same.
 const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Readers of all these keys; likewise.
 const READERS_MAX: usize = 16 * KEYS_MAX;
-/// Prefixes of one client, and their bytes. Every change of a key is compared with each.
+/// Prefixes of one client, and their bytes. Each new one is compared with the others.
 const PREFIXES_MAX: usize = 1024;
 const PREFIXES_BYTES_MAX: usize = 64 * 1024;
 
@@ -76,7 +77,7 @@ type Readers = SmallVec<[(ClientIndex, u32); 2]>;
 #[derive(Default)]
 pub(crate) struct TrackingTable {
     /// Who read a key since it changed last.
-    keys: BTreeMap<Bytes, Readers>,
+    keys: Aging<Bytes, Readers>,
     /// Clients with tracking on.
     clients: BTreeSet<ClientIndex>,
     /// Broadcasting clients by prefix.
@@ -97,7 +98,7 @@ impl TrackingTable {
 
     fn remember(&mut self, key: Bytes, reader: (ClientIndex, u32)) {
         let len = key.len();
-        let readers = self.keys.entry(key).or_default();
+        let readers = self.keys.touch(key);
         if readers.is_empty() {
             self.bytes += len;
         }
@@ -127,7 +128,7 @@ impl TrackingTable {
         {
             return None;
         }
-        let (key, readers) = self.keys.pop_first()?;
+        let (key, readers) = self.keys.pop_old()?;
         self.bytes -= key.len();
         self.items -= readers.len();
         Some((key, readers))
@@ -234,14 +235,11 @@ impl WorkerCore {
         if keys.is_empty() {
             return self.flush_tracking();
         }
-        let mut broadcasts: BTreeMap<ClientIndex, Vec<Bytes>> = BTreeMap::new();
+        // By prefix and not by client: those may be thousands, and what they hold counts only once it is their output.
+        let mut broadcasts: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
-            for (prefix, clients) in &self.tracking.prefixes {
-                if key.starts_with(prefix) {
-                    for &client in clients {
-                        broadcasts.entry(client).or_default().push(key.clone());
-                    }
-                }
+            for (prefix, _) in prefixes_of(&self.tracking.prefixes, &key) {
+                broadcasts.entry(prefix.clone()).or_default().push(key.clone());
             }
             let readers = self.tracking.take(&key);
             for (reader, generation) in readers {
@@ -253,9 +251,11 @@ impl WorkerCore {
                 }
             }
         }
-        for (client, keys) in broadcasts {
-            if !self.is_own_write(client, writer) {
-                self.invalidate(client, &keys, writer);
+        for (prefix, keys) in broadcasts {
+            for client in self.tracking.prefixes.get(&prefix).cloned().unwrap_or_default() {
+                if !self.is_own_write(client, writer) {
+                    self.invalidate(client, &keys, writer);
+                }
             }
         }
     }
@@ -269,7 +269,7 @@ impl WorkerCore {
 
     /// Some invalidations may have been missed: every tracking client forgets everything.
     pub(crate) fn flush_tracking(&mut self) {
-        self.tracking.keys.clear();
+        self.tracking.keys = Aging::default();
         (self.tracking.items, self.tracking.bytes) = (0, 0);
         for index in self.tracking.clients.clone() {
             self.invalidate(index, &[], None);

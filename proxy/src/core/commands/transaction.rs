@@ -519,10 +519,15 @@ impl WorkerCore {
 
     /// Goes through the queue in its order, until the sentinels are to answer or all is answered.
     fn go_on_with_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
+        /// See `WorkerCore::local_work`: about a tenth of a second.
+        const EXEC_STEPS_MAX: usize = 32 << 20;
         while let Some(part) = rest.parts.pop_front() {
             match part {
                 Part::Local(..) if rest.out.len() > TRANSACTION_BYTES_MAX => {
                     encode::error(&mut rest.out, "ERR not executed: the reply is too long")
+                }
+                Part::Local(..) if self.local_work > EXEC_STEPS_MAX => {
+                    encode::error(&mut rest.out, "ERR not executed: the transaction takes too long")
                 }
                 Part::Local(run, request) => self.run_into(index, run, &request, &mut rest.out),
                 Part::Known(answer) => rest.out.extend_from_slice(&answer),
@@ -541,12 +546,13 @@ impl WorkerCore {
                     if rest.out.len() == len {
                         client.stall = Stall::Reply(rest.reply);
                         client.exec_rest = Some(rest);
-                        return;
+                        return self.charge_local_work(index, 0);
                     }
                 }
             }
         }
         let ExecRest { reply, out, subscriptions, record, .. } = *rest;
+        self.charge_local_work(index, out.len());
         self.answer_after(subscriptions, index, reply, out);
         self.invalidate_exec_reads(index, &record);
     }

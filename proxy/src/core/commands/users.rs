@@ -202,7 +202,7 @@ impl WorkerCore {
             match self.users.get(&client.account.name).filter(|account| listens(account)) {
                 Some(account) => client.account = account.clone(),
                 None => {
-                    client.closing = true;
+                    self.dismiss(index);
                     self.clients.mark(index);
                 }
             }

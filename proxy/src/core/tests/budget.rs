@@ -251,3 +251,42 @@ fn little_is_read_behind_a_command_that_waits_for_an_element() {
     world.answer(0, pop.tag(), AnswerStatus::Blocked, b"");
     assert!(pour(&mut world, client, &b"PING\r\n".repeat(100 * KIB)) < 100 * KIB);
 }
+
+#[test]
+fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("CLIENT REPLY OFF\n{}CLIENT REPLY ON", "COMMAND\n".repeat(500)));
+    let at_once = world.core.stats().commands;
+    assert!(at_once < 450, "{at_once}");
+    world.pass(2000, &[0, 1, 2]);
+    assert_eq!(world.told(client), "+OK\r\n");
+}
+
+#[test]
+fn the_local_commands_of_a_transaction_share_one_allowance() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let slow = format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000));
+    world.send(client, &format!("MULTI\n{}EXEC", slow.repeat(20)));
+    assert!(world.told(client).ends_with("the transaction takes too long\r\n"));
+}
+
+#[test]
+fn a_client_asks_the_other_workers_one_thing_at_a_time() {
+    let mut world = World::of_worker(topology(1, ""), 0, 2);
+    let client = world.client();
+    world.send(client, &"CLIENT LIST\n".repeat(10));
+    assert_eq!(world.core.workers_asks.len(), 1);
+}
+
+#[test]
+fn changes_of_clients_that_have_left_do_not_pile_up() {
+    let mut world = World::new(1);
+    for number in 0..300 {
+        let client = world.client();
+        world.send(client, &format!("ACL SETUSER u{number} on"));
+        assert_eq!(world.told(client).contains("too many changes"), number >= 256);
+        world.core.client_gone(client, world.now());
+    }
+}

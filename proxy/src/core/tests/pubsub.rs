@@ -388,3 +388,17 @@ fn subscriptions_inside_a_transaction_are_part_of_its_reply() {
     world.reply(0, &exec, "*1\r\n:0\r\n");
     assert_eq!(line(&world.told(client)), "+OK +QUEUED *1 :0 ");
 }
+
+#[test]
+fn a_killed_client_that_does_not_read_hears_and_takes_nothing_more() {
+    let mut world = World::new(1);
+    let (subscriber, waiter) = (world.subscribed("SUBSCRIBE news"), world.client());
+    world.send(waiter, "BLPOP jobs 0");
+    let pop = world.received_one(0);
+    world.answer(0, pop.tag(), AnswerStatus::Blocked, b"");
+    let admin = world.client();
+    world.send(admin, "CLIENT KILL SKIPME yes");
+    assert_eq!(world.received_one(0).header().op, RecordOp::Unblock);
+    world.message(0, 1, "news", "secret");
+    assert_eq!(world.told(subscriber), "");
+}

@@ -168,7 +168,10 @@ fn modes_choose_what_is_remembered() {
     assert_eq!(world.told(broadcast), "+OK\r\n");
     assert_eq!(world.reads(broadcast, "a") & TRACK, 0);
     world.invalidate(0, 0, &["user:1", "x", "item:2"]);
-    assert_eq!(line(&world.told(broadcast)), ">2 $10 invalidate *2 $6 user:1 $6 item:2 ");
+    assert_eq!(
+        line(&world.told(broadcast)),
+        ">2 $10 invalidate *1 $6 item:2 >2 $10 invalidate *1 $6 user:1 "
+    );
     world.send(broadcast, "CLIENT TRACKING OFF");
     world.told(broadcast);
     world.invalidate(0, 0, &["user:1"]);

@@ -43,7 +43,7 @@ pub(super) fn acl(
         b"setuser" => match changed_user(core, request) {
             Ok(None) => encode::ok(out),
             Ok(Some(change)) => {
-                core.propose(index, request, Change::Users(vec![change]), encode::OK.to_vec());
+                core.propose(index, request, Change::Users(vec![change]), encode::OK.to_vec(), out);
             }
             Err(text) => encode::error(out, &text),
         },
@@ -163,7 +163,7 @@ fn delete_users(
     }
     let mut answer = Vec::new();
     encode::integer(&mut answer, changes.len() as i64);
-    core.propose(index, request, Change::Users(changes), answer);
+    core.propose(index, request, Change::Users(changes), answer, out);
 }
 
 /// ACL DRYRUN user command [arg …]

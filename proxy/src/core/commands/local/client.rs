@@ -213,6 +213,7 @@ fn kill(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &m
 
 fn kill_matching(core: &mut WorkerCore, index: ClientIndex, filter: &Filter, skip_me: bool) -> i64 {
     let now_us = core.now_us;
+    core.local_work += 4 * core.clients.len();
     let targets: Vec<ClientIndex> = core
         .clients
         .iter()
@@ -221,9 +222,11 @@ fn kill_matching(core: &mut WorkerCore, index: ClientIndex, filter: &Filter, ski
         .collect();
     for &target in &targets {
         if let Some(client) = core.clients.get_mut(target) {
-            // Who names itself still gets the reply.
-            client.closing = target != index;
             client.quitting = true;
+        }
+        // Who names itself still gets the reply.
+        if target != index {
+            core.dismiss(target);
         }
         core.clients.mark(target);
     }

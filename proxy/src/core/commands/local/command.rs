@@ -37,7 +37,11 @@ pub(super) fn command(
             out.extend_from_slice(&text);
         }
         b"docs" => docs(request, edition, resp3, out),
-        b"list" => list(request, edition, out),
+        b"list" => {
+            let search = glob::Search::of_names();
+            list(request, edition, &search, out);
+            core.local_work += search.extra_steps();
+        }
         b"getkeys" => get_keys(request, false, resp3, out),
         b"getkeysandflags" => get_keys(request, true, resp3, out),
         b"help" => help(out, HELP),
@@ -86,8 +90,7 @@ fn docs(request: &RawRequest, edition: Edition, resp3: bool, out: &mut BytesMut)
 }
 
 /// COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]
-fn list(request: &RawRequest, edition: Edition, out: &mut BytesMut) {
-    let search = glob::Search::of_names();
+fn list(request: &RawRequest, edition: Edition, search: &glob::Search, out: &mut BytesMut) {
     let names: Vec<&str> = if request.len() == 2 {
         every_command(edition).map(|spec| spec.name).collect()
     } else if request.len() == 5 && is_word(request.arg(2), "filterby") {

@@ -24,7 +24,7 @@ pub(super) fn config(
         b"set" => match changes(core, request) {
             Ok(changes) if changes.is_empty() => encode::ok(out),
             Ok(changes) => {
-                core.propose(index, request, Change::Settings(changes), encode::OK.to_vec());
+                core.propose(index, request, Change::Settings(changes), encode::OK.to_vec(), out);
             }
             Err(text) => encode::error(out, &text),
         },
@@ -40,7 +40,7 @@ pub(super) fn config(
     }
 }
 
-fn get(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn get(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     /// Each is tried on every name.
     const PATTERNS_MAX: usize = 1024;
     if request.len() - 2 > PATTERNS_MAX {
@@ -57,6 +57,7 @@ fn get(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut By
             }
         }
     }
+    core.local_work += search.extra_steps();
     if search.is_given_up() {
         return encode::error(out, glob::TOO_SLOW);
     }

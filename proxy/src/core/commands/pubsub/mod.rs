@@ -20,7 +20,6 @@ use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::User;
 use holdfast_proto::frame::push::{Message, Registration, Source, Topic};
 use holdfast_proto::frame::{ReadOp, Request as Frame};
-use holdfast_proto::glob;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
 use seen::Seen;
@@ -656,9 +655,9 @@ impl WorkerCore {
         self.push_to(&targets, publisher, |out, resp3| encode_message(out, &message, resp3));
         if !message.sharded {
             let patterns = &self.pubsub.topics[Topic::Pattern as usize];
-            let mut channel = glob::Matcher::new(message.channel);
+            let mut matches = self.matching.matcher(message.channel);
             let matching: Vec<Bytes> =
-                patterns.keys().filter(|pattern| channel.matches(pattern)).cloned().collect();
+                patterns.keys().filter(move |pattern| matches(pattern)).cloned().collect();
             for pattern in matching {
                 self.pubsub.collect(registered, Topic::Pattern, &pattern, &mut targets);
                 self.push_to(&targets, publisher, |out, resp3| {
