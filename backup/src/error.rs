@@ -19,6 +19,9 @@ pub enum BackupError {
     Seal { name: String, error: SealError },
     #[error("{name} is damaged: {reason}")]
     Damaged { name: String, reason: String },
+    /// A manifest that is not written.
+    #[error("the parts of the backup do not fit together: {0}")]
+    Unfit(String),
     /// What was to be stored could not be read.
     #[error("{0}")]
     Source(std::io::Error),
@@ -27,6 +30,6 @@ pub enum BackupError {
 impl BackupError {
     /// Trying again later will not help.
     pub fn is_lasting(&self) -> bool {
-        matches!(self, Self::Url { .. } | Self::File { .. })
+        matches!(self, Self::Url { .. } | Self::File { .. } | Self::Unfit(_))
     }
 }

@@ -49,6 +49,16 @@ async fn a_backup_comes_back_into_other_shards_and_into_redis() {
     let error = refused(&new.folder, &restore).await;
     assert!(error.contains("must be empty"), "{error}");
 
+    // One damaged manifest does not stand in the way of the others.
+    let cluster_id = listed[0]["cluster_id"].as_str().unwrap();
+    let damaged = store.join(holdfast_backup::manifest::manifest_name(cluster_id, "9-newer"));
+    std::fs::create_dir(damaged.parent().unwrap()).unwrap();
+    std::fs::write(damaged, "{").unwrap();
+    assert!(json(&old.folder, &["backup", "list"]).await[1]["damage"].is_string());
+    assert!(refused(&old.folder, &["backup", "check"]).await.contains("is damaged"));
+    assert!(refused(&old.folder, &["backup", "verify"]).await.contains("name another"));
+    json(&old.folder, &["backup", "delete", "9-newer"]).await;
+
     let error = refused(&old.folder, &["backup", "delete", id]).await;
     assert!(error.contains("--force"), "{error}");
     json(&old.folder, &["backup", "delete", id, "--force"]).await;

@@ -163,6 +163,18 @@ impl Store {
         Ok(manifest)
     }
 
+    /// Writes a manifest, if it is valid and the backup has none: sentinels on old folders may take one up again that has ended.
+    pub async fn finish_backup(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        // Any error is taken for none there: the store may be one that can only be written.
+        if self.manifest(&manifest.cluster_id, &manifest.id).await.is_ok() {
+            return Ok(());
+        }
+        let name = manifest::manifest_name(&manifest.cluster_id, &manifest.id);
+        let text = manifest.to_json().into_bytes();
+        Manifest::parse(&text).map_err(BackupError::Unfit)?;
+        self.put(&name, text).await
+    }
+
     /// The backups that are finished and understood, oldest first.
     pub async fn manifests(&self, cluster_id: &str) -> Result<Vec<Manifest>, BackupError> {
         let mut manifests = Vec::new();

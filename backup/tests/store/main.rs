@@ -96,7 +96,10 @@ async fn exercise(store: &Store) {
     assert!(matches!(unfinished, BackupError::Missing(_)), "{unfinished}");
     let manifest = manifest();
     let text = manifest.to_json().into_bytes();
-    store.put(&manifest::manifest_name(CLUSTER, BACKUP), text.clone()).await.unwrap();
+    let without_slots = Manifest { shards: Vec::new(), ..manifest.clone() };
+    assert!(store.finish_backup(&without_slots).await.unwrap_err().is_lasting());
+    store.finish_backup(&manifest).await.unwrap();
+    store.finish_backup(&Manifest { ended_ms: 9, ..manifest.clone() }).await.unwrap();
     assert_eq!(store.manifest(CLUSTER, BACKUP).await.unwrap(), manifest);
     // Another backup's manifest in its place.
     store.put(&manifest::manifest_name(CLUSTER, "other"), text).await.unwrap();

@@ -6,7 +6,7 @@ use crate::operator::table;
 use crate::output::say;
 use anyhow::{bail, ensure};
 use holdfast_backup::retention::pin_name;
-use holdfast_backup::{Manifest, ShardPart};
+use holdfast_backup::{BackupError, Manifest, ShardPart};
 use holdfast_sentinel::core::metadata::state::date_and_time;
 use indicatif::{HumanBytes, HumanCount};
 
@@ -16,8 +16,11 @@ pub(super) async fn list(source: &Source, cluster: &ClusterArgs) -> anyhow::Resu
         let value: Vec<_> = backups
             .iter()
             .map(|(cluster_id, id, manifest)| match manifest {
-                Some(manifest) => overview(manifest),
-                None => serde_json::json!({
+                Ok(manifest) => overview(manifest),
+                Err(BackupError::Damaged { reason, .. }) => serde_json::json!({
+                    "id": id, "cluster_id": cluster_id, "finished": false, "damage": reason,
+                }),
+                Err(_) => serde_json::json!({
                     "id": id, "cluster_id": cluster_id, "finished": false,
                 }),
             })
@@ -32,7 +35,7 @@ pub(super) async fn list(source: &Source, cluster: &ClusterArgs) -> anyhow::Resu
     let mut rows = table(["backup", "time (UTC)", "keys", "data", "stored", "shards"]);
     for (_, id, manifest) in &backups {
         match manifest {
-            Some(manifest) => rows.add_row([
+            Ok(manifest) => rows.add_row([
                 id.clone(),
                 date_and_time(manifest.begun_ms),
                 HumanCount(manifest.keys()).to_string(),
@@ -40,7 +43,8 @@ pub(super) async fn list(source: &Source, cluster: &ClusterArgs) -> anyhow::Resu
                 HumanBytes(manifest.stored_bytes()).to_string(),
                 manifest.shards.len().to_string(),
             ]),
-            None => rows.add_row([id.as_str(), "under way, or never finished"]),
+            Err(BackupError::Damaged { .. }) => rows.add_row([id.as_str(), "damaged"]),
+            Err(_) => rows.add_row([id.as_str(), "under way, or never finished"]),
         };
     }
     say!("{rows}");
@@ -123,9 +127,9 @@ pub(super) async fn delete(
         bail!("there is no backup {id} in {}", source.store.url());
     };
     let finished = |cluster: &str| {
-        backups.iter().filter(|(of, _, manifest)| of == cluster && manifest.is_some()).count()
+        backups.iter().filter(|(of, _, manifest)| of == cluster && manifest.is_ok()).count()
     };
-    if manifest.is_some() && finished(cluster_id) == 1 && !force {
+    if manifest.is_ok() && finished(cluster_id) == 1 && !force {
         bail!("{id} is the only finished backup of its cluster; --force deletes it all the same");
     }
     let pinned = source.store.holds(cluster_id, id).await?.pinned;

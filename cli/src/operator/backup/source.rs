@@ -78,14 +78,16 @@ impl Source {
         }
     }
 
-    /// All backups, oldest first: cluster, name, and the manifest if the backup was finished.
-    pub(super) async fn all(&self) -> anyhow::Result<Vec<(String, String, Option<Manifest>)>> {
+    /// All backups, oldest first: cluster, name, and the manifest, unless that is missing or damaged.
+    pub(super) async fn all(
+        &self,
+    ) -> anyhow::Result<Vec<(String, String, Result<Manifest, BackupError>)>> {
         let mut all = Vec::new();
         for cluster in self.clusters().await? {
             for id in self.store.backups(&cluster).await? {
                 let manifest = match self.store.manifest(&cluster, &id).await {
-                    Ok(manifest) => Some(manifest),
-                    Err(BackupError::Missing(_)) => None,
+                    found
+                    @ (Ok(_) | Err(BackupError::Missing(_) | BackupError::Damaged { .. })) => found,
                     Err(error) => return Err(error.into()),
                 };
                 all.push((cluster.clone(), id, manifest));
@@ -105,7 +107,12 @@ impl Source {
                 "{url} has several clusters; name one with --of: {}",
                 clusters.join(", ")
             );
-            let finished = self.all().await?.into_iter().filter_map(|(_, _, manifest)| manifest);
+            let mut all = self.all().await?;
+            all.retain(|(_, _, manifest)| !matches!(manifest, Err(BackupError::Missing(_))));
+            if let Some((_, _, Err(error))) = all.last() {
+                bail!("the newest backup cannot be used, name another one: {error}");
+            }
+            let finished = all.into_iter().filter_map(|(_, _, manifest)| manifest.ok());
             let newest = finished.max_by_key(|manifest| manifest.begun_ms);
             return newest.with_context(|| format!("there is no finished backup in {url}"));
         };

@@ -59,10 +59,12 @@ pub(super) async fn drill(
 pub(super) async fn check(source: &Source, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (mut backups, mut wrong) = (0, Vec::new());
     for (_, _, manifest) in source.all().await? {
-        if let Some(manifest) = manifest {
-            backups += 1;
-            wrong.extend(missing(source, &manifest).await?);
+        match manifest {
+            Ok(manifest) => wrong.extend(missing(source, &manifest).await?),
+            Err(holdfast_backup::BackupError::Missing(_)) => continue,
+            Err(error) => wrong.push(error.to_string()),
         }
+        backups += 1;
     }
     if cluster.json {
         say!("{}", serde_json::json!({ "backups": backups, "wrong": wrong }));
