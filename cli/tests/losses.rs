@@ -44,6 +44,19 @@ pub(crate) async fn recoverable(cluster: &Cluster, what: &str) -> serde_json::Va
     }
 }
 
+/// It is refused until every node answers.
+async fn recover_sentinels(cluster: &Cluster) {
+    let begun = Instant::now();
+    loop {
+        let output = holdfast(cluster, &["recover", "sentinels", "--yes", "sentinels"]);
+        if output.status.success() {
+            return;
+        }
+        assert!(begun.elapsed() < LIMIT, "{output:?}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 /// A process that was told to stop may still create a file before it does.
 pub(crate) fn remove(folder: &std::path::Path) {
     while folder.exists() {
@@ -129,8 +142,7 @@ async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
 
     lose_disks(&cluster, &["sentinel-1".to_owned(), "sentinel-3".to_owned()]);
     recoverable(&cluster, "sentinels").await;
-    let done = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
-    assert!(done.status.success(), "{done:?}");
+    recover_sentinels(&cluster).await;
     let begun = Instant::now();
     loop {
         let status = cluster.status().await.unwrap_or_default();
@@ -166,10 +178,7 @@ async fn the_sentinels_go_on_from_the_nodes_when_all_their_folders_are_lost() {
         Value::Integer(2),
         "nodes serve meanwhile"
     );
-    let begun = Instant::now();
-    while !holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]).status.success() {
-        assert!(begun.elapsed() < LIMIT, "not all nodes answer");
-    }
+    recover_sentinels(&cluster).await;
     cluster.wait_healthy(LIMIT).await.unwrap();
     assert!(holdfast(&cluster, &["shard", "remove", "2"]).status.success());
     assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(3));
@@ -225,11 +234,7 @@ async fn sentinels_that_no_node_follows_any_more_ask_for_an_operator() {
     copy_folders(&folder, old.path());
     let cluster = Cluster::start(&folder, &options(1, 3)).await.unwrap();
     let recover = async |cluster: &Cluster| {
-        let begun = Instant::now();
-        while !holdfast(cluster, &["recover", "sentinels", "--yes", "sentinels"]).status.success() {
-            assert!(begun.elapsed() < LIMIT, "nothing is recovered");
-            tokio::time::sleep(POLL).await;
-        }
+        recover_sentinels(cluster).await;
         assert!(holdfast(cluster, &["status", "--wait", "60"]).status.success());
     };
     lose_disks(&cluster, &["sentinel-1".to_owned(), "sentinel-3".to_owned()]);
@@ -295,8 +300,11 @@ async fn a_sentinel_that_missed_a_resharding_learns_it_from_the_nodes() {
     // Or it would read what waits in its connections.
     cluster.signal("sentinel-3", Signal::KILL).unwrap();
     recoverable(&cluster, "sentinels").await;
-    let done = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
-    assert!(done.status.success(), "{done:?}");
+    cluster.signal("node-2", Signal::STOP).unwrap();
+    let refused = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
+    assert!(text(&refused.stderr).contains("may know more"), "{refused:?}");
+    cluster.signal("node-2", Signal::CONT).unwrap();
+    recover_sentinels(&cluster).await;
     cluster.wait_healthy(LIMIT).await.unwrap();
     assert_eq!(cluster.status().await.unwrap().topology.unwrap().shards.len(), 2);
     let events = cluster.access().events_after(0).await.unwrap();

@@ -119,6 +119,7 @@ impl Backups {
             node: node.node.0,
             backup: key.0,
             min_index: LogIndex(request.min_index),
+            slots_epoch: request.slots_epoch,
             handle,
             log: node.log.clone(),
             folder,
@@ -147,8 +148,7 @@ impl Backups {
         let manifest = manifest_of(to_hex(&node.cluster_id), backup, databases);
         let stored = async {
             let store = Store::open(config)?;
-            let name = manifest::manifest_name(&manifest.cluster_id, &manifest.id);
-            store.put(&name, manifest.to_json().into_bytes()).await.map(|()| store)
+            store.finish_backup(&manifest).await.map(|()| store)
         };
         let store = stored.await.map_err(|error| Failure::from(anyhow::Error::from(error)))?;
         if let Some(v1::KeepBackups { days, weeks, months }) = keep {
@@ -199,6 +199,8 @@ struct Job {
     node: u64,
     backup: String,
     min_index: LogIndex,
+    /// Of the shard, as the sentinels know it.
+    slots_epoch: Option<u64>,
     handle: ShardHandle,
     log: LogWriterHandle,
     folder: PathBuf,
@@ -210,6 +212,12 @@ impl Job {
         let store = Store::open(&self.config)?;
         let keys = KeyRing::load(&self.config.key_file)?;
         let index = self.checkpoint().await?;
+        // Or the backup would lack the keys that have gone, and count as whole.
+        let slots_epoch = self.handle.shared.slots_epoch.load(Ordering::Acquire);
+        ensure!(
+            self.slots_epoch.is_none_or(|known| known >= slots_epoch),
+            "slots have moved that the sentinels do not know of"
+        );
         let shard = self.handle.shared.shard.0;
         let files = checkpoint_files::list(&self.folder).context("look for the checkpoint")?;
         let file = files.into_iter().find(|file| file.index >= index);

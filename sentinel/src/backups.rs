@@ -175,7 +175,9 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
                 None => sentinel.orders.served_index(&address(*primary)?, *shard).await?.index,
             };
             let node = address(order.node)?;
-            let reply = sentinel.orders.store_shard(&node, backup, *shard, min_index).await?;
+            let epoch = sentinel.observer().view().shard(*shard).map(|shard| shard.slots_epoch);
+            let reply =
+                sentinel.orders.store_shard(&node, backup, *shard, min_index, epoch).await?;
             Ok(match reply.part {
                 Some(part) => Answer::Stored(Box::new(part)),
                 None => {

@@ -103,8 +103,14 @@ impl Driver {
                     let _ = asker.send(self.refound(raft_id, heard.map(|heard| *heard)));
                     continue;
                 }
+                Input::Logged(asker) => {
+                    let state = self.disk.replay().ok();
+                    let _ = asker.send(state.and_then(|(_, state)| state.topology().cloned()));
+                    continue;
+                }
                 input => input,
             };
+            let founded_ms = self.folder.founded_ms();
             match (input, &mut self.part) {
                 (Input::Propose(command, author, asker), Part::Member(group)) => {
                     group.propose_for(now(), author, command, asker);
@@ -116,7 +122,8 @@ impl Driver {
                 (Input::Message(message), Part::Member(group)) => group.receive(now(), message),
                 (Input::Message(_), Part::Outside(entrance)) => entrance.found(),
                 (Input::Introduced(other, asker), Part::Member(group)) => {
-                    let _ = asker.send(group.introduced(now(), &other));
+                    let answer = group.introduced(now(), &other);
+                    let _ = asker.send(v1::SentinelIntroduction { founded_ms, ..answer });
                 }
                 (Input::Introduced(other, asker), Part::Outside(entrance)) => {
                     let (_, last_term, last_entry_ms) = self.disk.end();
@@ -126,9 +133,13 @@ impl Driver {
                     let _ = asker.send(own);
                     entrance.asked(other);
                 }
+                (Input::Answered(other), Part::Member(_))
+                    if other.is_of_other_founding(founded_ms) => {}
                 (Input::Answered(other), Part::Member(group)) => group.answered(&other),
                 (Input::Answered(other), Part::Outside(entrance)) => entrance.hear(other),
-                (Input::Stop | Input::Refound(..), _) => unreachable!("handled above"),
+                (Input::Stop | Input::Refound(..) | Input::Logged(_), _) => {
+                    unreachable!("handled above")
+                }
             }
         }
         false
@@ -184,10 +195,16 @@ impl Driver {
                     tracing::warn!(%error, "old snapshots stay");
                 }
             }
-            Effect::Publish(state) => drop(self.published.send_replace(state)),
+            Effect::Publish(state) => {
+                must(self.folder.note_founding(state.metadata.founded_ms()), "note the founding");
+                self.published.send_replace(state);
+            }
             // Whoever asked may have gone away.
             Effect::Answer(asker, result) => drop(asker.send(result)),
-            Effect::Introduce(introduction) => self.peers.introduce(&introduction),
+            Effect::Introduce(own) => {
+                let founded_ms = self.folder.founded_ms();
+                self.peers.introduce(&v1::SentinelIntroduction { founded_ms, ..own });
+            }
             Effect::Lost(reason) => must(self.leave(&reason), "give up the metadata log"),
             Effect::Fail(reason) => durable::fail("follow the metadata log", reason),
         }
@@ -296,6 +313,7 @@ fn entrance(own: SentinelId, sentinels: &[SentinelId], folder: &Folder, disk: &D
     let last_index = disk.stored.as_ref().map(|stored| stored.last.0.0);
     let sentinels = sentinels.iter().copied();
     Entrance::new(clock::monotonic(), own, sentinels, folder.place(), last_index)
+        .of_founding(folder.founded_ms())
 }
 
 /// What is in the folder; nothing, if that is damaged.

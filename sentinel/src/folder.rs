@@ -55,6 +55,9 @@ struct Owner {
     standing: String,
     #[serde(default)]
     raft_id: u64,
+    /// Of the group whose log this is, once that is committed; 0: not known.
+    #[serde(default)]
+    founded_ms: u64,
 }
 
 /// An open data folder; dropping it releases the lock.
@@ -122,7 +125,8 @@ impl Folder {
         // Without a whole identity nobody knows any more whose log it is.
         let is_new = !identity.exists() && !dir.join(LOG).exists();
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
-        let owner = Owner { cluster_id, sentinel, standing: String::new(), raft_id: 0 };
+        let owner =
+            Owner { cluster_id, sentinel, standing: String::new(), raft_id: 0, founded_ms: 0 };
         let mut folder = Self { dir, owner, cipher, _lock: lock };
         folder.take_place(if is_new { Place::NEW } else { Place::LOST })?;
         Ok(folder)
@@ -151,13 +155,34 @@ impl Folder {
     pub(crate) fn take_place(&mut self, place: Place) -> anyhow::Result<()> {
         place.standing.as_str_name().clone_into(&mut self.owner.standing);
         self.owner.raft_id = place.raft_id.0;
-        let path = self.dir.join(IDENTITY);
-        let text = serde_json::to_vec_pretty(&self.owner)?;
-        durable::replace(&path, &text).with_context(|| path.display().to_string())?;
+        if place.standing == Standing::Lost {
+            self.owner.founded_ms = 0;
+        }
+        self.write_owner()?;
         if place.standing == Standing::Lost {
             self.give_up().with_context(|| format!("clear {}", self.dir.display()))?;
         }
         Ok(())
+    }
+
+    /// When the group was founded whose log this is; 0: not known.
+    pub(crate) fn founded_ms(&self) -> u64 {
+        self.owner.founded_ms
+    }
+
+    /// Writes that down, if it is news.
+    pub(crate) fn note_founding(&mut self, founded_ms: u64) -> anyhow::Result<()> {
+        if [0, self.owner.founded_ms].contains(&founded_ms) {
+            return Ok(());
+        }
+        self.owner.founded_ms = founded_ms;
+        self.write_owner()
+    }
+
+    fn write_owner(&self) -> anyhow::Result<()> {
+        let path = self.dir.join(IDENTITY);
+        let text = serde_json::to_vec_pretty(&self.owner)?;
+        durable::replace(&path, &text).with_context(|| path.display().to_string())
     }
 
     /// Puts log and snapshots aside: somebody may want to look at them.
@@ -232,14 +257,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes everything in the log the start of a new group, whose only member is `own`. `heard`: the newest
-    /// topology of the nodes.
-    pub(crate) fn found_anew(
-        &mut self,
-        own: RaftId,
-        heard: Option<v1::Topology>,
-        now_ms: u64,
-    ) -> anyhow::Result<()> {
+    /// The state after everything in the log, committed or not.
+    pub(crate) fn replay(&mut self) -> anyhow::Result<(StoredState, Metadata)> {
         let stored = self.store.load(ShardId::METADATA)?.context("there is no log")?;
         let mut metadata = match stored_snapshot(Some(&stored)) {
             Some(index) => self.snapshots.load(index, &self.cipher)?,
@@ -249,6 +268,18 @@ impl Disk {
             // What was refused then is refused again.
             let _ = metadata.apply(&self.cipher.read(&data)?);
         }
+        Ok((stored, metadata))
+    }
+
+    /// Makes everything in the log the start of a new group, whose only member is `own`. `heard`: the newest
+    /// topology of the nodes.
+    pub(crate) fn found_anew(
+        &mut self,
+        own: RaftId,
+        heard: Option<v1::Topology>,
+        now_ms: u64,
+    ) -> anyhow::Result<()> {
+        let (stored, mut metadata) = self.replay()?;
         let nodes = match heard {
             None => "no node answered, so what it has missed is not known".to_owned(),
             Some(heard) => match metadata.adopt(heard) {

@@ -18,6 +18,8 @@ pub(crate) enum Input {
     Answered(v1::SentinelIntroduction),
     /// An operator has the group founded anew from this member's data, and what nodes have heard.
     Refound(RaftId, Option<Box<v1::Topology>>, oneshot::Sender<Result<(), String>>),
+    /// Asks for the topology that this one's whole log gives.
+    Logged(oneshot::Sender<Option<v1::Topology>>),
     Unreachable(SentinelId),
     Stop,
 }
@@ -62,6 +64,13 @@ impl MetadataGroup {
         let (asker, answer) = oneshot::channel();
         self.inputs.try_send(Input::Introduced(other, asker)).ok()?;
         answer.await.ok()
+    }
+
+    /// What a group that is founded anew here would begin with. A sentinel that waits for others has published nothing.
+    pub(crate) async fn logged(&self) -> Option<v1::Topology> {
+        let (asker, answer) = oneshot::channel();
+        self.inputs.try_send(Input::Logged(asker)).ok()?;
+        answer.await.ok()?
     }
 
     /// Founds the group anew, with this sentinel alone.

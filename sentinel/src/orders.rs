@@ -104,9 +104,11 @@ impl Orders {
         backup: &str,
         shard: ShardId,
         min_index: u64,
+        slots_epoch: Option<u64>,
     ) -> Result<v1::StoreShardReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
-        let request = v1::StoreShardRequest { secret, backup, shard: shard.0, min_index };
+        let request =
+            v1::StoreShardRequest { secret, backup, shard: shard.0, min_index, slots_epoch };
         self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
             NodeControlClient::new(channel).store_shard(request).await
         })

@@ -89,6 +89,10 @@ impl Reminder {
         self.lock().as_ref().filter(|kept| kept.rank() > own.rank()).cloned()
     }
 
+    pub(crate) fn forget(&self) {
+        *self.lock() = None;
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<v1::Topology>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -140,9 +144,15 @@ impl Inquiry {
         self.newest.filter(|newest| most_are && newest.rank().refoundings == own.rank().refoundings)
     }
 
-    /// The topology to go on from. A node that is silent may know a newer one, unless it is `lost` anyway.
+    /// The topology to go on from.
     pub(crate) fn verdict(self, lost: &[String]) -> Result<v1::Topology, String> {
-        let newest = self.newest.ok_or("no node answers: start them")?;
+        self.check_complete(&v1::Topology::default(), lost)?;
+        self.newest.ok_or_else(|| "no node answers: start them".to_owned())
+    }
+
+    /// A node that is silent may know a newer topology than `own` and all answers, unless it is `lost` anyway.
+    pub(crate) fn check_complete(&self, own: &v1::Topology, lost: &[String]) -> Result<(), String> {
+        let newest = self.newest.as_ref().filter(|heard| heard.rank() >= own.rank()).unwrap_or(own);
         let is_silent = |node: &&v1::NodeInfo| {
             !node.control_addr.is_empty()
                 && !self.answered.contains_key(&node.control_addr)
@@ -151,7 +161,7 @@ impl Inquiry {
         let silent: Vec<&str> =
             newest.nodes.iter().filter(is_silent).map(|node| node.link_addr.as_str()).collect();
         match silent.first() {
-            None => Ok(newest),
+            None => Ok(()),
             Some(first) => Err(format!(
                 "a node that does not answer may know more: start {}. If its disk is gone for good: --lost {first}",
                 silent.join(" and ")
@@ -195,5 +205,7 @@ mod tests {
         assert!(inquiry().verdict(&[]).unwrap_err().ends_with("--lost b:1"));
         assert!(inquiry().verdict(&["b:1".to_owned()]).is_ok());
         assert!(Inquiry::default().verdict(&[]).is_err());
+        let own = inquiry().newest.unwrap();
+        assert!(Inquiry::default().check_complete(&own, &["b:1".to_owned()]).is_err());
     }
 }

@@ -200,7 +200,10 @@ impl Service {
             brought.ok_or_else(|| Status::aborted("no node knows more than this sentinel"))?;
         let inquiry = Inquiry::make(&self.sentinel.orders, &brought).await;
         let newest = inquiry.verdict(&order.lost).map_err(Status::aborted)?;
-        self.propose_for(order.author, Command::Recall(Box::new(newest))).await.map(drop)
+        self.propose_for(order.author, Command::Recall(Box::new(newest))).await?;
+        // It may be of a node that was given up.
+        self.sentinel.reminder.forget();
+        Ok(())
     }
 
     /// An operator has decided about a record that may have been answered.
@@ -714,8 +717,12 @@ impl Api for Service {
             self.recall(request).await?;
             return Ok(Response::new(v1::RefoundSentinelsReply {}));
         }
-        let own = Arc::clone(&self.sentinel.observer().view().topology);
-        let heard = Inquiry::make(&self.sentinel.orders, &own).await.newest.map(Box::new);
+        let own = self.sentinel.group.logged().await;
+        let own = own.ok_or_else(|| Status::aborted("this sentinel has no topology at hand"))?;
+        // Nodes follow a new group whatever it lacks, and overwrite what they knew.
+        let inquiry = Inquiry::make(&self.sentinel.orders, &own).await;
+        inquiry.check_complete(&own, &request.lost).map_err(Status::aborted)?;
+        let heard = inquiry.newest.map(Box::new);
         let refounded = self.sentinel.group.refound(RaftId(request.raft_id), heard).await;
         refounded.map_err(Status::failed_precondition)?;
         Ok(Response::new(v1::RefoundSentinelsReply {}))

@@ -21,8 +21,7 @@ pub(crate) struct RecoverArgs {
     /// Go on without a question; NAME is what it would have you type: `shard-1`, `sentinels`.
     #[arg(long, value_name = "NAME")]
     yes: Option<String>,
-    /// A sentinel (HOST:PORT) that does not answer and never will, as its disk is gone for good; or such a
-    /// node, if all sentinels have lost their data.
+    /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.
     #[arg(long, value_name = "HOST:PORT")]
     lost: Vec<String>,
 }
@@ -250,14 +249,11 @@ fn order_for_sentinels(
         ));
     }
     let (addr, raft_id) = best_sentinel(asked, lost)?;
-    Ok((addr, RefoundSentinelsRequest { raft_id, ..Default::default() }))
+    Ok((addr, RefoundSentinelsRequest { raft_id, lost: lost.to_vec(), ..Default::default() }))
 }
 
 /// Address and raft id of the one with the best log, or why nothing is to be done.
 fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String> {
-    if let Some(unknown) = lost.iter().find(|addr| asked.iter().all(|(known, _)| known != *addr)) {
-        return Err(format!("no sentinel is called {unknown}"));
-    }
     let said = |(_, said): &&(String, Option<SentinelIntroduction>)| said.is_some();
     if let Some((addr, _)) = asked.iter().find(|(_, s)| s.as_ref().is_some_and(|s| s.leader != 0)) {
         return Err(format!(

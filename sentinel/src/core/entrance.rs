@@ -10,6 +10,8 @@
 //!   let in as a new member: the leader adds it as a learner, and has it vote in place of its former self when it has caught up.
 //! - A member goes on once as many others have answered as it needs for a majority: they may know that its
 //!   folder is an old copy.
+//! - Sentinels that were all started on empty folders have founded a second group, with the same raft ids and terms. A member
+//!   of one waits while a member of the other runs: their logs would be mixed. Which is the right one only an operator knows.
 //! - Nobody takes part before another one has found him at his address: a process that runs elsewhere with
 //!   a copy of a sentinel's configuration, or of its folder, must not speak for it.
 //!
@@ -81,6 +83,8 @@ pub struct Entrance {
     place: Place,
     /// The end of the log on disk.
     last_index: u64,
+    /// Of the group whose log that is; 0: not known.
+    founded_ms: u64,
     answers: BTreeMap<SentinelId, v1::SentinelIntroduction>,
     /// Another one has come to this one's address.
     found: bool,
@@ -109,7 +113,23 @@ impl Entrance {
             _ => place,
         };
         let (answers, last_index) = (BTreeMap::new(), last_index.unwrap_or(0));
-        Self { own, others, place, last_index, answers, found, ask_at: now, pause: ASK_FIRST }
+        let (founded_ms, ask_at, pause) = (0, now, ASK_FIRST);
+        Self { own, others, place, last_index, founded_ms, answers, found, ask_at, pause }
+    }
+
+    /// Says when the group was founded whose log is in the folder.
+    #[must_use]
+    pub fn of_founding(self, founded_ms: u64) -> Self {
+        Self { founded_ms, ..self }
+    }
+
+    fn is_foreign(&self, other: &v1::SentinelIntroduction) -> bool {
+        self.last_index > 0 && other.is_of_other_founding(self.founded_ms)
+    }
+
+    /// A sentinel that takes part in a group of another founding, or else one that waits with a log of one.
+    fn foreigner(&self) -> Option<&v1::SentinelIntroduction> {
+        self.answers.values().filter(|other| self.is_foreign(other)).max_by_key(|other| other.term)
     }
 
     /// What this sentinel says of itself.
@@ -119,6 +139,7 @@ impl Entrance {
             standing: self.place.standing.into(),
             raft_id: self.place.raft_id.0,
             last_index: self.last_index,
+            founded_ms: if self.last_index > 0 { self.founded_ms } else { 0 },
             ..Default::default()
         }
     }
@@ -154,7 +175,7 @@ impl Entrance {
         {
             return;
         }
-        if ![0, self.place.raft_id.0].contains(&other.you) {
+        if ![0, self.place.raft_id.0].contains(&other.you) || self.is_foreign(&other) {
             other.you_stored = 0;
         }
         let known =
@@ -183,7 +204,7 @@ impl Entrance {
         }
         let founder = Place { standing: Standing::Founder, raft_id: raft_id(self.own, 0) };
         let count = |standings: &[Standing]| {
-            let answers = self.answers.values();
+            let answers = self.answers.values().filter(|other| !self.is_foreign(other));
             answers.filter(|other| standings.contains(&other.standing())).count()
         };
         let (members, all) = (count(&[Standing::Member]), self.others.len());
@@ -203,6 +224,7 @@ impl Entrance {
             Standing::Founder if members > 0 || count(&[Standing::Founder]) == all => {
                 Next::Enter(self.place.raft_id)
             }
+            Standing::Member if self.foreigner().is_some_and(|other| other.term > 0) => Next::Wait,
             Standing::Member if self.is_old_copy() => Next::Become(Place::LOST),
             Standing::Member if members >= self.others.len().div_ceil(2) => {
                 Next::Enter(self.place.raft_id)
@@ -218,6 +240,13 @@ impl Entrance {
 
     /// For people.
     pub fn waits_for(&self) -> String {
+        if let Some(other) = self.foreigner() {
+            return format!(
+                "an operator: its folder and that of sentinel {} are of two foundings. Start all sentinels on folders of \
+                 the same one, or this one on an empty folder",
+                other.sentinel
+            );
+        }
         let silent = self.others.iter().filter(|id| !self.answers.contains_key(id));
         let silent: Vec<String> = silent.map(|id| id.0.to_string()).collect();
         let silent = silent.join(" and ");

@@ -142,6 +142,7 @@ impl Observer {
             sequence,
             knows_moves: true,
             knows_returned_places: true,
+            knows_level_4: true,
             ..Default::default()
         };
         Self {
@@ -247,6 +248,8 @@ impl Observer {
                 let sender = SentinelId(opinion.sentinel);
                 self.view.old_sentinels.remove(&sender);
                 self.view.old_sentinels.extend((!opinion.knows_moves).then_some(sender));
+                self.view.below_level_4.remove(&sender);
+                self.view.below_level_4.extend((!opinion.knows_level_4).then_some(sender));
                 let knowing = &mut self.view.knowing_returned_places;
                 knowing.remove(&sender);
                 knowing.extend(opinion.knows_returned_places.then_some(sender));

@@ -90,6 +90,8 @@ pub struct ClusterView {
     pub old_sentinels: BTreeSet<SentinelId>,
     /// Who has said that its build applies the record by which a place is given back.
     pub knowing_returned_places: BTreeSet<SentinelId>,
+    /// Whose builds would give other worker ids from behaviour level 4 on.
+    pub below_level_4: BTreeSet<SentinelId>,
 }
 
 impl NodeView {
@@ -123,11 +125,12 @@ impl NodeView {
         for status in self.replicas.iter_mut().filter(|s| s.applied_index < s.commit_index) {
             let replica = (status.shard, status.raft_id);
             let watched = former.and_then(|node| node.backlogs.get(&replica).copied());
-            let backlog = watched.filter(|it| status.applied_index < it.index).unwrap_or_else(|| Backlog {
-                index: status.commit_index,
-                due: now + APPLIED_WITHIN,
-                was_late: watched.is_some_and(|it| it.due < now),
-            });
+            let backlog =
+                watched.filter(|it| status.applied_index < it.index).unwrap_or_else(|| Backlog {
+                    index: status.commit_index,
+                    due: now + APPLIED_WITHIN,
+                    was_late: watched.is_some_and(|it| it.due < now),
+                });
             status.applies_late = backlog.was_late || backlog.due < now;
             self.backlogs.insert(replica, backlog);
         }

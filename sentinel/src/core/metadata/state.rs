@@ -48,6 +48,9 @@ pub struct Metadata {
     backups: Backups,
     #[prost(message, required, tag = "40")]
     access: Access,
+    /// Tells this founding from another one under the same cluster id; 0 after a snapshot of an earlier build.
+    #[prost(uint64, tag = "9")]
+    founded_ms: u64,
 }
 
 /// What an accepted command gave.
@@ -193,6 +196,11 @@ impl Metadata {
         self.events[from + skip..].iter()
     }
 
+    /// When the cluster was founded; 0: not known.
+    pub fn founded_ms(&self) -> u64 {
+        self.founded_ms
+    }
+
     /// When the last change was made, by its proposer's clock.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
@@ -282,6 +290,7 @@ impl Metadata {
             spec: Some(spec),
             ..Default::default()
         });
+        self.founded_ms = self.time_ms;
         self.backups.schedule_from(self.time_ms);
         self.event("cluster-founded", 0, 0, text);
         Ok(Outcome::Done)
@@ -512,8 +521,9 @@ impl Metadata {
             let text = format!("a proxy has 1 to {PROXY_WORKERS_MAX} workers, not {count}");
             return Err(Rejection::Invalid(text));
         }
-        let next_worker = self.last_worker_id + 1 + u64::from(count);
-        let workers: Vec<u64> = (self.last_worker_id + 1..next_worker).collect();
+        let first = self.last_worker_id.max(self.worker_ids_passed()) + 1;
+        let next_worker = first + u64::from(count);
+        let workers: Vec<u64> = (first..next_worker).collect();
         let topology = self.topology_mut()?;
         let known = topology.proxies.iter_mut().find(|p| p.id == command.proxy);
         let id = if let Some(known) = known {
@@ -526,6 +536,18 @@ impl Metadata {
         };
         self.last_worker_id = next_worker - 1;
         Ok(Outcome::ProxyRegistered { id, workers })
+    }
+
+    /// Worker ids also go on with time. The count alone goes back with folders that are put back from old copies, and a
+    /// worker with an earlier one's id would be given that one's replies instead of having its writes executed.
+    fn worker_ids_passed(&self) -> u64 {
+        const ID_MS: u64 = 16;
+        /// Half of what the sources of messages have room for, whatever a clock shows.
+        const ID_MAX: u64 = 1 << 39;
+        match self.topology().is_some_and(|topology| topology.level >= 4) {
+            true => (self.time_ms / ID_MS).min(ID_MAX),
+            false => 0,
+        }
     }
 
     fn add_proxy(&mut self, command: &RegisterProxy, workers: Vec<u64>) -> Result<u64, Rejection> {

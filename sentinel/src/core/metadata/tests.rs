@@ -474,6 +474,22 @@ fn worker_ids_are_never_given_twice() {
 }
 
 #[test]
+fn nor_are_they_by_sentinels_on_old_folders() {
+    let mut old = Metadata::default();
+    apply(&mut old, found(1, 1)).unwrap();
+    apply(&mut old, register(v1::NodeInfo { level: 4, ..node("a", 1000, 1) })).unwrap();
+    apply(&mut old, create(&[&[1]])).unwrap();
+    let given = [60_000, 61_000].map(|time_ms| {
+        let record = LogRecord { time_ms, command: Some(proxy(2)), ..Default::default() };
+        match old.clone().apply(&record) {
+            Ok(Outcome::ProxyRegistered { workers, .. }) => workers,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert!(given[0][1] < given[1][0], "{given:?}");
+}
+
+#[test]
 fn a_proxy_that_needs_another_worker_id_stays_the_same_proxy() {
     let mut state = cluster();
     let renew = |proxy, keeps: &[u64], workers| {
