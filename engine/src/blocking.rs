@@ -84,6 +84,7 @@ pub(crate) struct Waiters {
     ready: VecDeque<(u16, Box<[u8]>)>,
     /// The same, to be looked up.
     is_ready: BTreeSet<(u16, Box<[u8]>)>,
+    resumed: Option<u64>,
 }
 
 impl Waiters {
@@ -127,14 +128,18 @@ impl Waiters {
         self.by_name.get(&name).copied()
     }
 
-    /// The command has come again. One that was suspended is looked at: it may have missed something.
+    /// The command has come again.
     pub(crate) fn sent_again(&mut self, name: WaiterName, tag: u64) {
         let Some(waiter) = self.named_mut(name) else { return };
         waiter.tag = tag;
         if std::mem::take(&mut waiter.suspended) {
-            let (db, keys) = (waiter.db, waiter.request.keys.clone());
-            keys.iter().for_each(|key| self.key_changed(db, key));
+            self.resumed = self.find(name);
         }
+    }
+
+    /// The waiter whose suspension the current record has ended. It alone may have missed something.
+    pub(crate) fn take_resumed(&mut self) -> Option<u64> {
+        self.resumed.take()
     }
 
     /// Does nothing if the command has come again since it had this tag.

@@ -168,3 +168,18 @@ fn a_wait_for_many_streams_is_run_once_when_all_change() {
     assert_eq!(client.engine.stats().commands - before, 101);
     assert_eq!(client.all("XADD s50 100-0 f v")[1].0, 1);
 }
+
+#[test]
+fn a_wait_that_is_resumed_has_no_others_run_again() {
+    let (mut client, wait) = (Client::new(), "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    client.run("XGROUP CREATE s g $ MKSTREAM");
+    for seq in 2..52 {
+        assert_eq!(client.all(wait), blocked(seq));
+        suspend(&mut client, seq, seq);
+    }
+    let before = client.engine.stats().commands;
+    for seq in 2..52 {
+        assert_eq!(client.send(client.header(RecordOp::Command, seq), &encode(wait)), blocked(seq));
+    }
+    assert_eq!(client.engine.stats().commands - before, 50);
+}

@@ -74,6 +74,19 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
+        if let Some(order) = self.space.waiters.take_resumed()
+            && let Some(waiter) = self.space.waiters.get(order)
+        {
+            let (db, keys) = (waiter.db, waiter.request.keys.clone());
+            for key in keys {
+                let kind = self.kind_of(&(db, key));
+                if self.serve(order, kind, seed, index, position, out)
+                    || self.space.waiters.get(order).is_none()
+                {
+                    break;
+                }
+            }
+        }
         while let together @ 1.. = self.space.waiters.ready_count() {
             // A command looks at all its keys: to run it for each would take the square of their number.
             let mut in_vain = BTreeSet::new();
