@@ -42,17 +42,22 @@ impl Default for Allowance {
 }
 
 impl Allowance {
-    /// Tells which patterns match `text`.
+    /// Tells which patterns match `text`. The allowance pays only for what a pattern takes beyond a few steps for each
+    /// byte, so ordinary ones match whatever slow ones have used up.
     pub fn matcher(&mut self, text: &[u8]) -> impl FnMut(&[u8]) -> bool {
-        self.0 = self.0.min(STEPS_MAX) + STEPS_PER_BYTE * text.len();
+        let linear = STEPS_PER_BYTE * text.len();
+        let mut free_left = STEPS_MAX + 2 * linear;
         move |pattern| {
-            self.0 = self.0.max(STEPS_MIN);
+            let free = STEPS_MIN + linear.min(free_left);
+            let mut steps_left = free + self.0;
             // A single attempt may read all of it.
-            if pattern.len() > self.0 {
+            if pattern.len() > steps_left {
                 return false;
             }
-            let (found, unread) = search(pattern, text, &mut self.0);
-            self.0 = self.0.saturating_sub(pattern.len() - unread);
+            let (found, unread) = search(pattern, text, &mut steps_left);
+            let spent = free + self.0 - steps_left + pattern.len() - unread;
+            free_left = free_left.saturating_sub(spent.min(free));
+            self.0 = self.0.saturating_sub(spent.saturating_sub(free));
             found
         }
     }
@@ -226,7 +231,10 @@ mod tests {
         let (mut allowance, slow) = (Allowance::default(), format!("*[{}]", "b".repeat(1 << 20)));
         let matched = (0..100).filter(|_| allowance.matcher(b"aaab")(slow.as_bytes())).count();
         assert!((1..10).contains(&matched), "{matched}");
-        assert!(allowance.matcher(b"news.today")(b"*s.t*"));
+        let channel = format!("news{}:done", "a".repeat(5000));
+        let mut matches = allowance.matcher(channel.as_bytes());
+        assert!(!matches(format!("*[{}]x", "b".repeat(1000)).as_bytes()));
+        assert!(matches(b"news*:done"));
     }
 
     #[test]
