@@ -450,7 +450,7 @@ impl WorkerCore {
     /// A client is closed once its output is written, which it may put off for ever: it hears and takes nothing more.
     fn dismiss(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
-        client.closing = true;
+        (client.closing, client.parked) = (true, None);
         let (subscriptions, tracking) = (client.subscriptions.take(), client.tracking.take());
         let (generation, blocked) = (client.generation, client.blocked.take());
         self.end_monitor(index, generation);

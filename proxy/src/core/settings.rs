@@ -61,10 +61,8 @@ impl WorkerCore {
         let excluded = self.clients.iter().filter(|(_, client)| !self.admits(client.addr.ip()));
         let excluded: Vec<_> = excluded.map(|(index, _)| index).collect();
         for index in excluded {
-            if let Some(client) = self.clients.get_mut(index) {
-                client.closing = true;
-                self.clients.mark(index);
-            }
+            self.dismiss(index);
+            self.clients.mark(index);
         }
     }
 

@@ -290,3 +290,14 @@ fn changes_of_clients_that_have_left_do_not_pile_up() {
         world.core.client_gone(client, world.now());
     }
 }
+
+#[test]
+fn what_a_killed_client_had_waiting_is_not_executed() {
+    let mut world = World::new(1);
+    let (admin, client) = (world.client(), world.client());
+    world.send(admin, "CLIENT PAUSE 100 WRITE");
+    world.send(client, "INCR a");
+    world.send(admin, "CLIENT KILL SKIPME yes");
+    world.pass(200, &[0, 1, 2]);
+    assert!(world.received(0).is_empty());
+}
