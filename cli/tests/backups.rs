@@ -57,7 +57,7 @@ async fn a_backup_comes_back_into_other_shards_and_into_redis() {
     assert!(json(&old.folder, &["backup", "list"]).await[1]["damage"].is_string());
     assert!(refused(&old.folder, &["backup", "check"]).await.contains("is damaged"));
     assert!(refused(&old.folder, &["backup", "verify"]).await.contains("name another"));
-    json(&old.folder, &["backup", "delete", "9-newer"]).await;
+    json(&old.folder, &["backup", "delete", "9-newer", "--force"]).await;
 
     let error = refused(&old.folder, &["backup", "delete", id]).await;
     assert!(error.contains("--force"), "{error}");

@@ -142,7 +142,12 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
         if !name.starts_with("checkpoint-") || !name.ends_with(".json") {
             continue;
         }
-        let Some(meta) = CheckpointFile::from_json(&fs::read_to_string(&path)?) else {
+        let text = match fs::read_to_string(&path) {
+            // A newer one has just taken its place.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            text => text?,
+        };
+        let Some(meta) = CheckpointFile::from_json(&text) else {
             tracing::warn!(path = %path.display(), "a checkpoint's description is damaged");
             continue;
         };

@@ -132,6 +132,9 @@ pub(super) async fn delete(
     if manifest.is_ok() && finished(cluster_id) == 1 && !force {
         bail!("{id} is the only finished backup of its cluster; --force deletes it all the same");
     }
+    if let Err(error @ BackupError::Damaged { .. }) = manifest {
+        ensure!(force, "{error}; a newer build may understand it. --force deletes it all the same");
+    }
     let pinned = source.store.holds(cluster_id, id).await?.pinned;
     ensure!(!pinned || force, "{id} is pinned; --force deletes it all the same");
     let freed = source.store.delete_backup(cluster_id, id).await?;
