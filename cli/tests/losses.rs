@@ -399,3 +399,40 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
     }
     assert_eq!(nodes().await.len(), 3);
 }
+
+#[tokio::test]
+async fn sentinels_of_two_foundings_do_not_mix_their_logs() {
+    let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    let names = [1, 2, 3].map(|id| format!("sentinel-{id}"));
+    names.iter().for_each(|name| cluster.signal(name, Signal::STOP).unwrap());
+    copy_folders(&cluster.folder, old.path());
+    lose_disks(&cluster, &names);
+    cluster.signal("node-1", Signal::KILL).unwrap();
+    recover_sentinels(&cluster).await;
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+
+    let put_back = |name: &str| {
+        cluster.signal(name, Signal::STOP).unwrap();
+        remove(&cluster.folder.join(name));
+        std::fs::rename(old.path().join(name), cluster.folder.join(name)).unwrap();
+        cluster.signal(name, Signal::KILL).unwrap();
+    };
+    let until = async |is_it: fn(&holdfast_proto::v1::StatusReply) -> bool| {
+        let begun = Instant::now();
+        while !cluster.status().await.is_ok_and(|status| is_it(&status)) {
+            assert!(begun.elapsed() < LIMIT, "{:?}", cluster.status().await.map(|s| s.sentinels));
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    put_back("sentinel-1");
+    until(|it| it.sentinel_leader > 1 && it.sentinels[0].waits_for.contains("two foundings")).await;
+    put_back("sentinel-2");
+    until(|it| (1..=2).contains(&it.sentinel_leader) && it.sentinels[0].waits_for.is_empty()).await;
+    // Some heartbeats, which the third would have answered.
+    tokio::time::sleep(10 * POLL).await;
+    let said = holdfast(&cluster, &["--json", "recover", "sentinels"]).stdout;
+    let said: serde_json::Value = serde_json::from_slice(&said).unwrap();
+    let third = said["sentinels"][2]["address"].as_str().unwrap();
+    assert_eq!(cluster.access().client().introduction(third).await.unwrap().leader, 0);
+}

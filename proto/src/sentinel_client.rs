@@ -33,6 +33,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// For a sentinel that is asked although another one has answered.
+const SECOND_OPINION: Duration = Duration::from_millis(500);
 /// A watch whose sentinel answers no HTTP/2 ping for this long moves on to another sentinel.
 const WATCH_PING: Duration = Duration::from_secs(2);
 /// Whatever asks a sentinel, or is told by one, takes messages of this length. The cluster's whole metadata
@@ -225,7 +227,19 @@ impl SentinelClient {
     /// The leader's view of the cluster.
     pub async fn status(&self) -> Result<v1::StatusReply, ClientError> {
         let request = v1::StatusRequest { secret: self.shared.secret.clone() };
-        self.change(request, |mut stub, r| async move { stub.status(r).await }).await
+        let ask = |mut stub: Stub<Channel>, r| async move { stub.status(r).await };
+        let first = self.change(request.clone(), ask).await?;
+        if first.sentinel_leader == 0 {
+            // It may be the only one that is left out.
+            for addr in self.order().into_iter().skip(1) {
+                let other = self.ask_one(&addr, SECOND_OPINION, |stub| ask(stub, request.clone()));
+                if let Some(other) = other.await.ok().filter(|other| other.sentinel_leader != 0) {
+                    self.state().preferred = Some(addr);
+                    return Ok(other);
+                }
+            }
+        }
+        Ok(first)
     }
 
     /// Events with an id above `after_id`, oldest first; `limit` 0 means all that are kept.

@@ -17,10 +17,3 @@ impl ReplicaStatus {
         self.applied_index + LAG_ENTRIES_MAX >= commit_index && (self.serving || !self.applies_late)
     }
 }
-
-impl crate::v1::SentinelIntroduction {
-    /// Whether its log is known to be of another group than the one founded then (0: not known).
-    pub fn is_of_other_founding(&self, founded_ms: u64) -> bool {
-        founded_ms != 0 && ![0, founded_ms].contains(&self.founded_ms)
-    }
-}

@@ -12,7 +12,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
 use tokio::sync::{oneshot, watch};
 
-use crate::core::entrance::{Entrance, Next, Place, new_raft_id};
+use crate::core::entrance::{Entrance, Next, Place, are_two_foundings, new_raft_id};
 use crate::core::group::{
     Effect, Group, GroupConfig, ProposeError, ProposeResult, Published, TICK,
 };
@@ -119,6 +119,8 @@ impl Driver {
                 (Input::Propose(_, _, asker), _) => drop(asker.send(Err(ProposeError::NotLeader))),
                 (Input::Unreachable(peer), Part::Member(group)) => group.unreachable(peer),
                 (Input::Unreachable(_), _) => {}
+                (Input::Message(message), Part::Member(_))
+                    if are_two_foundings(founded_ms, message.founded_ms) => {}
                 (Input::Message(message), Part::Member(group)) => group.receive(now(), message),
                 (Input::Message(_), Part::Outside(entrance)) => entrance.found(),
                 (Input::Introduced(other, asker), Part::Member(group)) => {
@@ -134,7 +136,7 @@ impl Driver {
                     entrance.asked(other);
                 }
                 (Input::Answered(other), Part::Member(_))
-                    if other.is_of_other_founding(founded_ms) => {}
+                    if are_two_foundings(founded_ms, other.founded_ms) => {}
                 (Input::Answered(other), Part::Member(group)) => group.answered(&other),
                 (Input::Answered(other), Part::Outside(entrance)) => entrance.hear(other),
                 (Input::Stop | Input::Refound(..) | Input::Logged(_), _) => {
@@ -185,7 +187,7 @@ impl Driver {
 
     fn perform(&mut self, effect: Effect<Asker>) {
         match effect {
-            Effect::Send(messages) => self.peers.send(messages),
+            Effect::Send(messages) => self.peers.send(messages, self.folder.founded_ms()),
             Effect::Write(writes) => must(self.disk.write(&writes), "write the metadata log"),
             Effect::SaveSnapshot(index, state) => {
                 must(self.disk.snapshots.save(index, &state), "save a snapshot");

@@ -69,8 +69,9 @@ impl Peers {
         self.transport.set_peers(&others);
     }
 
-    pub(crate) fn send(&self, messages: Vec<v1::RaftMessage>) {
+    pub(crate) fn send(&self, messages: Vec<v1::RaftMessage>, founded_ms: u64) {
         for message in messages {
+            let message = v1::RaftMessage { founded_ms, ..message };
             self.transport.send(sentinel_of(RaftId(message.to)).0, ShardId::METADATA, message);
         }
     }

@@ -22,7 +22,7 @@ use crate::core::metadata::command::RecordEvent;
 use crate::orders::Orders;
 use crate::shared::Sentinel;
 
-/// A folder is changed only between two processes, so the nodes are asked often at first.
+/// A folder is changed only between two processes, so a leader asks the nodes often at first.
 const YOUNG_FOR: Duration = Duration::from_secs(15);
 const ASK_EVERY_YOUNG: Duration = Duration::from_millis(500);
 const ASK_EVERY: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ pub(crate) const OPERATOR: &str = "an operator: nodes know of changes that the s
 
 /// Runs as long as the process.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let (began, reminder, mut told) = (Instant::now(), &sentinel.reminder, false);
+    let (mut began, reminder, mut told) = (Instant::now(), &sentinel.reminder, false);
     let own = || sentinel.group.published().topology;
     loop {
         if began.elapsed() > YOUNG_FOR && reminder.beside(&own()).is_none() {
@@ -40,6 +40,11 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
         }
         sleep(ASK_EVERY_YOUNG).await;
         if !sentinel.group.leads() {
+            // It may have waited long for the others.
+            if sentinel.group.watch().wait_for(|group| group.leads).await.is_err() {
+                return;
+            }
+            began = Instant::now();
             continue;
         }
         // Only what outlasts a look: a node may hear of a change a moment before this task does.

@@ -7,6 +7,7 @@ use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, SentinelStanding, ShardCopy,
     Topology,
 };
+use holdfast_sentinel::core::entrance::are_two_foundings;
 use holdfast_sentinel::core::metadata::state::date_and_time;
 use holdfast_sentinel::reports::names;
 use std::io::{BufRead, IsTerminal, Write};
@@ -266,6 +267,15 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
     };
     let members = asked.iter().filter_map(|(addr, said)| Some((addr, said.as_ref()?)));
     let members: Vec<_> = members.filter(|(_, said)| has_data(said)).collect();
+    for (addr, said) in &members {
+        let is_other =
+            |other: &SentinelIntroduction| are_two_foundings(said.founded_ms, other.founded_ms);
+        if let Some((other, _)) = members.iter().find(|(_, other)| is_other(other)) {
+            return Err(format!(
+                "the folders of {addr} and {other} are of two foundings: start the one that is not to hold on an empty folder"
+            ));
+        }
+    }
     let silent = asked.iter().filter(|one| !said(one) && !lost.contains(&one.0));
     let silent: Vec<&str> = silent.map(|(addr, _)| addr.as_str()).collect();
     if members.len() + silent.len() > asked.len() / 2 {

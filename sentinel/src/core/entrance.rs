@@ -11,7 +11,7 @@
 //! - A member goes on once as many others have answered as it needs for a majority: they may know that its
 //!   folder is an old copy.
 //! - Sentinels that were all started on empty folders have founded a second group, with the same raft ids and terms. A member
-//!   of one waits while a member of the other runs: their logs would be mixed. Which is the right one only an operator knows.
+//!   of one is no company for a member of the other, and they drop each other's messages. Which is the right one only an operator knows.
 //! - Nobody takes part before another one has found him at his address: a process that runs elsewhere with
 //!   a copy of a sentinel's configuration, or of its folder, must not speak for it.
 //!
@@ -49,6 +49,11 @@ pub fn new_raft_id(sentinel: SentinelId, folder: u64) -> RaftId {
 /// Whose raft id this is.
 pub fn sentinel_of(raft_id: RaftId) -> SentinelId {
     SentinelId(raft_id.0 & SENTINEL_MAX)
+}
+
+/// Whether two sentinels' logs are known to be of different groups, by when those were founded (0: not known).
+pub fn are_two_foundings(one_ms: u64, other_ms: u64) -> bool {
+    one_ms != 0 && other_ms != 0 && one_ms != other_ms
 }
 
 /// What a data folder says; durable before anybody hears of it.
@@ -124,12 +129,7 @@ impl Entrance {
     }
 
     fn is_foreign(&self, other: &v1::SentinelIntroduction) -> bool {
-        self.last_index > 0 && other.is_of_other_founding(self.founded_ms)
-    }
-
-    /// A sentinel that takes part in a group of another founding, or else one that waits with a log of one.
-    fn foreigner(&self) -> Option<&v1::SentinelIntroduction> {
-        self.answers.values().filter(|other| self.is_foreign(other)).max_by_key(|other| other.term)
+        self.last_index > 0 && are_two_foundings(self.founded_ms, other.founded_ms)
     }
 
     /// What this sentinel says of itself.
@@ -224,7 +224,6 @@ impl Entrance {
             Standing::Founder if members > 0 || count(&[Standing::Founder]) == all => {
                 Next::Enter(self.place.raft_id)
             }
-            Standing::Member if self.foreigner().is_some_and(|other| other.term > 0) => Next::Wait,
             Standing::Member if self.is_old_copy() => Next::Become(Place::LOST),
             Standing::Member if members >= self.others.len().div_ceil(2) => {
                 Next::Enter(self.place.raft_id)
@@ -240,7 +239,7 @@ impl Entrance {
 
     /// For people.
     pub fn waits_for(&self) -> String {
-        if let Some(other) = self.foreigner() {
+        if let Some(other) = self.answers.values().find(|other| self.is_foreign(other)) {
             return format!(
                 "an operator: its folder and that of sentinel {} are of two foundings. Start all sentinels on folders of \
                  the same one, or this one on an empty folder",

@@ -114,19 +114,11 @@ fn a_member_that_ended_while_it_joined_goes_on_joining() {
 }
 
 #[test]
-fn logs_of_two_foundings_are_not_mixed() {
-    let of = |founded_ms, term, sentinel| v1::SentinelIntroduction {
-        founded_ms,
-        term,
-        ..member(sentinel, if term > 0 { 99 } else { 0 })
-    };
+fn a_member_of_another_founding_is_no_company() {
     let mut own = entrance(1, place(Standing::Member, 1), 40).of_founding(1000);
-    own.hear(of(2000, 0, 3));
-    assert_eq!(own.next(5), Next::Wait, "one that waits is no company");
-    own.hear(of(2000, 7, 3));
-    own.hear(of(1000, 0, 2));
-    assert_eq!(own.next(5), Next::Wait, "one that runs would take its entries");
+    own.hear(v1::SentinelIntroduction { founded_ms: 2000, ..member(3, 99) });
+    assert_eq!(own.next(5), Next::Wait, "nor does it know of an old copy");
     assert!(own.waits_for().contains("sentinel 3 are of two foundings"), "{}", own.waits_for());
-    own.hear(of(2000, 0, 3));
+    own.hear(v1::SentinelIntroduction { founded_ms: 1000, ..member(2, 0) });
     assert_eq!(own.next(5), Next::Enter(RaftId(1)));
 }
