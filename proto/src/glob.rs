@@ -33,31 +33,36 @@ impl<'a> Matcher<'a> {
 }
 
 /// As [`Matcher`], for all the messages that a thread hands out until it takes a new one.
-pub struct Allowance(usize);
+pub struct Allowance {
+    /// Pays for a few steps for each pattern and byte, which is all that ordinary patterns need.
+    linear: usize,
+    /// Pays for the rest, so that a few slow patterns do not cost the ordinary ones their messages.
+    slow: usize,
+}
 
 impl Default for Allowance {
     fn default() -> Self {
-        Self(STEPS_MAX)
+        Self { linear: STEPS_MAX, slow: STEPS_MAX }
     }
 }
 
 impl Allowance {
-    /// Tells which patterns match `text`. The allowance pays only for what a pattern takes beyond a few steps for each
-    /// byte, so ordinary ones match whatever slow ones have used up.
+    /// Tells which patterns match `text`. When all is used up, only those do that need little search.
     pub fn matcher(&mut self, text: &[u8]) -> impl FnMut(&[u8]) -> bool {
-        let linear = STEPS_PER_BYTE * text.len();
-        let mut free_left = STEPS_MAX + 2 * linear;
+        let pass = STEPS_PER_BYTE * text.len();
+        self.linear = self.linear.min(STEPS_MAX) + 2 * pass;
         move |pattern| {
-            let free = STEPS_MIN + linear.min(free_left);
-            let mut steps_left = free + self.0;
+            let linear = pass.min(self.linear);
+            let granted = STEPS_MIN + linear + self.slow;
             // A single attempt may read all of it.
-            if pattern.len() > steps_left {
+            if pattern.len() > granted {
                 return false;
             }
+            let mut steps_left = granted;
             let (found, unread) = search(pattern, text, &mut steps_left);
-            let spent = free + self.0 - steps_left + pattern.len() - unread;
-            free_left = free_left.saturating_sub(spent.min(free));
-            self.0 = self.0.saturating_sub(spent.saturating_sub(free));
+            let spent = (granted - steps_left + pattern.len() - unread).saturating_sub(STEPS_MIN);
+            self.linear -= spent.min(linear);
+            self.slow = self.slow.saturating_sub(spent.saturating_sub(linear));
             found
         }
     }
@@ -235,6 +240,17 @@ mod tests {
         let mut matches = allowance.matcher(channel.as_bytes());
         assert!(!matches(format!("*[{}]x", "b".repeat(1000)).as_bytes()));
         assert!(matches(b"news*:done"));
+    }
+
+    #[test]
+    fn and_what_many_patterns_take_on_long_names() {
+        let (mut allowance, channel) = (Allowance::default(), "a".repeat(40_000) + "b");
+        let mut matched = || {
+            let mut matches = allowance.matcher(channel.as_bytes());
+            (0..100).filter(|_| matches(b"*aaaaab")).count()
+        };
+        let counts = [(); 6].map(|()| matched());
+        assert!(counts[0] == 100 && (1..5).contains(&counts[5]), "{counts:?}");
     }
 
     #[test]
