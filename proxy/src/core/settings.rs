@@ -1,5 +1,6 @@
 //! The cluster's settings as this worker uses them.
 
+use super::clients::Client;
 use super::{WorkerCore, commands};
 use holdfast_proto::parameters::CommandProfile;
 use holdfast_proto::resp::Limits;
@@ -35,14 +36,14 @@ impl WorkerCore {
         let share = evict_bytes.map(|bytes| (bytes as usize / workers).max(EVICT_BYTES_MIN));
         clients.budget.evict_bytes = share.unwrap_or(usize::MAX);
         if self.settings.allow_list != admitted {
-            self.close_excluded();
+            self.dismiss_where(|core, client| !core.admits(client.addr.ip()));
         }
         if (self.settings.rate_limit, &self.settings.user_rate_limits) != (rates.0, &rates.1) {
             self.take_rates();
         }
         if self.forces_tls() {
             let plain_port = self.config.plain_port;
-            self.clients.close_where(|_, client| client.local_addr.port() == plain_port);
+            self.dismiss_where(|_, client| client.local_addr.port() == plain_port);
         }
     }
 
@@ -56,11 +57,10 @@ impl WorkerCore {
         from.is_unspecified() || self.settings.allow_list.admits(from)
     }
 
-    /// Connections from where nobody may come any more.
-    fn close_excluded(&mut self) {
-        let excluded = self.clients.iter().filter(|(_, client)| !self.admits(client.addr.ip()));
-        let excluded: Vec<_> = excluded.map(|(index, _)| index).collect();
-        for index in excluded {
+    fn dismiss_where(&mut self, is_chosen: impl Fn(&Self, &Client) -> bool) {
+        let chosen = self.clients.iter().filter(|(_, client)| is_chosen(self, client));
+        let chosen: Vec<_> = chosen.map(|(index, _)| index).collect();
+        for index in chosen {
             self.dismiss(index);
             self.clients.mark(index);
         }
