@@ -7,7 +7,7 @@ use crate::backups::{Backups, Failure};
 use crate::messages::ShardHandle;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
-use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, entries};
+use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, ShardLog, entries};
 use holdfast_backup::{KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogReader, StoredState};
@@ -111,20 +111,50 @@ impl Archiver {
     /// Finds where the archive ends, and the log behind that.
     async fn next(&self, request: &v1::ArchiveLogRequest) -> anyhow::Result<Next> {
         let shard = self.handle.shared.shard;
+        let mut sample = None;
         let archived = match request.archived_index {
-            0 => self.store.log(&self.cluster_id, shard.0).await?.end(),
+            0 => {
+                let archive = self.store.log(&self.cluster_id, shard.0).await?;
+                sample = self.last_entry(&archive).await;
+                archive.end()
+            }
             index => Some((index, request.archived_term)),
         };
+        let parted = format!(
+            "the archive has entries that this replica has not. If all machines were put back to an earlier state: move {} \
+             out of the store, and make a backup",
+            archive::logs_folder(&self.cluster_id)
+        );
         let archived = archived.map(|(index, term)| (LogIndex(index), Term(term)));
         let log = self.node.log.clone();
         let found = tokio::task::spawn_blocking(move || {
             let (stored, reader) = log.load(shard).context("the log writer stopped")??;
             let stored = stored.context("there is no log")?;
-            let (before, gap) = follow(shard, &stored, &*reader, archived)
-                .context("the replica has not got yet what is archived already")?;
+            let is_own = sample.is_none_or(|entry| may_have(shard, &stored, &*reader, &entry));
+            let (before, gap) =
+                follow(shard, &stored, &*reader, archived).filter(|_| is_own).context(parted)?;
             anyhow::Ok(Next { reader, before, gap })
         });
         found.await.context("look for the log")?
+    }
+
+    /// The last archived entry with data, if one of the last pieces has one and can be read.
+    async fn last_entry(&self, archive: &ShardLog) -> Option<entries::Entry> {
+        const PIECES_MAX: usize = 4;
+        let folder = archive::folder(&self.cluster_id, self.handle.shared.shard.0);
+        for part in archive.parts().into_iter().rev().take(PIECES_MAX) {
+            let name = format!("{folder}/{}", part.piece.name());
+            let piece = transfer::open(&self.store, &self.keys, &name).await.ok()?;
+            let last = tokio::task::spawn_blocking(move || {
+                let mut reader = entries::EntryReader::open(piece).ok()?;
+                let all = std::iter::from_fn(|| reader.next_entry().ok()?);
+                all.take_while(|entry| entry.index <= part.last).last()
+            });
+            if let Some(entry) = last.await.ok()? {
+                return Some(entry);
+            }
+        }
+        None
     }
 
     /// Reads entries after `before`, up to `last` or as many as make a piece.
@@ -187,6 +217,23 @@ pub(crate) fn follow(
         Some(_) => (first, true),
         None => (first, first.0 > StoredState::GENESIS),
     })
+}
+
+/// Whether an archived entry may be of this shard's past, kept or lost. A cluster whose machines were all put back counts the
+/// same terms and indexes again, and pieces of its two histories could not be told apart.
+fn may_have(
+    shard: ShardId,
+    stored: &StoredState,
+    reader: &dyn LogReader,
+    archived: &entries::Entry,
+) -> bool {
+    let (index, mut found) = (LogIndex(archived.index), Vec::new());
+    if index > stored.truncated.0 && index <= stored.last.0 {
+        // What is compacted meanwhile contradicts nothing.
+        let _ = reader.entries(shard, index, LogIndex(index.0 + 1), u64::MAX, &mut found);
+    }
+    let differs = |own: &Entry| own.term == archived.term && own.data[..] != archived.data[..];
+    archived.term <= stored.last.1.0 && !found.iter().any(differs)
 }
 
 /// The term of an entry, if the log has it or begins after it.
@@ -269,6 +316,16 @@ mod tests {
         let mut store = MemoryStore::new();
         store.write(&[write], true).unwrap();
         (store.load(SHARD).unwrap().unwrap(), store.reader())
+    }
+
+    #[test]
+    fn the_archive_of_another_history_is_not_taken_up() {
+        let (stored, reader) = log();
+        let may_have = |index, term, byte| {
+            may_have(SHARD, &stored, &*reader, &entries::Entry { index, term, data: vec![byte] })
+        };
+        assert!(may_have(7, 3, 0) && may_have(7, 2, 1), "kept, or lost in a recovery");
+        assert!(!may_have(7, 3, 1) && !may_have(7, 4, 0));
     }
 
     #[test]
