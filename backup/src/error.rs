@@ -20,7 +20,7 @@ pub enum BackupError {
     #[error("{name} is damaged: {reason}")]
     Damaged { name: String, reason: String },
     /// A manifest that is not written.
-    #[error("the parts of the backup do not fit together: {0}")]
+    #[error("the backup is not whole: {0}")]
     Unfit(String),
     /// What was to be stored could not be read.
     #[error("{0}")]

@@ -172,7 +172,25 @@ impl Store {
         let name = manifest::manifest_name(&manifest.cluster_id, &manifest.id);
         let text = manifest.to_json().into_bytes();
         Manifest::parse(&text).map_err(BackupError::Unfit)?;
+        // Nodes whose stores are different folders have each stored a part. One that may not list cannot tell.
+        if let Some(wrong) = self.missing(manifest).await.unwrap_or_default().first() {
+            return Err(BackupError::Unfit(format!("{wrong}: do all nodes have the same store?")));
+        }
         self.put(&name, text).await
+    }
+
+    /// Objects that are not there, or not as long as the manifest says, in words.
+    pub async fn missing(&self, manifest: &Manifest) -> Result<Vec<String>, BackupError> {
+        let objects = self.objects(&manifest::folder(&manifest.cluster_id, &manifest.id)).await?;
+        let wrong = manifest.shards.iter().filter_map(|part| {
+            let (name, wanted) = (manifest.object_name(part), part.stored_bytes);
+            match objects.iter().find(|object| object.name == part.object).map(|it| it.bytes) {
+                Some(bytes) if bytes == wanted => None,
+                Some(bytes) => Some(format!("{name} has {bytes} bytes, not {wanted}")),
+                None => Some(format!("{name} is missing")),
+            }
+        });
+        Ok(wrong.collect())
     }
 
     /// The backups that are finished and understood, oldest first.

@@ -94,7 +94,10 @@ async fn exercise(store: &Store) {
 
     let unfinished = store.manifest(CLUSTER, BACKUP).await.unwrap_err();
     assert!(matches!(unfinished, BackupError::Missing(_)), "{unfinished}");
-    let manifest = manifest();
+    let mut manifest = manifest();
+    let error = store.finish_backup(&manifest).await.unwrap_err().to_string();
+    assert!(error.contains("bytes, not 1"), "{error}");
+    manifest.shards[0].stored_bytes = store.objects(&folder).await.unwrap()[0].bytes;
     let text = manifest.to_json().into_bytes();
     let without_slots = Manifest { shards: Vec::new(), ..manifest.clone() };
     assert!(store.finish_backup(&without_slots).await.unwrap_err().is_lasting());

@@ -5,11 +5,8 @@ use super::state::State;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
-use holdfast_backup::Manifest;
 use holdfast_backup::drill::{self, Proof};
-use holdfast_backup::manifest::folder;
 use indicatif::HumanCount;
-use std::collections::BTreeMap;
 
 pub(super) async fn verify(
     source: Source,
@@ -60,7 +57,7 @@ pub(super) async fn check(source: &Source, cluster: &ClusterArgs) -> anyhow::Res
     let (mut backups, mut wrong) = (0, Vec::new());
     for (_, _, manifest) in source.all().await? {
         match manifest {
-            Ok(manifest) => wrong.extend(missing(source, &manifest).await?),
+            Ok(manifest) => wrong.extend(source.store.missing(&manifest).await?),
             Err(holdfast_backup::BackupError::Missing(_)) => continue,
             Err(error) => wrong.push(error.to_string()),
         }
@@ -75,20 +72,4 @@ pub(super) async fn check(source: &Source, cluster: &ClusterArgs) -> anyhow::Res
         [] => Ok(()),
         wrong => bail!("{}", wrong.join("\n")),
     }
-}
-
-/// Objects that are not there, or not as long as the manifest says.
-async fn missing(source: &Source, manifest: &Manifest) -> anyhow::Result<Vec<String>> {
-    let objects = source.store.objects(&folder(&manifest.cluster_id, &manifest.id)).await?;
-    let sizes: BTreeMap<&str, u64> =
-        objects.iter().map(|object| (object.name.as_str(), object.bytes)).collect();
-    let wrong = manifest.shards.iter().filter_map(|part| {
-        let (name, wanted) = (manifest.object_name(part), part.stored_bytes);
-        match sizes.get(part.object.as_str()) {
-            Some(bytes) if *bytes == wanted => None,
-            Some(bytes) => Some(format!("{name} has {bytes} bytes, not {wanted}")),
-            None => Some(format!("{name} is missing")),
-        }
-    });
-    Ok(wrong.collect())
 }
