@@ -531,9 +531,11 @@ async fn no_setting_makes_a_restore_stop_halfway() {
     populate(&mut client).await;
     call(&mut client, &["SET", "for ever", "1", "PXAT", &i64::MAX.to_string()]).await;
     let keys = call(&mut client, &["DBSIZE"]).await;
-    json(&cluster.folder, &["backup", "create"]).await;
+    let backup = json(&cluster.folder, &["backup", "create"]).await;
     let status = json(&cluster.folder, &["status"]).await;
-    let restore = ["restore", "--keep-ttl", "--replace", status["cluster_id"].as_str().unwrap()];
+    let [id, cluster_id] = [&backup["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
+    let restore = ["restore", "--keep-ttl", "--replace", cluster_id, id];
+    assert!(refused(&cluster.folder, &restore[..4]).await.contains("needs a backup's name"));
     for (len, said) in
         [("1mb", "would refuse large values"), ("512mb", "all keys are restored, but not")]
     {

@@ -25,7 +25,7 @@ const CONFIRMED_BY: usize = 6;
 /// Load a backup, or everything as it was at some moment, into an empty cluster.
 #[derive(clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// Which backup [default: the newest].
+    /// Which backup [default: the newest; with --replace there is none].
     backup: Option<String>,
     #[command(flatten)]
     moment: MomentArgs,
@@ -111,6 +111,11 @@ fn confirm(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     ensure!(
         given.len() >= CONFIRMED_BY && own.starts_with(given.as_str()),
         "--replace takes the first {CONFIRMED_BY} digits at least of this cluster's id, which is {own}"
+    );
+    // The same command again, after an interruption, would take the backup that its first run has made.
+    ensure!(
+        args.backup.is_some() || args.moment.is_given(),
+        "--replace needs a backup's name (`holdfast backup list`), --at or --before"
     );
     Ok(())
 }

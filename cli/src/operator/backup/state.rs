@@ -34,6 +34,12 @@ pub(crate) struct MomentArgs {
     zone: ZoneArgs,
 }
 
+impl MomentArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        self.at.is_some() || self.before.is_some()
+    }
+}
+
 /// Up to where the log is applied.
 #[derive(Clone, Debug)]
 enum End {
