@@ -221,6 +221,10 @@ impl Folder {
             let place = Place { standing: Standing::Member, raft_id: stored.raft_id };
             self.take_place(place).map_err(Trouble::Other)?;
         }
+        if stored.is_none() {
+            // It was that of a log which is gone.
+            self.owner.founded_ms = 0;
+        }
         let decision = side.decide(ShardId::METADATA, self.place().raft_id, stored.as_ref());
         if let Decision::Amnesiac(reason) = decision {
             return Err(Trouble::Lost(reason));
