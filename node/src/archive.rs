@@ -17,8 +17,10 @@ use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use holdfast_proto::v1;
 use std::io::Cursor;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tonic::Status;
 
 /// A follower is behind by a few milliseconds; another one may be asked next time.
@@ -111,26 +113,23 @@ impl Archiver {
     /// Finds where the archive ends, and the log behind that.
     async fn next(&self, request: &v1::ArchiveLogRequest) -> anyhow::Result<Next> {
         let shard = self.handle.shared.shard;
-        let mut sample = None;
-        let archived = match request.archived_index {
-            0 => {
-                let archive = self.store.log(&self.cluster_id, shard.0).await?;
-                sample = self.last_entry(&archive).await;
-                archive.end()
-            }
-            index => Some((index, request.archived_term)),
+        let archive = match request.archived_index {
+            0 => Some(self.store.log(&self.cluster_id, shard.0).await?),
+            _ => None,
         };
-        let parted = format!(
-            "the archive has entries that this replica has not. If all machines were put back to an earlier state: move {} \
-             out of the store, and make a backup",
-            archive::logs_folder(&self.cluster_id)
-        );
+        let known = Some((request.archived_index, request.archived_term));
+        let archived = archive.as_ref().map_or(known, ShardLog::end);
         let archived = archived.map(|(index, term)| (LogIndex(index), Term(term)));
-        let log = self.node.log.clone();
+        let parted = format!(
+            "the archive has entries that this replica has not. If all machines were put back to an earlier state, or a \
+             recovery went on from one: move the folder {} out of the store, keep it, and make a backup",
+            self.cluster_id
+        );
+        let (log, read) = (self.node.log.clone(), self.piece_reader());
         let found = tokio::task::spawn_blocking(move || {
             let (stored, reader) = log.load(shard).context("the log writer stopped")??;
             let stored = stored.context("there is no log")?;
-            let is_own = sample.is_none_or(|entry| may_have(shard, &stored, &*reader, &entry));
+            let is_own = archive.is_none_or(|it| may_have(shard, &stored, &*reader, &it, read));
             let (before, gap) =
                 follow(shard, &stored, &*reader, archived).filter(|_| is_own).context(parted)?;
             anyhow::Ok(Next { reader, before, gap })
@@ -138,23 +137,16 @@ impl Archiver {
         found.await.context("look for the log")?
     }
 
-    /// The last archived entry with data, if one of the last pieces has one and can be read.
-    async fn last_entry(&self, archive: &ShardLog) -> Option<entries::Entry> {
-        const PIECES_MAX: usize = 4;
+    /// For a thread that may block: the entries of a piece, as far as it can be read.
+    fn piece_reader(&self) -> impl Fn(&Piece) -> Vec<entries::Entry> + use<> {
         let folder = archive::folder(&self.cluster_id, self.handle.shared.shard.0);
-        for part in archive.parts().into_iter().rev().take(PIECES_MAX) {
-            let name = format!("{folder}/{}", part.piece.name());
-            let piece = transfer::open(&self.store, &self.keys, &name).await.ok()?;
-            let last = tokio::task::spawn_blocking(move || {
-                let mut reader = entries::EntryReader::open(piece).ok()?;
-                let all = std::iter::from_fn(|| reader.next_entry().ok()?);
-                all.take_while(|entry| entry.index <= part.last).last()
-            });
-            if let Some(entry) = last.await.ok()? {
-                return Some(entry);
-            }
+        let (store, keys, runtime) = (self.store.clone(), self.keys.clone(), Handle::current());
+        move |piece| {
+            let name = format!("{folder}/{}", piece.name());
+            let opened = runtime.block_on(transfer::open(&store, &keys, &name)).ok();
+            let mut reader = opened.and_then(|piece| entries::EntryReader::open(piece).ok());
+            std::iter::from_fn(|| reader.as_mut()?.next_entry().ok()?).collect()
         }
-        None
     }
 
     /// Reads entries after `before`, up to `last` or as many as make a piece.
@@ -219,21 +211,42 @@ pub(crate) fn follow(
     })
 }
 
-/// Whether an archived entry may be of this shard's past, kept or lost. A cluster whose machines were all put back counts the
-/// same terms and indexes again, and pieces of its two histories could not be told apart.
+/// Whether the archive may be of this shard's past, kept or lost. A cluster whose machines were all put back counts the
+/// same terms and indexes again, and pieces of its two histories could not be told apart. The last entry that both have
+/// with the same term decides.
 fn may_have(
     shard: ShardId,
     stored: &StoredState,
     reader: &dyn LogReader,
-    archived: &entries::Entry,
+    archive: &ShardLog,
+    read: impl Fn(&Piece) -> Vec<entries::Entry>,
 ) -> bool {
-    let (index, mut found) = (LogIndex(archived.index), Vec::new());
-    if index > stored.truncated.0 && index <= stored.last.0 {
+    const PIECES_MAX: usize = 4;
+    let (first, last) = (stored.truncated.0.0 + 1, stored.last.0.0);
+    let own = |index| {
+        let mut found = Vec::new();
         // What is compacted meanwhile contradicts nothing.
-        let _ = reader.entries(shard, index, LogIndex(index.0 + 1), u64::MAX, &mut found);
-    }
-    let differs = |own: &Entry| own.term == archived.term && own.data[..] != archived.data[..];
-    archived.term <= stored.last.1.0 && !found.iter().any(differs)
+        reader.entries(shard, LogIndex(index), LogIndex(index + 1), u64::MAX, &mut found).ok()?;
+        found.pop()
+    };
+    let mut overlaps = archive
+        .parts()
+        .into_iter()
+        .rev()
+        .filter_map(|part| {
+            let both =
+                Some(part.first.max(first)..=part.last.min(last)).filter(|it| !it.is_empty())?;
+            (own(*both.start())?.term <= part.piece.term).then_some((part.piece, both))
+        })
+        .take(PIECES_MAX);
+    let are_equal = |(piece, both): (Piece, RangeInclusive<u64>)| {
+        let mut entries = read(&piece).into_iter().rev().filter(|it| both.contains(&it.index));
+        entries.find_map(|it| {
+            Some(own(it.index).filter(|own| own.term == it.term)?.data[..] == it.data[..])
+        })
+    };
+    archive.end().is_none_or(|(_, term)| term <= stored.last.1.0)
+        && overlaps.find_map(are_equal).unwrap_or(true)
 }
 
 /// The term of an entry, if the log has it or begins after it.
@@ -321,11 +334,17 @@ mod tests {
     #[test]
     fn the_archive_of_another_history_is_not_taken_up() {
         let (stored, reader) = log();
-        let may_have = |index, term, byte| {
-            may_have(SHARD, &stored, &*reader, &entries::Entry { index, term, data: vec![byte] })
+        // One piece of one term, from entry 4 on.
+        let may_have = |last, term, byte| {
+            let (from_ms, until_ms, sets_aside) = (0, 0, false);
+            let piece = Piece { first: 4, last, before: 1, term, from_ms, until_ms, sets_aside };
+            let entry = |index| entries::Entry { index, term, data: vec![byte] };
+            let archive = ShardLog { pieces: vec![piece], complete: None };
+            may_have(SHARD, &stored, &*reader, &archive, |_| (4..=last).map(entry).collect())
         };
-        assert!(may_have(7, 3, 0) && may_have(7, 2, 1), "kept, or lost in a recovery");
+        assert!(may_have(7, 3, 0) && may_have(20, 1, 0), "kept, or lost in a recovery");
         assert!(!may_have(7, 3, 1) && !may_have(7, 4, 0));
+        assert!(!may_have(20, 1, 1), "a longer one, from before the last election");
     }
 
     #[test]
