@@ -57,7 +57,17 @@ fn a_read_gives_a_pattern_up_that_would_take_minutes() {
         assert_eq!(client.read(0, &format!("{command} {pattern}")).1, refused, "{command}");
         assert!(client.read(0, &format!("{command} *[ab]")).1.contains(&name), "{command}");
     }
-    assert_eq!(client.run(&format!("KEYS {pattern}")), "*0\r\n", "the log does what it did");
+}
+
+#[test]
+fn the_patterns_of_a_transaction_share_one_bound() {
+    let mut client = Client::new();
+    client.run(&format!("SET {} 1", "a".repeat(100)));
+    let slow = format!("KEYS *[{}]", "b".repeat(1 << 20));
+    let refused = format!("-{}\r\n", holdfast_proto::glob::TOO_SLOW);
+    let answers = client.exec(&[], &[&slow, &slow, &slow, "SET k 1", "KEYS *k"]);
+    assert_eq!(answers[0].2, format!("*5\r\n*0\r\n{refused}{refused}+OK\r\n*1\r\n$1\r\nk\r\n"));
+    assert_eq!(client.exec(&[], &[&slow])[0].2, "*1\r\n*0\r\n");
 }
 
 #[test]
@@ -155,4 +165,26 @@ fn memory_returns_to_where_it_was() {
         assert_eq!(client.engine.space.memory(), empty, "round {round}");
         assert_eq!(client.engine.expires_count(0), 0);
     }
+}
+
+#[test]
+fn a_wide_entry_is_counted_once() {
+    let mut client = Client::new();
+    // Counted for each element, this takes hours.
+    let fields = " f v".repeat(500_000);
+    assert_eq!(client.run(&format!("XADD s 1-1{fields}")), "$3\r\n1-1\r\n");
+    assert!(client.run("XRANGE s - +").starts_with("*1\r\n*2\r\n$3\r\n1-1\r\n*1000000\r\n"));
+}
+
+#[test]
+fn a_copy_of_a_stream_counts_its_groups() {
+    let mut client = Client::new();
+    client.run(&format!("XGROUP CREATE s {} $ MKSTREAM", "g".repeat(10_000)));
+    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
+    let mut keys = client.engine.space.keys(0, clock);
+    let copy = holdfast_proto::command::lookup(b"copy").unwrap();
+    assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
+    let value = keys.peek_live(b"s").unwrap().value().to_value();
+    let fits = |level| crate::growth::Growth { taken: 0, limit: 5_000 }.add_copy(&value, 0, level);
+    assert!(fits(4).is_ok() && fits(5).is_err());
 }

@@ -135,6 +135,7 @@ impl Engine {
         self.space.growth.limit = batch.grow_to;
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
+        self.space.searched = 0;
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {

@@ -8,6 +8,9 @@
 use crate::error::CommandError;
 use crate::value::Value;
 use crate::value::packed::Item;
+use crate::value::stream::Stream;
+use crate::value::stream::group::Groups;
+use crate::value::stream::producers::Producers;
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -42,18 +45,39 @@ impl Growth {
 
     /// The same for a value that a command has made.
     pub(crate) fn add_value(&mut self, value: &Value) -> Result<(), CommandError> {
-        self.add_value_for(value, 0)
+        // To look through it costs something, and without a limit nobody wants to know.
+        if self.limit == 0 { Ok(()) } else { self.add(content_len(value)) }
     }
 
-    /// The same for one that takes the place of so many bytes.
-    pub(crate) fn add_value_for(
+    /// The same for a value of any type that takes the place of so many bytes.
+    pub(crate) fn add_copy(
         &mut self,
         value: &Value,
         freed: usize,
+        level: u16,
     ) -> Result<(), CommandError> {
-        // To look through it costs something, and without a limit nobody wants to know.
-        if self.limit == 0 { Ok(()) } else { self.add(content_len(value).saturating_sub(freed)) }
+        if self.limit == 0 {
+            return Ok(());
+        }
+        let beside = match value {
+            Value::Stream(stream) if level >= 5 => beside_entries(stream),
+            _ => 0,
+        };
+        self.add((content_len(value) + beside).saturating_sub(freed))
     }
+}
+
+/// About the bytes of a stream's groups and producers, as they follow from their content alone.
+pub(crate) fn beside_entries(stream: &Stream) -> usize {
+    let groups = stream.groups().into_iter().flat_map(Groups::iter).map(|group| {
+        let consumers: usize = group.consumers().map(|it| it.name.len() + 8 * ELEMENT).sum();
+        group.name.len() + 16 * ELEMENT + consumers + group.pending_len() * 4 * ELEMENT
+    });
+    let producers =
+        stream.producers().into_iter().flat_map(Producers::iter).map(|(name, entries)| {
+            name.len() + entries.map(|(entry, _)| 2 * entry.len() + 4 * ELEMENT).sum::<usize>()
+        });
+    groups.chain(producers).sum()
 }
 
 /// About the bytes of a value, as they follow from its content alone.

@@ -21,6 +21,9 @@
 //! | 3 | the sentinels recover a copy that had gone on alone |
 //! | 4 | waiters whose worker has no link are suspended; one that reads streams is run once for all keys that have changed together; scripts pay for the bytes of their commands |
 //! | 4 | the sentinels' worker ids go on with time |
+//! | 5 | patterns of `KEYS`, scans and `FUNCTION LIST` have a bound in transactions and scripts too, and scripts pay for them |
+//! | 5 | the replies that one record gives to waiters have a bound; copies of streams count their groups and producers; `RESTORE` takes nodes of over 512 MiB |
+//! | 5 | with a second deadly record all that clients have in the log is set aside (`SetAside::REST`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -28,7 +31,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 4;
+pub const LEVEL: u16 = 5;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -5,7 +5,7 @@ use crate::{Engine, LEVEL, MoveError, Outcomes};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
-use holdfast_proto::ids::LogIndex;
+use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -69,23 +69,35 @@ pub struct Replay {
     outcomes: Outcomes,
     /// Records that are not to be executed, by entry.
     aside: BTreeMap<LogIndex, u32>,
+    /// Entries from which on no client's record is executed, each until the entry that says so is met.
+    rests: Vec<LogIndex>,
     /// It goes through moves of slots: the state will not be put together with other shards'.
     pub alone: bool,
 }
 
 impl Replay {
     pub fn new(engine: Engine) -> Self {
-        Self { engine, outcomes: Outcomes::new(), aside: BTreeMap::new(), alone: false }
+        Self {
+            engine,
+            outcomes: Outcomes::new(),
+            aside: BTreeMap::new(),
+            rests: Vec::new(),
+            alone: false,
+        }
     }
 
     /// Learns what an entry says about earlier ones. Before those are applied: their records have ended the
     /// processes that tried to execute them.
     pub fn look_ahead(&mut self, entry: &[u8]) {
-        if let Some(SetAside { index, record }) = SetAside::of_entry(entry) {
-            let known = self.aside.entry(index).or_insert(record);
-            if *known != record {
-                *known = ALL;
+        match SetAside::of_entry(entry) {
+            Some(SetAside { index, record: SetAside::REST }) => self.rests.push(index),
+            Some(SetAside { index, record }) => {
+                let known = self.aside.entry(index).or_insert(record);
+                if *known != record {
+                    *known = ALL;
+                }
             }
+            None => {}
         }
     }
 
@@ -105,6 +117,12 @@ impl Replay {
         if batch.level > LEVEL {
             return Err(ReplayError::Newer { index, level: batch.level });
         }
+        if let Some(SetAside { index: first, record: SetAside::REST }) = SetAside::of_entry(entry)
+            && let Some(at) = self.rests.iter().position(|known| *known == first)
+        {
+            self.rests.swap_remove(at);
+        }
+        let is_in_rest = self.rests.iter().any(|first| first.0 <= index);
         let aside = self.aside.get(&LogIndex(index)).copied();
         for record in records {
             let record = record?;
@@ -113,7 +131,9 @@ impl Replay {
             }
             let Record { number, header, body } = record;
             let slots_epoch = self.engine.slots_epoch();
-            if aside.is_some_and(|aside| aside == number || aside == ALL) {
+            if aside.is_some_and(|aside| aside == number || aside == ALL)
+                || is_in_rest && header.worker != WorkerId::SHARD
+            {
                 self.engine.refuse(&batch, &header, REFUSED, &mut self.outcomes);
             } else {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
@@ -247,6 +267,19 @@ mod tests {
         assert_eq!(replay.apply(2, &deadly, go_on), Ok(false));
         assert_eq!(replay.apply(3, &aside, go_on), Ok(false));
         assert_eq!(keys(replay), ["a{a}", "c{a}"]);
+    }
+
+    #[test]
+    fn nor_is_the_rest_up_to_the_entry_that_says_so() {
+        let mut replay = replay();
+        let rest = SetAside { index: LogIndex(3), record: SetAside::REST }.entry(LEVEL, 1000);
+        replay.look_ahead(&rest);
+        let set = |seq, key| entry(1000, seq, &[&format!("SET {key}{{a}} 1")]);
+        let log = [set(1, "a"), set(2, "b"), set(3, "c"), rest.to_vec(), set(4, "d")];
+        for (index, entry) in (2..).zip(log) {
+            assert_eq!(replay.apply(index, &entry, |_, _| false), Ok(false));
+        }
+        assert_eq!(keys(replay), ["a{a}", "d{a}"]);
     }
 
     #[test]

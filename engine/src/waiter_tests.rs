@@ -183,3 +183,14 @@ fn a_wait_that_is_resumed_has_no_others_run_again() {
     }
     assert_eq!(client.engine.stats().commands - before, 50);
 }
+
+#[test]
+fn any_number_of_waiters_get_about_as_much_as_one_reply_may_have() {
+    let mut client = Client::new();
+    for _ in 0..70 {
+        client.all("XREAD BLOCK 0 STREAMS s $");
+    }
+    let answers = client.all(&format!("XADD s * f {}", "x".repeat(8 << 20)));
+    let refused = answers.iter().filter(|(.., text)| text.contains(crate::reply::TOO_LONG)).count();
+    assert_eq!((answers.len(), refused), (71, 5));
+}

@@ -69,7 +69,7 @@ impl Allowance {
 }
 
 /// All that one command matches, within bounded time. When that is used up nothing matches any more, and the command
-/// is to be answered with [`TOO_SLOW`].
+/// is to be answered with [`TOO_SLOW`]. What it takes does not depend on the order of the texts, so replicas agree on it.
 #[derive(Debug)]
 pub struct Search {
     steps: usize,
@@ -90,6 +90,11 @@ impl Search {
         Self::within(4 * STEPS_MAX)
     }
 
+    /// What is left of it when others have taken so many [`Search::extra_steps`].
+    pub fn after(self, steps: usize) -> Self {
+        Self::within(self.steps.saturating_sub(steps).max(1))
+    }
+
     /// It is never given up.
     pub fn unbounded() -> Self {
         Self::within(usize::MAX)
@@ -104,9 +109,10 @@ impl Search {
         if self.is_given_up() {
             return false;
         }
-        let mut steps_left = self.steps_left.get().saturating_add(STEPS_PER_BYTE * text.len());
+        let before = self.steps_left.get();
+        let mut steps_left = before.saturating_add(STEPS_PER_BYTE * text.len());
         let (found, unread) = search(pattern, text, &mut steps_left);
-        self.steps_left.set(steps_left.saturating_sub(pattern.len() - unread));
+        self.steps_left.set(steps_left.saturating_sub(pattern.len() - unread).min(before));
         found
     }
 
@@ -264,6 +270,19 @@ mod tests {
         let search = Search::within(100);
         assert!((0..1000).all(|_| search.matches(b"*:[0-9]*:name", b"session:user:1234:name")));
         assert_eq!(search.extra_steps(), 0);
+    }
+
+    #[test]
+    fn a_search_takes_the_same_in_any_order() {
+        let (pattern, hard, easy) = (b"a*aaaaaaaaaaaaaaaaaaaab", "a".repeat(100), "b".repeat(1000));
+        for steps in [100, 10_000] {
+            let [first, second] = [[&hard, &easy], [&easy, &hard]].map(|texts| {
+                let search = Search::within(steps);
+                texts.iter().for_each(|text| _ = search.matches(pattern, text.as_bytes()));
+                (search.is_given_up(), search.extra_steps())
+            });
+            assert!(first == second && first.0 == (steps == 100), "{first:?}, {second:?}");
+        }
     }
 
     #[test]

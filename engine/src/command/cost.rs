@@ -7,6 +7,7 @@
 //! `bench/engine-vs-redis`, rounded up, and follow from content alone, so that all replicas count alike.
 
 use super::stream::references_option;
+use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::parse_i64;
 use crate::value::ValueRef;
@@ -59,6 +60,13 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
         // Zeros up to the place that is written to.
         "setrange" => return end_of_growth(keys, args, 1) / 128,
         "setbit" => return end_of_growth(keys, args, 8) / 128,
+        "copy" if keys.level() >= 5 => {
+            if let Some(ValueRef::Stream(stream)) = keys.peek_live(args[1]).map(|it| it.value()) {
+                let nodes = stream.log.nodes().iter().map(|node| node.packed().byte_len() / 100);
+                return (nodes.sum::<usize>() + growth::beside_entries(stream) / 4) as u64
+                    + stream.log.len() * 20;
+            }
+        }
         // Shorter ones compare nothing.
         "set" if args.len() < 5 => return 0,
         // Each entry is looked for in all groups.

@@ -51,8 +51,10 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     } else {
         payload
     };
-    let value = payload::read(payload, ahead_ms, ctx.limits).map_err(payload_error)?;
-    if payload[0] == kind::STREAM_LISTPACKS_5 && ctx.keys.level() < 2 {
+    let level = ctx.keys.level();
+    let value =
+        payload::read_at_level(payload, ahead_ms, ctx.limits, level).map_err(payload_error)?;
+    if payload[0] == kind::STREAM_LISTPACKS_5 && level < 2 {
         return Err(CommandError::Text("ERR Bad data format"));
     }
     let now_ms = ctx.keys.now_ms();
@@ -67,7 +69,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        ctx.keys.space().growth.add_value_for(&value, counted)?;
+        ctx.keys.space().growth.add_copy(&value, counted, level)?;
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);

@@ -1,7 +1,7 @@
 //! The hash commands.
 
 use super::collection::{Picks, picks_args, repeated, scan_buckets};
-use super::scan::{ScanOptions, cursor_arg};
+use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
 use crate::keyspace::LiveHash;
@@ -211,14 +211,14 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let clock = ctx.keys.clock();
-    let by_content = clock.shows_content_only();
+    let search = Search::new(&mut ctx.keys);
+    let by_content = ctx.keys.clock().shows_content_only();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], clock)?;
+    let options = ScanOptions::parse(&args[3..], search)?;
     if options.type_name.is_some() || options.no_scores {
         return Err(CommandError::Syntax);
     }

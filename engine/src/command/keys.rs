@@ -106,7 +106,8 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.set_db(to_db);
     let free = replace || !ctx.keys.exists(to);
     if free {
-        ctx.keys.space().growth.add_value(&value)?;
+        let level = ctx.keys.level();
+        ctx.keys.space().growth.add_copy(&value, 0, level)?;
         ctx.keys.replace(to, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "copy_to", to);
     }

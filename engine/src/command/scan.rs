@@ -26,10 +26,10 @@ pub(crate) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// The arguments after the cursor. A `*` pattern is no pattern.
-    pub(crate) fn parse(args: &[&'a [u8]], clock: Clock) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &[&'a [u8]], search: Search) -> Result<Self, CommandError> {
         let mut options = Self {
             pattern: None,
-            search: Search::new(clock),
+            search,
             count: 10,
             type_name: None,
             no_values: false,
@@ -68,27 +68,41 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// What one command matches. A read has a bound, or it would be taken for one that never ends, which costs a process.
-/// In the log there is none: earlier builds went on.
+/// What one command matches. It has a bound, or it would be taken for one that never ends, which costs a process.
+/// The commands of a transaction share theirs. Scripts in it do not: what a scan meets outside of them depends on the replica.
 #[derive(Debug)]
 pub(crate) struct Search(glob::Search);
 
 impl Search {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self(if clock.apply { glob::Search::unbounded() } else { glob::Search::of_data() })
+    pub(crate) fn new(keys: &mut Keys<'_>) -> Self {
+        let Clock { apply, script, .. } = keys.clock();
+        Self(if !Self::is_bounded(keys) {
+            glob::Search::unbounded()
+        } else if apply && !script {
+            glob::Search::of_data().after(keys.space().searched)
+        } else {
+            glob::Search::of_data()
+        })
+    }
+
+    fn is_bounded(keys: &Keys<'_>) -> bool {
+        !keys.clock().apply || keys.level() >= 5
     }
 
     pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
         self.0.matches(pattern, text)
     }
 
-    /// The command's result. A script that reads pays for the search: it could go on with the next.
+    /// The command's result. A script pays for the search: it could go on with the next.
     pub(crate) fn end(self, keys: &mut Keys<'_>) -> CommandResult {
         /// They take as long as to put an element in order.
         const STEPS_PER_ELEMENT: usize = 64;
         let clock = keys.clock();
-        if clock.script && !clock.apply {
-            keys.space().charged += self.0.extra_steps() / STEPS_PER_ELEMENT;
+        let steps = if Self::is_bounded(keys) { self.0.extra_steps() } else { 0 };
+        if clock.script {
+            keys.space().charged += steps / STEPS_PER_ELEMENT;
+        } else if clock.apply {
+            keys.space().searched += steps;
         }
         if self.0.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
     }
@@ -117,7 +131,7 @@ const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut cursor = cursor_arg(args[1])?;
-    let options = ScanOptions::parse(&args[2..], ctx.keys.clock())?;
+    let options = ScanOptions::parse(&args[2..], Search::new(&mut ctx.keys))?;
     if options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
@@ -172,7 +186,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let db = usize::from(ctx.keys.db());
     let mut found: Vec<&[u8]> = Vec::new();
     let mut due = false;
-    let search = Search::new(clock);
+    let search = Search::new(&mut ctx.keys);
     for (_, entry) in ctx.keys.space().dbs[db].iter() {
         if pattern != b"*" && !search.matches(pattern, entry.key()) {
             continue;

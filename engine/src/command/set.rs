@@ -3,7 +3,7 @@
 use super::collection::{
     Picks, at_least, count_arg, distinct, numkeys_arg, repeated, scan_buckets, signed_arg,
 };
-use super::scan::{ScanOptions, cursor_arg};
+use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hyperloglog;
@@ -115,13 +115,13 @@ fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let clock = ctx.keys.clock();
-    let by_content = clock.shows_content_only();
+    let search = Search::new(&mut ctx.keys);
+    let by_content = ctx.keys.clock().shows_content_only();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], clock)?;
+    let options = ScanOptions::parse(&args[3..], search)?;
     if options.type_name.is_some() || options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }

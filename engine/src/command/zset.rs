@@ -1,7 +1,7 @@
 //! The commands of one sorted set. Those of several are in `zset_combine`, ranges in `zset_range`.
 
 use super::collection::{Picks, count_arg, counted_keys, picks_args, pop_count, scan_buckets};
-use super::scan::{ScanOptions, cursor_arg};
+use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
@@ -239,13 +239,13 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> CommandResult {
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let clock = ctx.keys.clock();
-    let by_content = clock.shows_content_only();
+    let search = Search::new(&mut ctx.keys);
+    let by_content = ctx.keys.clock().shows_content_only();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], clock)?;
+    let options = ScanOptions::parse(&args[3..], search)?;
     if options.type_name.is_some() || options.no_values {
         return Err(CommandError::Syntax);
     }

@@ -5,12 +5,21 @@ use crate::blocking::{BlockKind, Waiter, WaiterName};
 use crate::keyspace::Clock;
 use crate::lane::Kept;
 use crate::outcome::Outcomes;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeSet;
+
+/// Of the record whose changes waiters are served with.
+#[derive(Clone, Copy)]
+struct Turn {
+    seed: u64,
+    index: u32,
+    /// The length of the output beyond which waiters get an error: any number of them may read one long entry.
+    full_at: usize,
+}
 
 impl Engine {
     /// Ends the wait of a blocked command and answers it (unless its client is gone); whether it
@@ -74,13 +83,16 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
+        let full_at =
+            if self.space.level >= 5 { out.buf.len() + REPLY_BYTES_MAX } else { usize::MAX };
+        let turn = Turn { seed, index, full_at };
         if let Some(order) = self.space.waiters.take_resumed()
             && let Some(waiter) = self.space.waiters.get(order)
         {
             let (db, keys) = (waiter.db, waiter.request.keys.clone());
             for key in keys {
                 let kind = self.kind_of(&(db, key));
-                if self.serve(order, kind, seed, index, position, out)
+                if self.serve(order, kind, turn, position, out)
                     || self.space.waiters.get(order).is_none()
                 {
                     break;
@@ -95,7 +107,7 @@ impl Engine {
                 for order in self.space.waiters.waiting_for(&place) {
                     let kind = self.kind_of(&place);
                     if !in_vain.contains(&order)
-                        && self.serve(order, kind, seed, index, position, out)
+                        && self.serve(order, kind, turn, position, out)
                         && self.space.level >= 4
                     {
                         in_vain.insert(order);
@@ -122,8 +134,7 @@ impl Engine {
         &mut self,
         order: u64,
         kind: Option<BlockKind>,
-        seed: u64,
-        index: u32,
+        Turn { seed, index, full_at }: Turn,
         position: &mut u32,
         out: &mut Outcomes,
     ) -> bool {
@@ -145,7 +156,9 @@ impl Engine {
             position: *position,
         };
         let start = out.buf.len();
-        if let Some(request) = self.execute_command(place, &waiter.command, &mut out.buf) {
+        if start > full_at {
+            Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
+        } else if let Some(request) = self.execute_command(place, &waiter.command, &mut out.buf) {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }

@@ -127,7 +127,7 @@ impl Keyspace {
         let mut fields = Vec::new();
         let entry = self.entry_mut(db, slot, hash, key);
         let Some(value) = entry.and_then(Entry::dated_hash) else { return fields };
-        value.look_for_due(now_ms);
+        value.look_for_due(now_ms, limit);
         let mut bytes = 0;
         value.visit_due(now_ms, |field, _| {
             if key.len() + field.text_len() > PAIR_BYTES_MAX {
@@ -176,7 +176,7 @@ impl Keys<'_> {
         let (slot, hash) = self.place(key);
         let value = self.space.entry_mut(db, slot, hash, key).and_then(Entry::dated_hash);
         if let Some(value) = value.filter(|value| value.earliest_ms() <= now_ms) {
-            value.look_for_due(now_ms);
+            value.look_for_due(now_ms, usize::MAX);
             self.space.index_fields(db, slot, hash, key);
         }
     }

@@ -61,6 +61,8 @@ pub(crate) struct Keyspace {
     pub(crate) for_valkey: bool,
     /// See [`Keys::charge`].
     pub(crate) charged: usize,
+    /// Steps that the patterns of the present record have taken outside of scripts.
+    pub(crate) searched: usize,
     /// Decides which uses count where frequencies are kept; not replicated.
     access_rng: Rng,
     pub(crate) stats: KeyStats,
@@ -137,6 +139,7 @@ impl Keyspace {
             no_touch: false,
             for_valkey: false,
             charged: 0,
+            searched: 0,
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),
             checkpoint: None,

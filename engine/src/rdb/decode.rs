@@ -117,6 +117,8 @@ pub(crate) struct Decoder<S> {
     pub(crate) clock_ahead_ms: i64,
     /// What is read was written by an engine: a section, or a node around a long element, may be longer than any value.
     pub(crate) is_own: bool,
+    /// Of a node of a list or stream, which may hold several of the longest strings.
+    pub(crate) node_len_max: usize,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
 }
@@ -127,6 +129,7 @@ impl<S: Source> Decoder<S> {
             source,
             clock_ahead_ms: 0,
             is_own: false,
+            node_len_max: 3 * STRING_LEN_MAX,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
         }
@@ -156,10 +159,19 @@ impl<S: Source> Decoder<S> {
 
     /// A string, in whatever form. Valid until the next call.
     pub(crate) fn string(&mut self) -> Result<&[u8], Error> {
+        self.string_within(STRING_LEN_MAX)
+    }
+
+    /// The same for a node of a list or stream.
+    pub(crate) fn node(&mut self) -> Result<&[u8], Error> {
+        self.string_within(self.node_len_max)
+    }
+
+    fn string_within(&mut self, len_max: usize) -> Result<&[u8], Error> {
         match self.head()? {
             Head::Length(len) if self.is_own => self.source.take(len as usize),
             Head::Length(len) => {
-                let len = string_len(len)?;
+                let len = string_len(len, len_max)?;
                 self.source.take(len)
             }
             Head::Special(0) => {
@@ -174,7 +186,7 @@ impl<S: Source> Decoder<S> {
                 let value = i32::from_le_bytes(self.source.array()?);
                 Ok(self.digits.format(value).as_bytes())
             }
-            Head::Special(3) => self.compressed(),
+            Head::Special(3) => self.compressed(len_max),
             Head::Special(_) => Err(Error::Corrupt("unknown form of string")),
         }
     }
@@ -206,9 +218,9 @@ impl<S: Source> Decoder<S> {
         })
     }
 
-    fn compressed(&mut self) -> Result<&[u8], Error> {
-        let packed_len = string_len(self.length()?)?;
-        let len = string_len(self.length()?)?;
+    fn compressed(&mut self, len_max: usize) -> Result<&[u8], Error> {
+        let packed_len = string_len(self.length()?, len_max)?;
+        let len = string_len(self.length()?, len_max)?;
         self.scratch.clear();
         // One huge string must not pin its memory for the rest of the load.
         self.scratch.shrink_to(READ_LEN);
@@ -225,10 +237,10 @@ pub(crate) fn parse_double(text: &[u8]) -> Result<f64, Error> {
     text.and_then(|text| text.parse().ok()).ok_or(Error::Corrupt("not a number"))
 }
 
-fn string_len(len: u64) -> Result<usize, Error> {
+fn string_len(len: u64, len_max: usize) -> Result<usize, Error> {
     usize::try_from(len)
         .ok()
-        .filter(|&len| len <= STRING_LEN_MAX)
+        .filter(|&len| len <= len_max)
         .ok_or(Error::Corrupt("string is too long"))
 }
 

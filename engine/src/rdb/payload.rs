@@ -39,6 +39,16 @@ pub(crate) fn read(
     clock_ahead_ms: i64,
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
+    read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL)
+}
+
+/// The same under a behaviour level.
+pub(crate) fn read_at_level(
+    payload: &[u8],
+    clock_ahead_ms: i64,
+    limits: &EncodingLimits,
+    level: u16,
+) -> Result<Value, Error> {
     let body_len = payload.len().checked_sub(DUMP_FOOTER_LEN).ok_or(Error::Checksum)?;
     let (checked, crc) = payload.split_last_chunk::<8>().ok_or(Error::Checksum)?;
     let (body, version) = checked.split_at(body_len);
@@ -52,6 +62,9 @@ pub(crate) fn read(
     // Bytes after the value are ignored, as Redis does.
     let mut input = Decoder::new(Slice(body));
     input.clock_ahead_ms = clock_ahead_ms;
+    if level < 5 {
+        input.node_len_max = super::STRING_LEN_MAX;
+    }
     let kind = kind::of_version(input.byte()?, version);
     value::read(kind, &mut input, limits)
 }

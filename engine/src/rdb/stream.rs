@@ -125,7 +125,7 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
     for _ in 0..input.count(2)? {
         let first =
             input.string()?.try_into().map_err(|_| Error::Corrupt("id of a stream node"))?;
-        let packed = Packed::from_listpack(input.string()?).ok_or(Error::Corrupt("listpack"))?;
+        let packed = Packed::from_listpack(input.node()?).ok_or(Error::Corrupt("listpack"))?;
         let node = Node::checked(StreamId::from_bytes(first), packed);
         nodes.push_back(node.ok_or(Error::Corrupt("node of a stream"))?);
     }
@@ -144,9 +144,15 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
     if log.last_live_id().is_some_and(|last| last > log.last_id) {
         return Err(Error::Corrupt("last id of a stream"));
     }
-    let mut groups = Groups::default();
+    let mut found = Vec::new();
     for _ in 0..input.count(2)? {
-        if !groups.insert(read_group(kind, input, &log)?) {
+        found.push(read_group(kind, input, &log)?);
+    }
+    // In another order each would move all the others.
+    found.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut groups = Groups::default();
+    for group in found {
+        if !groups.insert(group) {
             return Err(Error::Corrupt("a consumer group stands twice"));
         }
     }
@@ -166,11 +172,12 @@ fn read_producers<S: Source>(input: &mut Decoder<S>) -> Result<Producers, Error>
     producers.configure(duration_s, entries_max);
     for _ in 0..input.count(2)? {
         let name = input.string()?.to_vec();
+        let mut entries = Vec::new();
         for _ in 0..input.count(3)? {
-            let entry = input.string()?.to_vec();
-            if !producers.restore(&name, &entry, read_id(input)?) {
-                return Err(Error::Corrupt("an entry of a producer stands twice"));
-            }
+            entries.push((input.string()?.to_vec().into(), read_id(input)?));
+        }
+        if !producers.restore(&name, entries) {
+            return Err(Error::Corrupt("an entry of a producer stands twice"));
         }
     }
     (producers.added, producers.duplicates) = (input.length()?, input.length()?);

@@ -320,13 +320,23 @@ fn read_list<S: Source>(
             for _ in 0..input.count(2)? {
                 match input.length()? {
                     container::PLAIN => list.push(End::Back, input.string()?, limits),
-                    container::PACKED => list.append_packed(packed(input.string()?)?),
+                    container::PACKED => append_node(&mut list, packed(input.node()?)?, limits),
                     _ => return Err(Error::Corrupt("unknown container of a list")),
                 }
             }
         }
     }
     Ok(list)
+}
+
+/// A node that no server makes is taken apart: each command would walk through all of it.
+fn append_node(list: &mut List, node: Packed, limits: &EncodingLimits) {
+    if node.len() < usize::from(u16::MAX) {
+        return list.append_packed(node);
+    }
+    for element in node.iter() {
+        list.push(End::Back, element.bytes(&mut itoa::Buffer::new()), limits);
+    }
 }
 
 fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EncodingLimits) -> Result<(), Error> {

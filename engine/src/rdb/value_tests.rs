@@ -250,3 +250,24 @@ fn what_is_refused() {
     assert!(matches!(read_body(&[kind::MODULE_2]), Err(Error::NotSupported("modules"))));
     assert!(matches!(read_body(&[]), Err(Error::Truncated)));
 }
+
+#[test]
+fn a_node_may_be_longer_than_a_string() {
+    let mut body = vec![kind::STREAM_LISTPACKS_3, 1];
+    string(&StreamId::MIN.to_bytes(), &mut body);
+    super::super::encode::length(600 << 20, &mut body);
+    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level);
+    assert!(matches!(read(4), Err(Error::Corrupt(_))) && matches!(read(5), Err(Error::Truncated)));
+}
+
+#[test]
+fn a_huge_node_of_a_list_is_taken_apart() {
+    let mut node = Packed::new();
+    node.extend(std::iter::repeat_n(&b"element"[..], 70_000));
+    let mut body = vec![kind::LIST_QUICKLIST_2, 1, container::PACKED as u8];
+    string(node.as_listpack(), &mut body);
+    let value = read_body(&body).unwrap();
+    assert_eq!(reference(&value).aggregate_len(), Some(70_000));
+    let written = payload::write_with(reference(&value), &mut StringWriter::plain());
+    assert_ne!(written[1], 1, "the number of nodes");
+}

@@ -257,7 +257,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             return Err(error(format!("Unknown argument {option}")));
         }
     }
-    let search = Search::new(ctx.keys.clock());
+    let search = Search::new(&mut ctx.keys);
     let libraries = &ctx.keys.space().scripting.libraries;
     // Names are compared in any case, as in Redis.
     let pattern = pattern.map(<[u8]>::to_ascii_lowercase);

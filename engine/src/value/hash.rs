@@ -396,19 +396,27 @@ impl Hash {
         }
     }
 
-    /// Makes [`Hash::earliest_ms`] exact as far as it is at or before this time.
-    pub(crate) fn look_for_due(&mut self, now_ms: u64) {
-        let Repr::Table(fields) = &mut self.0 else { return };
-        let Fields { table, deadlines: Some(deadlines), .. } = &mut **fields else { return };
+    /// Makes [`Hash::earliest_ms`] exact as far as it is at or before this time. Ends when it has met `enough` fields that are
+    /// due, and says how many those were.
+    pub(crate) fn look_for_due(&mut self, now_ms: u64, enough: usize) -> usize {
+        let Repr::Table(fields) = &mut self.0 else { return 0 };
+        let Fields { table, deadlines: Some(deadlines), .. } = &mut **fields else { return 0 };
         deadlines.bounds.fit(table.len());
-        let parts: Vec<usize> = deadlines.bounds.due_parts(now_ms).collect();
-        for part in parts {
+        let (mut seen, mut due) = (Vec::new(), 0);
+        for part in deadlines.bounds.due_parts(now_ms) {
             let mut earliest = NEVER;
             table.visit_part(part, deadlines.bounds.bits(), |entry| {
-                earliest = earliest.min(entry.deadline().unwrap_or(NEVER));
+                let deadline = entry.deadline().unwrap_or(NEVER);
+                earliest = earliest.min(deadline);
+                due += usize::from(deadline <= now_ms);
             });
-            deadlines.bounds.set(part, earliest);
+            seen.push((part, earliest));
+            if due >= enough {
+                break;
+            }
         }
+        seen.into_iter().for_each(|(part, earliest)| deadlines.bounds.set(part, earliest));
+        due
     }
 }
 

@@ -83,7 +83,7 @@ proptest! {
                 match op {
                     0 => prop_assert_eq!(hash.remove(&field), model.contains_key(&field)),
                     1 | 2 => hash.set_deadline(&field, deadline),
-                    3 => hash.look_for_due(number.into()),
+                    3 => _ = hash.look_for_due(number.into(), 3),
                     4 => hash.set_indexed_ms(hash.earliest_ms()),
                     _ => {
                         hash.set(&field, &vec![b'x'; len], limits);
@@ -120,7 +120,7 @@ proptest! {
                     .collect();
                 prop_assert_eq!(due, expected);
             }
-            hash.look_for_due(1000);
+            hash.look_for_due(1000, usize::MAX);
             prop_assert_eq!(hash.earliest_ms(), earliest);
             hash.set_indexed_ms(earliest);
             prop_assert_eq!(hash.is_dated(), earliest != NEVER);
@@ -168,4 +168,16 @@ fn accounts_for_every_byte() {
     }
     let Repr::Table(fields) = &hash.0 else { panic!("too big to be packed") };
     assert_eq!(fields.memory, fields.table.iter().map(Field::memory).sum::<usize>());
+}
+
+#[test]
+fn a_search_for_some_due_fields_does_not_look_at_all() {
+    crate::hash::enter(3);
+    let mut hash = Hash::new();
+    for field in (0..10_000).map(|number: u32| number.to_be_bytes()) {
+        hash.set(&field, b"v", &TABLE);
+        hash.set_deadline(&field, Some(5));
+    }
+    assert!((100..400).contains(&hash.look_for_due(5, 100)));
+    assert_eq!(hash.look_for_due(5, usize::MAX), 10_000);
 }

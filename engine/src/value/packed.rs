@@ -210,6 +210,16 @@ impl Packed {
         self.splice(at, removed, Item::of(bytes), 0);
     }
 
+    /// Appends elements. One by one, each would have a long sequence counted again.
+    pub(crate) fn extend<'a>(&mut self, elements: impl Iterator<Item = &'a [u8]>) {
+        let mut added = 0;
+        for bytes in elements {
+            self.splice(self.end(), 0, Item::of(bytes), 0);
+            added += 1;
+        }
+        self.add_to_count(added);
+    }
+
     /// Appends an integer.
     pub(crate) fn push_int(&mut self, value: i64) {
         self.splice(self.end(), 0, Item::Int(value), 1);

@@ -167,17 +167,17 @@ fn the_bytes_of_commands_are_charged() {
 }
 
 #[test]
-fn a_script_that_reads_pays_for_its_patterns() {
+fn a_script_pays_for_its_patterns() {
     let mut engine = small_budget();
     engine.run(&format!("SET {} 1", "a".repeat(100)));
     let script = b"local p = '*[' .. ('b'):rep(1000) for i = 1, 50 do redis.call('keys', p) end return 'free'";
     let reply = engine.read(&[b"EVAL_RO", script, b"0"]).unwrap();
     assert!(reply.as_bytes().unwrap().starts_with(STOPPED.as_bytes()), "{reply:?}");
-    assert_eq!(
-        engine.call(&[b"EVAL", script, b"0"]).as_bytes().unwrap(),
-        b"free",
-        "the log does what it did"
-    );
+    for (level, expected) in [(4, "free"), (5, STOPPED)] {
+        engine.level = level;
+        let reply = engine.call(&[b"EVAL", script, b"0"]);
+        assert!(reply.as_bytes().unwrap().starts_with(expected.as_bytes()), "level {level}");
+    }
 }
 
 #[test]

@@ -316,11 +316,16 @@ pub fn sets_aside(entry: &[u8]) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SetAside {
     pub index: LogIndex,
-    /// Its number in that entry; `u32::MAX`: all of them.
+    /// Its number in that entry; `u32::MAX`: all of them; or [`SetAside::REST`].
     pub record: u32,
 }
 
 impl SetAside {
+    /// Every record of a client from that entry on, up to the one that says so.
+    pub const REST: u32 = u32::MAX - 1;
+    /// The behaviour level that knows it.
+    pub const REST_LEVEL: u16 = 5;
+
     /// The log entry that says so.
     pub fn entry(&self, level: u16, time_ms: u64) -> Bytes {
         let mut entry = BytesMut::with_capacity(BATCH_HEADER_LEN + RECORD_HEADER_LEN + 12);

@@ -55,9 +55,7 @@ impl Node {
         packed.push_int(1);
         packed.push_int(0);
         packed.push_int((pairs.len() / 2) as i64);
-        for field in pairs.iter().step_by(2) {
-            packed.push_back(field);
-        }
+        packed.extend(pairs.iter().copied().step_by(2));
         packed.push_int(0);
         let mut node = Self { first: id, packed };
         node.push_entry(id, true, pairs);
@@ -133,15 +131,11 @@ impl Node {
         packed.push_int(id.seq.wrapping_sub(self.first.seq) as i64);
         let fields = pairs.len() / 2;
         if same {
-            for value in pairs.iter().skip(1).step_by(2) {
-                packed.push_back(value);
-            }
+            packed.extend(pairs.iter().copied().skip(1).step_by(2));
             packed.push_int(fields as i64 + 3);
         } else {
             packed.push_int(fields as i64);
-            for text in pairs {
-                packed.push_back(text);
-            }
+            packed.extend(pairs.iter().copied());
             packed.push_int(2 * fields as i64 + 4);
         }
     }

@@ -112,48 +112,51 @@ impl Producers {
     /// Remembers a new entry.
     pub(crate) fn add(&mut self, producer: &[u8], entry: &[u8], id: StreamId) {
         self.added += 1;
-        self.restore(producer, entry, id);
+        self.restore(producer, [(entry.into(), id)]);
         let remembered = self.by_name.get(producer).map_or(0, |producer| producer.order.len());
-        if remembered as u64 > self.entries_max {
-            self.forget_oldest(producer);
-        }
+        let mut is_full = remembered as u64 > self.entries_max;
+        self.forget_while(producer, |_| std::mem::take(&mut is_full));
     }
 
-    /// Remembers an entry from a file; `false` if it stood there before.
-    pub(crate) fn restore(&mut self, producer: &[u8], entry: &[u8], id: StreamId) -> bool {
+    /// Remembers entries from a file; `false` if one stood there before. The name may be long: it is looked up once for all.
+    pub(crate) fn restore(
+        &mut self,
+        producer: &[u8],
+        entries: impl IntoIterator<Item = (Box<[u8]>, StreamId)>,
+    ) -> bool {
+        let mut entries = entries.into_iter().peekable();
+        if entries.peek().is_none() {
+            return true;
+        }
         if !self.by_name.contains_key(producer) {
             self.memory += producer.len() + 2 * ENTRY_BYTES;
             self.by_name.insert(producer.into(), Producer::default());
         }
         let found = self.by_name.get_mut(producer).expect("just inserted");
-        if found.ids.insert(entry.into(), id).is_some() {
-            return false;
+        for (entry, id) in entries {
+            if found.ids.insert(entry.clone(), id).is_some() {
+                return false;
+            }
+            self.memory += 2 * entry.len() + ENTRY_BYTES;
+            found.order.push_back(entry);
         }
-        found.order.push_back(entry.into());
-        self.memory += 2 * entry.len() + ENTRY_BYTES;
         true
     }
 
     fn forget_old(&mut self, producer: &[u8], clock_ms: u64) {
-        let oldest = |producers: &Self| {
-            let producer = producers.by_name.get(producer)?;
-            producer.order.front().map(|entry| producer.ids[entry])
-        };
-        while let Some(id) = oldest(self) {
-            if id.ms.saturating_add(self.duration_s * 1000) > clock_ms {
-                break;
-            }
-            self.forget_oldest(producer);
-        }
+        let duration_ms = self.duration_s * 1000;
+        self.forget_while(producer, |id| id.ms.saturating_add(duration_ms) <= clock_ms);
     }
 
-    fn forget_oldest(&mut self, producer: &[u8]) {
-        let Some(found) = self.by_name.get_mut(producer) else { return };
-        if let Some(entry) = found.order.pop_front() {
-            found.ids.remove(&entry);
+    /// The oldest first.
+    fn forget_while(&mut self, producer: &[u8], mut goes: impl FnMut(StreamId) -> bool) {
+        let Some(Producer { ids, order }) = self.by_name.get_mut(producer) else { return };
+        while let Some(entry) = order.front().filter(|entry| goes(ids[*entry])) {
+            ids.remove(entry);
             self.memory -= 2 * entry.len() + ENTRY_BYTES;
+            order.pop_front();
         }
-        if found.order.is_empty() {
+        if order.is_empty() {
             self.by_name.remove(producer);
             self.memory -= producer.len() + 2 * ENTRY_BYTES;
         }
