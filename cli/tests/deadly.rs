@@ -106,6 +106,26 @@ async fn a_single_copy_goes_on_as_well() {
     assert_eq!(set_aside(&cluster).await.len(), 2);
 }
 
+#[tokio::test]
+async fn many_deadly_records_in_the_log_cost_no_more_deaths_than_a_few() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    make_deadly(&cluster, "loop");
+    for _ in 0..12 {
+        let mut client = cluster.connect().await.unwrap();
+        // Each gets an entry of its own, and its client leaves.
+        let sent = client.call(&["RPUSH", "victim", "deadly-loop"]);
+        assert!(tokio::time::timeout(Duration::from_millis(100), sent).await.is_err());
+    }
+    assert_eq!(ask(&cluster, &["EXISTS", "victim"]).await, Value::Integer(0));
+    assert_eq!(ask(&cluster, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+    let events = set_aside(&cluster).await;
+    let named = events.iter().filter_map(|text| text.split_once("(entry ")?.1.split_once(')'));
+    assert!(named.map(|(entry, _)| entry).collect::<BTreeSet<_>>().len() <= 3, "{events:?}");
+}
+
 /// Such as one that meets a value whose digest never ends.
 #[tokio::test]
 async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {

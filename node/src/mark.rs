@@ -259,6 +259,11 @@ impl Mark {
         (0..count).map(note).collect()
     }
 
+    /// Whether this entry was in the log already when a record was set aside.
+    pub(crate) fn was_decided_after(&self, index: LogIndex) -> bool {
+        self.notes().iter().any(|note| note.decided_at > Some(index))
+    }
+
     /// The replica leads in this term.
     pub(crate) fn lead(&self, term: Term) {
         let count = self.word(LED_COUNT);

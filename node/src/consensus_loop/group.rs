@@ -344,8 +344,22 @@ impl Group {
             Some(WayOut::SetAside(Place { index, record })) => {
                 let level = shell.level.max(shared.level());
                 // Nothing goes by this entry's time.
-                let entry = SetAside { index, record }.entry(level, shared.cluster_time_ms());
-                let proposed = self.replica.propose_remedy(now, entry);
+                let entry =
+                    |record| SetAside { index, record }.entry(level, shared.cluster_time_ms());
+                // Each further one would cost processes again. Nobody has begun with those either.
+                let is_second = shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
+                if is_second
+                    && level >= SetAside::REST_LEVEL
+                    && self.replica.propose_remedy(now, entry(SetAside::REST)).is_ok()
+                {
+                    let text = format!(
+                        "a second record has ended processes: nothing that clients have in the log from entry {} \
+                         on is executed, and they are told so",
+                        index.0
+                    );
+                    shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
+                }
+                let proposed = self.replica.propose_remedy(now, entry(record));
                 if proposed.is_err() {
                     self.impasse.again();
                 }

@@ -13,7 +13,7 @@ use holdfast_consensus::Committed;
 use holdfast_proto::acl;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
-use holdfast_proto::frame::{RecordHeader, RecordOp, SetAside, sets_aside};
+use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, SetAside, sets_aside};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -23,6 +23,8 @@ use std::collections::BTreeMap;
 const REFUSED: &str = "ERR This command was not executed: it ended the processes that tried to";
 const REFUSED_EXEC: &str =
     "EXECABORT Transaction discarded: it ended the processes that tried to execute it";
+const REFUSED_REST: &str =
+    "ERR This command was not executed: it was under way with several that ended processes";
 
 /// Entries kept while standing still. Beyond that they are read from the log again.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -72,6 +74,8 @@ enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     known: BTreeMap<LogIndex, Known>,
+    /// Entries that say [`SetAside::REST`], and from which one on.
+    rests: BTreeMap<LogIndex, LogIndex>,
     suspect: Option<LogIndex>,
 }
 
@@ -98,6 +102,10 @@ impl Aside {
     }
 
     fn decide(&mut self, place: Place, at: LogIndex) {
+        if place.record == SetAside::REST {
+            self.rests.insert(at, place.index);
+            return;
+        }
         let known = self.known.entry(place.index).or_default();
         // A second record of one entry: then none of them is executed.
         let same = known.refused.is_none_or(|(record, _)| record == place.record);
@@ -125,6 +133,11 @@ impl Aside {
         }
     }
 
+    /// Whether no client's record of this entry is to be executed.
+    pub(super) fn is_in_rest(&self, index: LogIndex) -> bool {
+        self.rests.iter().any(|(at, first)| (*first..*at).contains(&index))
+    }
+
     fn is_new(&self, index: LogIndex) -> bool {
         self.known.get(&index).is_some_and(|known| !known.old)
     }
@@ -147,14 +160,20 @@ impl Aside {
         if known.heeded { Verdict::Heeded } else { Verdict::Late }
     }
 
+    /// The entry `at` is applied, which says [`SetAside::REST`]. That is noted only before the first of them is applied.
+    fn heed_rest(&mut self, at: LogIndex) -> Verdict {
+        if self.rests.remove(&at).is_some() { Verdict::Heeded } else { Verdict::Late }
+    }
+
     /// A state that has refused a record before it came to the entry that says so.
-    pub(super) fn is_ahead(&self) -> bool {
-        self.known.values().any(|known| known.heeded)
+    pub(super) fn is_ahead(&self, applied: LogIndex) -> bool {
+        self.known.values().any(|known| known.heeded) || self.is_in_rest(applied)
     }
 
     /// The state is another one, as of `index`.
     fn restored(&mut self, index: LogIndex) {
         self.known = self.known.split_off(&LogIndex(index.0 + 1));
+        self.rests.retain(|_, first| *first > index);
         self.suspect = self.suspect.filter(|suspect| *suspect > index);
     }
 }
@@ -257,8 +276,12 @@ impl Executor {
 
     /// An entry that sets a record aside: was it executed here?
     pub(super) fn heed(&mut self, entry: &Committed) {
-        let Some(SetAside { index, .. }) = SetAside::of_entry(&entry.data) else { return };
-        if self.aside.heed(index, entry.index) == Verdict::Late {
+        let Some(SetAside { index, record }) = SetAside::of_entry(&entry.data) else { return };
+        let verdict = match record {
+            SetAside::REST => self.aside.heed_rest(entry.index),
+            _ => self.aside.heed(index, entry.index),
+        };
+        if verdict == Verdict::Late {
             self.begin_again(index, "it had executed a record that is set aside");
         }
     }
@@ -287,9 +310,13 @@ impl Executor {
         self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
     }
 
+    pub(super) fn refuse_with_rest(&mut self, batch: &BatchHeader, header: &RecordHeader) {
+        self.engine.refuse(batch, header, REFUSED_REST, &mut self.outcomes);
+    }
+
     pub(super) fn refuse(
         &mut self,
-        batch: &holdfast_proto::frame::BatchHeader,
+        batch: &BatchHeader,
         place: Place,
         header: &RecordHeader,
         body: &[u8],
@@ -351,9 +378,9 @@ mod tests {
             aside.treatment(LogIndex(7)).refuses(1) && !aside.treatment(LogIndex(7)).refuses(0)
         );
         aside.applied(LogIndex(7));
-        assert!(aside.is_ahead(), "no checkpoint now");
+        assert!(aside.is_ahead(LogIndex(7)), "no checkpoint now");
         assert_eq!(aside.heed(LogIndex(7), LogIndex(12)), Verdict::Heeded);
-        assert!(!aside.is_ahead());
+        assert!(!aside.is_ahead(LogIndex(7)));
         aside.applied(LogIndex(8));
         assert_eq!(aside.treatment(LogIndex(8)), Treatment::Plain);
     }
@@ -367,7 +394,7 @@ mod tests {
         assert_eq!(aside.treatment(LogIndex(7)), Treatment::Without(Place::ALL));
         aside.applied(LogIndex(7));
         assert_eq!(aside.heed(LogIndex(7), LogIndex(12)), Verdict::Heeded);
-        assert!(aside.is_ahead(), "the second decision is still to come");
+        assert!(aside.is_ahead(LogIndex(7)), "the second decision is still to come");
         assert_eq!(aside.heed(LogIndex(7), LogIndex(14)), Verdict::Heeded);
         assert!(aside.known.is_empty());
     }
@@ -379,6 +406,21 @@ mod tests {
         aside.decide(place(7, 1), LogIndex(12));
         aside.applied(LogIndex(7));
         assert_eq!([12, 14].map(|at| aside.heed(LogIndex(7), LogIndex(at))), [Verdict::Heeded; 2]);
+    }
+
+    #[test]
+    fn the_rest_reaches_up_to_the_entry_that_says_so() {
+        let notes = [note(7, SetAside::REST, Some(12)), note(7, 1, Some(13))];
+        let mut aside = Aside::new(None, &notes, LogIndex(5));
+        assert_eq!(
+            [6, 7, 11, 12].map(|at| aside.is_in_rest(LogIndex(at))),
+            [false, true, true, false]
+        );
+        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Without(1));
+        assert!(!aside.is_ahead(LogIndex(6)) && aside.is_ahead(LogIndex(11)));
+        assert_eq!(aside.heed_rest(LogIndex(12)), Verdict::Heeded);
+        let mut beyond = Aside::new(None, &notes, LogIndex(8));
+        assert_eq!(beyond.heed_rest(LogIndex(12)), Verdict::Late);
     }
 
     #[test]

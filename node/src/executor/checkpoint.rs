@@ -178,7 +178,7 @@ impl Executor {
     pub(super) fn step_checkpoint(&mut self) {
         match &self.checkpoint.state {
             // Who loaded a state from before a decision that it acts by already could not tell that it does.
-            State::Idle if self.lost || self.aside.is_ahead() => {}
+            State::Idle if self.lost || self.aside.is_ahead(self.applied) => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
                 if self.checkpoint.is_due(used_memory, &self.node.room) {

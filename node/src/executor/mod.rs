@@ -367,6 +367,7 @@ impl Executor {
         self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
         let mut at = BATCH_HEADER_LEN;
         let mut ordinal = 0;
+        let is_in_rest = self.aside.is_in_rest(entry.index);
         let mut clock = clock::instant();
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
@@ -386,6 +387,8 @@ impl Executor {
             if treatment.refuses(position) {
                 let place = Place { index: entry.index, record: position };
                 self.refuse(&batch, place, &header, body);
+            } else if is_in_rest && header.worker != WorkerId::SHARD {
+                self.refuse_with_rest(&batch, &header);
             } else {
                 faults::strike(body, || {
                     let next = self.engine.lane_next(header.slot, header.worker);
