@@ -1,4 +1,4 @@
-//! Writes whose work follows from the data and not from their length: few of one client are under way at a time.
+//! Writes that are long, or whose work follows from the data: few of one client are under way at a time.
 //!
 //! What is in the log is executed, whoever waits and whether its client is there or not. So a pipeline of them
 //! waits here, where others can pass it and where it ends with its client. Nobody here knows how large the values are:
@@ -49,6 +49,11 @@ impl Client {
     }
 }
 
+/// A write with so many arguments or commands, or so many bytes, may be slow whatever it is.
+pub(crate) fn is_long_write(parts: usize, bytes: usize) -> bool {
+    parts >= 1024 || bytes >= 256 * 1024
+}
+
 /// May this command, in the log, take long again and again? What deletes is paid for by what was written, and
 /// scripts take turns at their shard.
 pub(crate) fn is_heavy_write(spec: &CommandSpec) -> bool {
@@ -70,6 +75,11 @@ pub(crate) fn is_heavy_write(spec: &CommandSpec) -> bool {
             | "pfmerge"
             | "linsert"
             | "lrem"
+            | "xdel"
+            | "xdelex"
+            | "xackdel"
+            | "xclaim"
+            | "xautoclaim"
             | "script|load"
             | "function|load"
             | "function|restore"

@@ -11,7 +11,7 @@ mod replies;
 use crate::core::index::ClientIndex;
 use budget::Budget;
 pub(crate) use client::{Client, Stall, Watches};
-pub(crate) use heavy_writes::{is_heavy_in_transaction, is_heavy_write};
+pub(crate) use heavy_writes::{is_heavy_in_transaction, is_heavy_write, is_long_write};
 use index_vec::IndexVec;
 use limits::OutputLimits;
 pub(crate) use replies::ReplyMode;

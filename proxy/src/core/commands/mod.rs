@@ -43,7 +43,7 @@ pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};
 
-use super::clients::{ReplyMode, Stall, is_heavy_write};
+use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
@@ -135,7 +135,9 @@ impl WorkerCore {
             let Some(client) = self.clients.get_mut(index) else { return };
             let is_heavy = match &client.transaction {
                 Some(transaction) => transaction.heavy,
-                None => is_heavy_write(resolved.spec),
+                None => {
+                    is_heavy_write(resolved.spec) || is_long_write(request.len(), request.raw.len())
+                }
             };
             let mut awaited = client.read_before_write(slot);
             if is_heavy && awaited.is_none() {

@@ -11,7 +11,7 @@ use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
 use super::routing::Route;
 use super::users::Account;
-use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction};
+use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction, is_long_write};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner, Request};
@@ -236,7 +236,8 @@ impl WorkerCore {
         if resolved.spec.name == "select" {
             transaction.db = queued.selected().or(transaction.db);
         }
-        transaction.heavy |= is_heavy_in_transaction(resolved.spec);
+        transaction.heavy |= is_heavy_in_transaction(resolved.spec)
+            || is_long_write(transaction.queue.len(), transaction.bytes);
         transaction.queue.push(queued);
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));
     }
