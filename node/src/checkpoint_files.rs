@@ -189,18 +189,36 @@ pub(crate) fn make_room(folder: &Path, recorded: LogIndex) -> io::Result<()> {
     check_room(&room, last)
 }
 
-/// Removes what a process that died has left of checkpoints: files without a description.
-pub(crate) fn remove_nameless(folder: &Path) -> io::Result<()> {
+/// Removes what a process that died has left of checkpoints: files without a description. The one that the log records was
+/// whole, and is described again: its own checksum shows when it is loaded whether it still is.
+pub(crate) fn tidy_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(folder) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == "rdb") && !path.with_extension("json").exists()
-        {
+        if path.extension().is_none_or(|end| end != "rdb") || path.with_extension("json").exists() {
+            continue;
+        }
+        if let Some(index) = recorded.filter(|index| rdb_path(folder, *index) == path) {
+            tracing::warn!(path = %path.display(), "a checkpoint's description is missing");
+            describe(folder, index)?;
+        } else {
             tracing::info!(path = %path.display(), "removing a checkpoint that was not finished");
             fs::remove_file(&path)?;
         }
     }
     Ok(())
+}
+
+fn describe(folder: &Path, index: LogIndex) -> io::Result<()> {
+    let mut file = io::BufReader::new(File::open(rdb_path(folder, index))?);
+    let (mut crc, mut len_bytes) = (crc32fast::Hasher::new(), 0);
+    while let len @ 1.. = io::BufRead::fill_buf(&mut file)?.len() {
+        crc.update(file.buffer());
+        len_bytes += len as u64;
+        io::BufRead::consume(&mut file, len);
+    }
+    let described = CheckpointFile { index, len_bytes, crc32: crc.finalize() };
+    durable::replace(&description_path(folder, index), described.to_json().as_bytes())
 }
 
 /// Removes what is older than the checkpoint that the log records, but for `spare`: a replica may just
@@ -280,7 +298,9 @@ mod tests {
         remove_old(folder.path(), LogIndex(12), 1).unwrap();
         assert_eq!(list(folder.path()).unwrap().len(), 2);
         fs::write(rdb_path(folder.path(), LogIndex(15)), b"without a description").unwrap();
-        remove_nameless(folder.path()).unwrap();
+        fs::remove_file(description_path(folder.path(), LogIndex(12))).unwrap();
+        tidy_nameless(folder.path(), Some(LogIndex(12))).unwrap();
+        assert_eq!(list(folder.path()).unwrap()[0], found[0], "what the log records stays");
         assert!(!rdb_path(folder.path(), LogIndex(15)).exists());
         assert_eq!(list(folder.path()).unwrap().len(), 2);
         CheckedReader::open(folder.path(), &found[0]).unwrap().verify().unwrap();

@@ -190,10 +190,12 @@ impl ReplicaDisk for DataDisk {
         &self,
         shard: ShardId,
     ) -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)> {
-        checkpoint_files::remove_nameless(&self.folder(shard))
-            .context("remove an unfinished checkpoint")?;
         let loaded = self.log.load(shard).context("the log writer stopped")?;
-        loaded.with_context(|| format!("{shard}: read the log"))
+        let (stored, reader) = loaded.with_context(|| format!("{shard}: read the log"))?;
+        let recorded = stored.as_ref().map(|stored| stored.checkpoint.index);
+        checkpoint_files::tidy_nameless(&self.folder(shard), recorded)
+            .context("remove an unfinished checkpoint")?;
+        Ok((stored, reader))
     }
 
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()> {

@@ -1,13 +1,28 @@
 //! The last topology heard, on disk: with it a node starts while no sentinel answers.
 //!
 //! It may be old, and that is safe: a replica that was replaced meanwhile has an id that nobody
-//! listens to any more, and a newer topology comes as soon as a sentinel does.
+//! listens to any more, and a newer topology comes as soon as a sentinel does. It must not be wrong: one that seems
+//! newer than it is would have replicas removed. So a checksum follows, as a field that earlier builds read over.
 
 use holdfast_platform::durable;
 use holdfast_proto::v1;
 use prost::Message;
 use std::io;
 use std::path::Path;
+
+/// The key of field 2047 with 32 bits.
+const CHECKSUM_KEY: [u8; 2] = [0xfd, 0x7f];
+
+/// What the checksum is right for. Files of earlier builds have none.
+fn checked(bytes: &[u8]) -> Option<&[u8]> {
+    let parts = bytes
+        .split_last_chunk()
+        .and_then(|(rest, sum)| Some((rest.strip_suffix(&CHECKSUM_KEY)?, sum)));
+    match parts {
+        Some((content, sum)) => (crc32fast::hash(content).to_le_bytes() == *sum).then_some(content),
+        None => Some(bytes),
+    }
+}
 
 /// `None`: nothing usable is there.
 pub(crate) fn load(path: &Path, cluster_id: &[u8]) -> Option<v1::Topology> {
@@ -19,7 +34,7 @@ pub(crate) fn load(path: &Path, cluster_id: &[u8]) -> Option<v1::Topology> {
             return None;
         }
     };
-    let topology = v1::Topology::decode(&bytes[..]).ok();
+    let topology = checked(&bytes).and_then(|content| v1::Topology::decode(content).ok());
     let usable = topology.filter(|t| t.version > 0 && t.cluster_id == cluster_id);
     if usable.is_none() {
         tracing::warn!(path = %path.display(), "the last topology is damaged");
@@ -33,7 +48,9 @@ pub(crate) fn save(path: &Path, topology: &v1::Topology) -> io::Result<()> {
     if let Some(spec) = &mut kept.spec {
         spec.password.clear();
     }
-    durable::replace(path, &kept.encode_to_vec())
+    let content = kept.encode_to_vec();
+    let sum = crc32fast::hash(&content).to_le_bytes();
+    durable::replace(path, &[&content[..], &CHECKSUM_KEY, &sum].concat())
 }
 
 #[cfg(test)]
@@ -59,5 +76,25 @@ mod tests {
         assert_eq!(load(&path, &[8; 16]), None, "of another cluster");
         std::fs::write(&path, b"\xff\xff").unwrap();
         assert_eq!(load(&path, &[7; 16]), None);
+    }
+
+    #[test]
+    fn no_flipped_bit_makes_another_topology() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("topology");
+        let shards = vec![v1::ShardInfo { id: 1, epoch: 8, ..Default::default() }];
+        let cluster_id = vec![7; 16].into();
+        let topology = v1::Topology { cluster_id, version: 4, shards, ..Default::default() };
+        save(&path, &topology).unwrap();
+        let saved = std::fs::read(&path).unwrap();
+        assert_eq!(v1::Topology::decode(&saved[..]).unwrap(), topology, "for earlier builds");
+        for bit in 0..saved.len() * 8 {
+            let mut bytes = saved.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(&path, bytes).unwrap();
+            assert!(load(&path, &[7; 16]).is_none_or(|loaded| loaded == topology), "bit {bit}");
+        }
+        std::fs::write(&path, topology.encode_to_vec()).unwrap();
+        assert_eq!(load(&path, &[7; 16]), Some(topology), "of an earlier build");
     }
 }

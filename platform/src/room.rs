@@ -27,6 +27,9 @@ const RESERVE_PARTS: u64 = 8;
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// The folders that are looked after in this process: writes know only their paths.
+/// A disk that takes fewer new files counts as full.
+const FILES_MIN: u64 = 16;
+
 static FOLDERS: Mutex<Vec<Weak<Room>>> = Mutex::new(Vec::new());
 static GIVEN_UP: AtomicBool = AtomicBool::new(false);
 static WAITS: AtomicBool = AtomicBool::new(false);
@@ -74,6 +77,8 @@ impl Room {
     pub fn look(&self) {
         let left = match rustix::fs::statvfs(&self.folder) {
             Ok(_) if faults::is_full() => 0,
+            // Not every file system counts its files.
+            Ok(disk) if disk.f_files > 0 && disk.f_favail < FILES_MIN => 0,
             Ok(disk) => disk.f_bavail * disk.f_frsize,
             // The disk will say what is wrong with it when it is written to.
             Err(_) => return,

@@ -281,7 +281,8 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
     if members.len() + silent.len() > asked.len() / 2 {
         return Err(match silent.is_empty() {
             true => {
-                "a majority of the sentinels is there: they will go on by themselves".to_owned()
+                "a majority of the sentinels is there: they will go on by themselves, unless their group has members that \
+                 their files and this command's no longer list".to_owned()
             }
             false => format!(
                 "a majority may come back: start {}. If its disk is gone for good: --lost {}",
