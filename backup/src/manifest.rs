@@ -2,6 +2,7 @@
 //! that wrote it need not exist any more.
 
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 
 /// Version of the layout of folders and of this file.
 pub const FORMAT: u32 = 1;
@@ -94,6 +95,20 @@ impl Manifest {
         self.shards.iter().find(|part| part.shard == shard)
     }
 
+    /// Whether the logs had come further when `other` was made, whatever the clocks said.
+    pub fn is_behind(&self, other: &Self) -> bool {
+        let orders = || {
+            let pairs = self.shards.iter().filter_map(|own| Some((own, other.part(own.shard)?)));
+            pairs.map(|(own, other)| (own.term, own.index).cmp(&(other.term, other.index)))
+        };
+        orders().all(Ordering::is_le) && orders().any(Ordering::is_lt)
+    }
+
+    /// Whether the clocks were wrong when it was made, or are now.
+    pub fn is_in_future(&self, now_ms: u64) -> bool {
+        self.begun_ms > now_ms.saturating_add(60_000)
+    }
+
     pub fn keys(&self) -> u64 {
         self.shards.iter().map(|part| part.keys).sum()
     }
@@ -114,6 +129,18 @@ impl Manifest {
     }
 }
 
+/// The oldest first. One that was made while the clocks were ahead is not the newest until its date has come.
+pub fn sort(backups: &mut [Manifest], now_ms: u64) {
+    let is_overtaken = |backup: &&Manifest| {
+        let overtakes =
+            |other: &Manifest| other.begun_ms < backup.begun_ms && backup.is_behind(other);
+        backup.is_in_future(now_ms) && backups.iter().any(overtakes)
+    };
+    let overtaken: Vec<String> =
+        backups.iter().filter(is_overtaken).map(|it| it.id.clone()).collect();
+    backups.sort_by_key(|backup| (!overtaken.contains(&backup.id), backup.begun_ms));
+}
+
 /// Where the backups of a cluster are.
 pub fn backups_folder(cluster_id: &str) -> String {
     format!("{cluster_id}/full")
@@ -132,6 +159,20 @@ pub fn manifest_name(cluster_id: &str, id: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_is_not_the_newest_when_the_log_has_gone_on() {
+        let order = |now_ms| {
+            let mut all = [(1, 1), (9, 2), (2, 3)].map(|(hour, index): (u64, u64)| {
+                let mut backup = sample(&[&[(0, 16_383)]]);
+                backup.shards[0].index = index;
+                Manifest { id: index.to_string(), begun_ms: hour * 3_600_000, ..backup }
+            });
+            sort(&mut all, now_ms);
+            all.map(|backup| backup.id).concat()
+        };
+        assert_eq!([order(3 * 3_600_000), order(0), order(u64::MAX)], ["213", "213", "132"]);
+    }
 
     fn sample(slots: &[&[(u32, u32)]]) -> Manifest {
         let part = |(shard, slots): (u32, &&[(u32, u32)])| ShardPart {

@@ -1,7 +1,7 @@
 //! Which backups have had their time.
 //!
 //! Days, weeks and months are counted by the backups that there are, not by a clock: as long as no new ones come,
-//! or if a clock goes wrong, nothing is removed.
+//! or if a clock goes wrong, nothing is removed. Those whose date is still to come stay, and do not count.
 
 use crate::archive::{self, Piece};
 use crate::error::BackupError;
@@ -143,6 +143,7 @@ pub async fn prune(
     let (mut finished, mut unfinished) = (Vec::new(), Vec::new());
     for id in store.backups(cluster_id).await? {
         match store.manifest(cluster_id, &id).await {
+            Ok(manifest) if manifest.is_in_future(now_ms) => {}
             Ok(manifest) => finished.push(manifest),
             Err(BackupError::Missing(_)) => unfinished.push(id),
             // Not understood: a newer build's, or damaged. Somebody may still want to look at it.

@@ -17,6 +17,28 @@ pub struct Base {
     pub span: Span,
 }
 
+/// Pieces overlap by less, unless the clocks were set.
+const OVERLAP_MS: u64 = 10_000;
+
+impl Base {
+    /// Shards whose clocks went past a moment and were then set back before it, each with the last part that begins before it.
+    pub fn second_coming(&self, at_ms: u64) -> BTreeMap<u32, Part> {
+        let of_shard = |parts: &[Part]| {
+            let past = parts.iter().position(|part| part.piece.until_ms > at_ms + OVERLAP_MS)?;
+            let is_before = |part: &&Part| part.piece.from_ms.min(part.piece.until_ms) <= at_ms;
+            parts[past + 1..].iter().rfind(is_before).copied()
+        };
+        self.log.iter().filter_map(|(shard, parts)| Some((*shard, of_shard(parts)?))).collect()
+    }
+}
+
+impl Part {
+    /// Whether an entry is from before this part, or was made in it before the clocks were set back.
+    pub fn is_preceded_by(&self, index: u64, at_ms: u64) -> bool {
+        index < self.first || index <= self.last && at_ms > self.piece.until_ms + OVERLAP_MS
+    }
+}
+
 /// Moments from one to another, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
@@ -150,6 +172,21 @@ mod tests {
         assert_eq!(base_for(&all, 420).unwrap().log[&1].len(), 2);
         assert_eq!(nearest(&spans(&all), 10), (None, Some(420)));
         assert_eq!(nearest(&spans(&all), 900), (Some(705), None));
+    }
+
+    #[test]
+    fn a_moment_comes_twice_when_the_clocks_are_set_back() {
+        let again = |minutes: [(u64, u64); 3]| {
+            let mut logs = logs(&[(2, 10), (11, 20), (21, 30)], &[(2, 9)]);
+            for (piece, (from, until)) in logs.get_mut(&1).unwrap().pieces.iter_mut().zip(minutes) {
+                (piece.from_ms, piece.until_ms) = (from * 60_000, until * 60_000);
+            }
+            of_backup(&backup(5, 5), &logs).second_coming(150_000).get(&1).copied()
+        };
+        assert_eq!(again([(0, 1), (1, 3), (3, 4)]), None);
+        let part = again([(0, 1), (61, 62), (2, 3)]).unwrap();
+        assert!(part.is_preceded_by(20, 0) && part.is_preceded_by(21, 62 * 60_000));
+        assert!(!part.is_preceded_by(25, 160_000) && !part.is_preceded_by(31, u64::MAX));
     }
 
     #[test]

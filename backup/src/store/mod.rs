@@ -203,7 +203,7 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        manifests.sort_by_key(|manifest| manifest.begun_ms);
+        manifest::sort(&mut manifests, holdfast_platform::clock::wall_ms());
         Ok(manifests)
     }
 

@@ -178,6 +178,22 @@ async fn a_folder_keeps_what_it_is_given() {
     exercise(&Store::open(&StoreConfig::new(url, "")).unwrap()).await;
 }
 
+#[tokio::test]
+async fn a_backup_from_the_future_does_not_push_the_others_out() {
+    const DAY_MS: u64 = 86_400_000;
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let store = Store::open(&StoreConfig::new(url, "")).unwrap();
+    for (id, day) in [("old", 1), ("future", 400), ("new", 2)] {
+        let backup = Manifest { id: id.to_owned(), begun_ms: day * DAY_MS, ..manifest() };
+        let name = manifest::manifest_name(CLUSTER, id);
+        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
+    }
+    let keep = retention::Keep { days: 1, weeks: 0, months: 0 };
+    let removed = retention::prune(&store, CLUSTER, &keep, 2 * DAY_MS).await.unwrap();
+    assert_eq!(removed.backups, ["old"]);
+}
+
 #[test]
 fn other_places_are_refused() {
     for url in ["", "/folder", "file://folder", "s3://", "https://host/bucket"] {

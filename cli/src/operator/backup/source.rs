@@ -112,9 +112,19 @@ impl Source {
             if let Some((_, _, Err(error))) = all.last() {
                 bail!("the newest backup cannot be used, name another one: {error}");
             }
-            let finished = all.into_iter().filter_map(|(_, _, manifest)| manifest.ok());
-            let newest = finished.max_by_key(|manifest| manifest.begun_ms);
-            return newest.with_context(|| format!("there is no finished backup in {url}"));
+            let mut finished: Vec<_> = all.into_iter().filter_map(|(_, _, it)| it.ok()).collect();
+            holdfast_backup::manifest::sort(&mut finished, super::past::now_ms());
+            let newest =
+                finished.last().with_context(|| format!("there is no finished backup in {url}"))?;
+            if let Some(further) = finished.iter().rfind(|other| newest.is_behind(other)) {
+                bail!(
+                    "backup {} has the latest date, but the logs had come further in {}: the clocks were wrong, or the cluster \
+                     was put back. Name the one that you want",
+                    newest.id,
+                    further.id
+                );
+            }
+            return Ok(newest.clone());
         };
         for cluster in self.clusters().await? {
             match self.store.manifest(&cluster, name).await {

@@ -14,6 +14,7 @@ use holdfast_backup::rebuild::ShardArchive;
 use holdfast_engine::rdb::{FileItem, FileReader};
 use holdfast_engine::replay::Record;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For estimates: what two cores restore in a second.
@@ -27,11 +28,20 @@ pub(crate) struct MomentArgs {
     /// Not a backup, but everything as it was at this time, like '2026-12-17 14:05' or '… 14:05:30.250'.
     #[arg(long, value_name = "TIME", conflicts_with_all = ["backup", "before"])]
     at: Option<String>,
+    /// If the clocks were set back and have shown that time twice: which of the two.
+    #[arg(long, requires = "at")]
+    which: Option<Which>,
     /// Everything as it was just before an entry of `backup log`.
     #[arg(long, value_name = "ENTRY", conflicts_with = "backup")]
     before: Option<EntryName>,
     #[command(flatten)]
     zone: ZoneArgs,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Which {
+    First,
+    Last,
 }
 
 impl MomentArgs {
@@ -45,13 +55,15 @@ impl MomentArgs {
 enum End {
     /// What was made until then is in it; Unix time in ms.
     At(u64),
+    /// The same after the clocks were set back, by shard in these parts.
+    AtAgain(u64, BTreeMap<u32, Part>),
     Before(Mistake),
 }
 
 impl End {
     fn at_ms(&self) -> u64 {
         match self {
-            Self::At(at_ms) => *at_ms,
+            Self::At(at_ms) | Self::AtAgain(at_ms, _) => *at_ms,
             Self::Before(mistake) => mistake.at_ms,
         }
     }
@@ -60,6 +72,10 @@ impl End {
     fn is_at(&self, shard: u32, index: u64, at_ms: u64, record: &Record<'_>) -> bool {
         match self {
             Self::At(end_ms) => at_ms > *end_ms,
+            Self::AtAgain(end_ms, parts) => {
+                at_ms > *end_ms
+                    && !parts.get(&shard).is_some_and(|it| it.is_preceded_by(index, at_ms))
+            }
             Self::Before(mistake) => mistake.is_reached(shard, (index, record.number), at_ms),
         }
     }
@@ -93,13 +109,29 @@ impl State {
         let (past, base) = Past::leading_to(source, at_ms, &args.zone).await?;
         let cluster_id = past.cluster_id.clone();
         let (base, end) = match end {
-            End::At(_) => (base, end),
+            End::At(_) | End::AtAgain(..) => {
+                let again = base.second_coming(at_ms);
+                ensure!(
+                    again.is_empty() || args.which.is_some(),
+                    "the clocks were set back, and have passed {} twice. If they were ahead before that, add `--which last`; \
+                     if they were behind afterwards, `--which first`",
+                    args.zone.show(at_ms)
+                );
+                (
+                    base,
+                    if args.which == Some(Which::Last) { End::AtAgain(at_ms, again) } else { end },
+                )
+            }
             End::Before(mistake) => {
                 let source = source.clone();
                 tokio::task::spawn_blocking(move || way_before(&source, past, mistake)).await??
             }
         };
-        let before = if matches!(end, End::Before(_)) { "just before " } else { "" };
+        let before = match end {
+            End::At(_) => "",
+            End::AtAgain(..) => "the last ",
+            End::Before(_) => "just before ",
+        };
         let name = format!("{before}{}", args.zone.show(at_ms));
         let backup = base.backup.clone();
         Ok(Self { name, at_ms, cluster_id, backup, log: Some((base, end)) })
