@@ -106,6 +106,8 @@ pub(crate) struct Standstill {
     pub(crate) seen: LogIndex,
     /// Its state is wrong: whatever is decided, only another replica can go on.
     pub(crate) lost: bool,
+    /// What it fears is not the shard's own.
+    pub(crate) of_clients: bool,
 }
 
 /// What a primary knows of another replica.

@@ -21,15 +21,14 @@ pub const RESERVE_FILE: &str = "reserve";
 /// Room below which a folder is short of it. A quarter of a second of writes at the speed of a good disk, four
 /// times over; on small disks an eighth of them.
 const SHORT_BYTES: u64 = 256 << 20;
+/// A disk that takes fewer new files counts as full.
+const FILES_MIN: u64 = 16;
 /// Given away at once, so that whoever fills the disk does not get all of the reserve.
 const RESERVE_PARTS: u64 = 8;
 /// Between two tries of a write that found no room.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// The folders that are looked after in this process: writes know only their paths.
-/// A disk that takes fewer new files counts as full.
-const FILES_MIN: u64 = 16;
-
 static FOLDERS: Mutex<Vec<Weak<Room>>> = Mutex::new(Vec::new());
 static GIVEN_UP: AtomicBool = AtomicBool::new(false);
 static WAITS: AtomicBool = AtomicBool::new(false);

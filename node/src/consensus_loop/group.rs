@@ -343,25 +343,24 @@ impl Group {
             None => {}
             Some(WayOut::SetAside(Place { index, record })) => {
                 let level = shell.level.max(shared.level());
-                // Nothing goes by this entry's time.
-                let entry =
-                    |record| SetAside { index, record }.entry(level, shared.cluster_time_ms());
                 // Each further one would cost processes again. Nobody has begun with those either.
-                let is_second = shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
-                if is_second
-                    && level >= SetAside::REST_LEVEL
-                    && self.replica.propose_remedy(now, entry(SetAside::REST)).is_ok()
-                {
+                let with_rest = level >= SetAside::REST_LEVEL
+                    && standstill.of_clients
+                    && !self.impasse.is_ordered(index)
+                    && shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
+                let record = if with_rest { SetAside::REST } else { record };
+                // Nothing goes by this entry's time.
+                let entry = SetAside { index, record }.entry(level, shared.cluster_time_ms());
+                let proposed = self.replica.propose_remedy(now, entry);
+                if proposed.is_err() {
+                    self.impasse.again();
+                } else if with_rest {
                     let text = format!(
                         "a second record has ended processes: nothing that clients have in the log from entry {} \
                          on is executed, and they are told so",
                         index.0
                     );
                     shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
-                }
-                let proposed = self.replica.propose_remedy(now, entry(record));
-                if proposed.is_err() {
-                    self.impasse.again();
                 }
                 tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
             }

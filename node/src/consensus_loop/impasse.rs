@@ -150,12 +150,17 @@ impl Impasse {
         let innocent = || self.heard.iter().filter(|(_, heard)| heard.reached < place.index);
         let all = voters.all(|member| innocent().any(|(id, _)| *id == member.raft_id));
         let led = |term: &Term| innocent().any(|(_, heard)| heard.led.contains(term));
-        let ordered = self.ordered == Some(place.index);
+        let ordered = self.is_ordered(place.index);
         let sure = ordered || all || (waited && terms().is_some_and(|terms| terms.iter().all(led)));
         sure.then(|| {
             self.proposed = Some(place);
             WayOut::SetAside(place)
         })
+    }
+
+    /// Whether the decision about this entry is an operator's: then what follows it may have been answered.
+    pub(crate) fn is_ordered(&self, index: LogIndex) -> bool {
+        self.ordered == Some(index)
     }
 
     /// It does not look as if it would end by itself.
@@ -199,7 +204,8 @@ mod tests {
     use super::*;
 
     const PLACE: Place = Place { index: LogIndex(7), record: 2 };
-    const STANDSTILL: Standstill = Standstill { place: PLACE, seen: LogIndex(9), lost: false };
+    const STANDSTILL: Standstill =
+        Standstill { place: PLACE, seen: LogIndex(9), lost: false, of_clients: true };
     const SET_ASIDE: Option<WayOut> = Some(WayOut::SetAside(PLACE));
     const LEADER: (Term, RaftId, LogIndex) = (Term(3), RaftId(1), LogIndex(9));
 

@@ -10,6 +10,7 @@ use crate::messages::{HostEvent, ToConsensus};
 use crate::shard_shared::Standstill;
 use bytes::Bytes;
 use holdfast_consensus::Committed;
+use holdfast_engine::replay;
 use holdfast_proto::acl;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
@@ -74,8 +75,8 @@ enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     known: BTreeMap<LogIndex, Known>,
-    /// Entries that say [`SetAside::REST`], and from which one on.
-    rests: BTreeMap<LogIndex, LogIndex>,
+    /// Entries that say [`SetAside::REST`]: from which one on, and whether that was known in time.
+    rests: BTreeMap<LogIndex, (LogIndex, Verdict)>,
     suspect: Option<LogIndex>,
 }
 
@@ -103,7 +104,7 @@ impl Aside {
 
     fn decide(&mut self, place: Place, at: LogIndex) {
         if place.record == SetAside::REST {
-            self.rests.insert(at, place.index);
+            self.rests.entry(at).or_insert((place.index, Verdict::Heeded));
             return;
         }
         let known = self.known.entry(place.index).or_default();
@@ -115,13 +116,25 @@ impl Aside {
         known.refused = Some((if same { place.record } else { Place::ALL }, at));
     }
 
-    pub(super) fn treatment(&self, index: LogIndex) -> Treatment {
+    /// What entry `at` says is learnt when it is too late. The replica goes on until there: it may stand still before.
+    fn miss(&mut self, place: Place, at: LogIndex) {
+        if place.record == SetAside::REST {
+            self.rests.entry(at).or_insert((place.index, Verdict::Late));
+        }
+    }
+
+    pub(super) fn treatment_of(&self, entry: &Committed) -> Treatment {
+        self.treatment(entry.index, |record| is_clients(entry, record))
+    }
+
+    fn treatment(&self, index: LogIndex, is_clients: impl FnOnce(u32) -> bool) -> Treatment {
         if bugs::active(Bug::DeadlyRecordRetried) {
             return Treatment::Plain;
         }
         let known = self.known.get(&index).copied().unwrap_or_default();
         let refused = known.refused.map(|(record, _)| record);
-        match (known.feared, refused) {
+        let feared = known.feared.filter(|record| !(self.is_in_rest(index) && is_clients(*record)));
+        match (feared, refused) {
             (Some(feared), None) => Treatment::Not(Place { index, record: feared }),
             // It ended the process without that record as well.
             (Some(feared), Some(refused)) if feared != refused && refused != Place::ALL => {
@@ -135,7 +148,7 @@ impl Aside {
 
     /// Whether no client's record of this entry is to be executed.
     pub(super) fn is_in_rest(&self, index: LogIndex) -> bool {
-        self.rests.iter().any(|(at, first)| (*first..*at).contains(&index))
+        self.rests.iter().any(|(at, (first, _))| (*first..*at).contains(&index))
     }
 
     fn is_new(&self, index: LogIndex) -> bool {
@@ -160,9 +173,9 @@ impl Aside {
         if known.heeded { Verdict::Heeded } else { Verdict::Late }
     }
 
-    /// The entry `at` is applied, which says [`SetAside::REST`]. That is noted only before the first of them is applied.
+    /// The entry `at` is applied, which says [`SetAside::REST`].
     fn heed_rest(&mut self, at: LogIndex) -> Verdict {
-        if self.rests.remove(&at).is_some() { Verdict::Heeded } else { Verdict::Late }
+        self.rests.remove(&at).map_or(Verdict::Late, |(_, verdict)| verdict)
     }
 
     /// A state that has refused a record before it came to the entry that says so.
@@ -173,7 +186,7 @@ impl Aside {
     /// The state is another one, as of `index`.
     fn restored(&mut self, index: LogIndex) {
         self.known = self.known.split_off(&LogIndex(index.0 + 1));
-        self.rests.retain(|_, first| *first > index);
+        self.rests.retain(|_, (first, _)| *first > index);
         self.suspect = self.suspect.filter(|suspect| *suspect > index);
     }
 }
@@ -219,6 +232,8 @@ impl Executor {
             self.mark.note(Note { place, decided_at: Some(entry.index) });
             if index > self.applied {
                 self.aside.decide(place, entry.index);
+            } else if entry.index > self.applied {
+                self.aside.miss(place, entry.index);
             }
         }
     }
@@ -228,8 +243,10 @@ impl Executor {
         let Some(mut kept) = self.kept.take() else { return entries };
         kept.add(entries);
         let next = kept.entries.first().map_or(LogIndex(0), |entry| entry.index);
-        if let Treatment::Not(place) = self.aside.treatment(next) {
-            let standstill = Standstill { place, seen: kept.last, lost: false };
+        let is_clients = |record| kept.entries.first().is_some_and(|it| is_clients(it, record));
+        if let Treatment::Not(place) = self.aside.treatment(next, is_clients) {
+            let of_clients = is_clients(place.record);
+            let standstill = Standstill { place, seen: kept.last, lost: false, of_clients };
             self.shared.publish_standstill(Some(standstill));
             self.kept = Some(kept);
             return Vec::new();
@@ -251,10 +268,10 @@ impl Executor {
     ) {
         let shard = self.shared.shard;
         tracing::error!(%shard, index = %place.index, record = place.record, "this record has ended the process: it is not tried again");
-        let mut kept = Kept::default();
+        let (mut kept, of_clients) = (Kept::default(), is_clients(&next, place.record));
         kept.add(std::iter::once(next));
         kept.add(rest);
-        let standstill = Standstill { place, seen: kept.last, lost: false };
+        let standstill = Standstill { place, seen: kept.last, lost: false, of_clients };
         self.shared.publish_standstill(Some(standstill));
         self.kept = Some(kept);
     }
@@ -302,7 +319,8 @@ impl Executor {
             self.lost = true;
             self.checkpoint.abort(&mut self.engine);
             let place = Place { index, record: Place::ALL };
-            let standstill = Standstill { place, seen: self.applied, lost: true };
+            let standstill =
+                Standstill { place, seen: self.applied, lost: true, of_clients: false };
             return self.shared.publish_standstill(Some(standstill));
         }
         self.stopped = true;
@@ -334,6 +352,17 @@ impl Executor {
             self.node.consensus.send(ToConsensus::Tell(event));
         }
     }
+}
+
+/// Whether a record of this entry, or all ([`Place::ALL`]), came from clients.
+fn is_clients(entry: &Committed, number: u32) -> bool {
+    let Ok((_, mut records)) = replay::records(entry.index.0, &entry.data) else { return false };
+    records.all(|record| {
+        record.is_ok_and(|record| {
+            record.header.worker != WorkerId::SHARD
+                || ![record.number, Place::ALL].contains(&number)
+        })
+    })
 }
 
 /// What an operator may know of a record: no keys and no values.
@@ -368,30 +397,35 @@ mod tests {
     fn what_is_feared_waits_for_a_decision() {
         let notes = [note(7, 1, None), note(9, 2, None), note(4, 0, None)];
         let mut aside = Aside::new(Some(LogIndex(8)), &notes, LogIndex(5));
-        assert_eq!(aside.treatment(LogIndex(4)), Treatment::Plain, "it is in the checkpoint");
-        assert_eq!(aside.treatment(LogIndex(6)), Treatment::Plain);
-        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Not(place(7, 1)));
-        assert_eq!(aside.treatment(LogIndex(8)), Treatment::Alone);
+        assert_eq!(
+            aside.treatment(LogIndex(4), |_| true),
+            Treatment::Plain,
+            "it is in the checkpoint"
+        );
+        assert_eq!(aside.treatment(LogIndex(6), |_| true), Treatment::Plain);
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Not(place(7, 1)));
+        assert_eq!(aside.treatment(LogIndex(8), |_| true), Treatment::Alone);
         aside.decide(place(7, 1), LogIndex(12));
-        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Without(1));
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Without(1));
         assert!(
-            aside.treatment(LogIndex(7)).refuses(1) && !aside.treatment(LogIndex(7)).refuses(0)
+            aside.treatment(LogIndex(7), |_| true).refuses(1)
+                && !aside.treatment(LogIndex(7), |_| true).refuses(0)
         );
         aside.applied(LogIndex(7));
         assert!(aside.is_ahead(LogIndex(7)), "no checkpoint now");
         assert_eq!(aside.heed(LogIndex(7), LogIndex(12)), Verdict::Heeded);
         assert!(!aside.is_ahead(LogIndex(7)));
         aside.applied(LogIndex(8));
-        assert_eq!(aside.treatment(LogIndex(8)), Treatment::Plain);
+        assert_eq!(aside.treatment(LogIndex(8), |_| true), Treatment::Plain);
     }
 
     #[test]
     fn an_entry_that_still_ends_the_process_is_set_aside_as_a_whole() {
         let notes = [note(7, 1, None), note(7, 1, Some(12)), note(7, 3, None)];
         let mut aside = Aside::new(None, &notes, LogIndex(5));
-        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Not(place(7, Place::ALL)));
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Not(place(7, Place::ALL)));
         aside.decide(place(7, Place::ALL), LogIndex(14));
-        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Without(Place::ALL));
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Without(Place::ALL));
         aside.applied(LogIndex(7));
         assert_eq!(aside.heed(LogIndex(7), LogIndex(12)), Verdict::Heeded);
         assert!(aside.is_ahead(LogIndex(7)), "the second decision is still to come");
@@ -410,16 +444,20 @@ mod tests {
 
     #[test]
     fn the_rest_reaches_up_to_the_entry_that_says_so() {
-        let notes = [note(7, SetAside::REST, Some(12)), note(7, 1, Some(13))];
+        let notes = [note(7, 1, None), note(9, 0, None), note(7, SetAside::REST, Some(12))];
         let mut aside = Aside::new(None, &notes, LogIndex(5));
         assert_eq!(
             [6, 7, 11, 12].map(|at| aside.is_in_rest(LogIndex(at))),
             [false, true, true, false]
         );
-        assert_eq!(aside.treatment(LogIndex(7)), Treatment::Without(1));
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Plain);
+        assert_eq!(aside.treatment(LogIndex(9), |_| false), Treatment::Not(place(9, 0)), "its own");
         assert!(!aside.is_ahead(LogIndex(6)) && aside.is_ahead(LogIndex(11)));
-        assert_eq!(aside.heed_rest(LogIndex(12)), Verdict::Heeded);
+        aside.miss(place(7, SetAside::REST), LogIndex(12));
+        assert_eq!(aside.heed_rest(LogIndex(12)), Verdict::Heeded, "the entry came twice");
         let mut beyond = Aside::new(None, &notes, LogIndex(8));
+        beyond.miss(place(7, SetAside::REST), LogIndex(12));
+        assert_eq!(beyond.treatment(LogIndex(9), |_| true), Treatment::Plain);
         assert_eq!(beyond.heed_rest(LogIndex(12)), Verdict::Late);
     }
 

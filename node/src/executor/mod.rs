@@ -312,7 +312,7 @@ impl Executor {
             if entry.index <= self.applied {
                 continue;
             }
-            match self.aside.treatment(entry.index) {
+            match self.aside.treatment_of(&entry) {
                 Treatment::Plain => self.apply_entry(&entry, Treatment::Plain),
                 Treatment::Not(place) => {
                     self.stand_still(place, entry, entries);

@@ -60,7 +60,7 @@ impl Executor {
 
     fn count_cheap_records(&self, entry: &Committed) -> Option<usize> {
         let is_plain = entry.kind == EntryKind::Normal
-            && matches!(self.aside.treatment(entry.index), Treatment::Plain);
+            && matches!(self.aside.treatment_of(entry), Treatment::Plain);
         self.count_cheap(Records::new(entry.data.get(BATCH_HEADER_LEN..).filter(|_| is_plain)?))
     }
 
