@@ -60,6 +60,33 @@ fn a_read_gives_a_pattern_up_that_would_take_minutes() {
 }
 
 #[test]
+fn a_search_that_is_given_up_costs_the_same_whatever_it_has_met() {
+    let charged = |others: &[&str]| {
+        let mut client = Client::new();
+        for key in others.iter().chain([&&*"a".repeat(200)]) {
+            client.run(&format!("SET {key} 1"));
+        }
+        let pattern = format!("*[{}]", "b".repeat(1 << 20));
+        let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
+        let (mut out, limits) = (Vec::new(), client.engine.cfg.limits);
+        let mut ctx = command::Ctx {
+            keys: client.engine.space.keys(0, clock),
+            reply: crate::reply::Reply::new(&mut out, false),
+            rng: crate::random::Rng::new(0, 0, 0),
+            limits: &limits,
+            in_exec: true,
+            out_of_memory: false,
+            blocked: None,
+        };
+        command::lookup(b"keys", crate::LEVEL)
+            .unwrap()
+            .run(&mut ctx, &[b"keys", pattern.as_bytes()]);
+        client.engine.space.charged
+    };
+    assert_eq!(charged(&[]), charged(&["b", "{b}b", "{f}b", "{s}b"]));
+}
+
+#[test]
 fn the_patterns_of_a_transaction_share_one_bound() {
     let mut client = Client::new();
     client.run(&format!("SET {} 1", "a".repeat(100)));

@@ -196,6 +196,10 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             _ => found.push(entry.key()),
         }
     }
+    // What was found until then depends on the table's order, and a script would pay for it.
+    if search.0.is_given_up() {
+        return search.end(&mut ctx.keys);
+    }
     if clock.shows_content_only() {
         found.sort_unstable();
     }
