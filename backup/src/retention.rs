@@ -140,10 +140,10 @@ pub async fn prune(
     keep: &Keep,
     now_ms: u64,
 ) -> Result<Removed, BackupError> {
-    let (mut finished, mut unfinished) = (Vec::new(), Vec::new());
+    let (mut finished, mut unfinished, mut future) = (Vec::new(), Vec::new(), Vec::new());
     for id in store.backups(cluster_id).await? {
         match store.manifest(cluster_id, &id).await {
-            Ok(manifest) if manifest.is_in_future(now_ms) => {}
+            Ok(manifest) if manifest.is_in_future(now_ms) => future.push(manifest),
             Ok(manifest) => finished.push(manifest),
             Err(BackupError::Missing(_)) => unfinished.push(id),
             // Not understood: a newer build's, or damaged. Somebody may still want to look at it.
@@ -163,7 +163,7 @@ pub async fn prune(
             removed.backups.push(id.to_owned());
         }
     }
-    for backup in &finished {
+    for backup in finished.iter().chain(&future) {
         // A restore reads the log after its backup too.
         if store.holds(cluster_id, &backup.id).await?.is_read(now_ms) {
             return Ok(removed);

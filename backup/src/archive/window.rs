@@ -25,7 +25,10 @@ impl Base {
     pub fn second_coming(&self, at_ms: u64) -> BTreeMap<u32, Part> {
         let of_shard = |parts: &[Part]| {
             let past = parts.iter().position(|part| part.piece.until_ms > at_ms + OVERLAP_MS)?;
-            let is_before = |part: &&Part| part.piece.from_ms.min(part.piece.until_ms) <= at_ms;
+            // A piece without data has no time of its own.
+            let is_before = |part: &&Part| {
+                [part.piece.from_ms, part.piece.until_ms].iter().any(|ms| (1..=at_ms).contains(ms))
+            };
             parts[past + 1..].iter().rfind(is_before).copied()
         };
         self.log.iter().filter_map(|(shard, parts)| Some((*shard, of_shard(parts)?))).collect()
@@ -184,6 +187,7 @@ mod tests {
             of_backup(&backup(5, 5), &logs).second_coming(150_000).get(&1).copied()
         };
         assert_eq!(again([(0, 1), (1, 3), (3, 4)]), None);
+        assert_eq!(again([(0, 1), (1, 3), (4, 0)]), None);
         let part = again([(0, 1), (61, 62), (2, 3)]).unwrap();
         assert!(part.is_preceded_by(20, 0) && part.is_preceded_by(21, 62 * 60_000));
         assert!(!part.is_preceded_by(25, 160_000) && !part.is_preceded_by(31, u64::MAX));
