@@ -215,3 +215,63 @@ fn a_copy_of_a_stream_counts_its_groups() {
     let fits = |level| crate::growth::Growth { taken: 0, limit: 5_000 }.add_copy(&value, 0, level);
     assert!(fits(4).is_ok() && fits(5).is_err());
 }
+
+#[test]
+fn long_elements_and_odd_commands_cost_scripts_more() {
+    let mut client = Client::new();
+    let long = "x".repeat(1 << 20);
+    for command in
+        ["SADD set {}", "ZADD zset 1 {}", "RPUSH list {}", "HSET hash f {}", "SADD short a b"]
+    {
+        client.run(&command.replace("{}", &long));
+    }
+    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
+    let mut cost = |level, command: &str| {
+        client.engine.space.level = level;
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
+        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
+    };
+    for command in
+        ["SINTERCARD 1 set", "ZUNIONSTORE z 1 zset", "SORT list", "COPY hash h", "PFSELFTEST"]
+    {
+        assert!(cost(4, command) < 100 && cost(5, command) > 200_000, "{command}");
+    }
+    assert_eq!(cost(4, "SUNION short"), cost(5, "SUNION short"));
+}
+
+#[test]
+fn the_names_that_sort_makes_have_a_bound() {
+    let mut client = Client::new();
+    client.run(&format!("RPUSH list{}", " 1".repeat(1000)));
+    let pattern = "x".repeat(1 << 20);
+    for option in ["BY", "GET"] {
+        let (_, reply) = client.read(0, &format!("SORT_RO list {option} *{pattern}"));
+        assert!(reply.starts_with("-ERR the names"), "{option}");
+    }
+    assert_eq!(client.run(&format!("SORT list GET *{pattern} LIMIT 0 1")), "*1\r\n$-1\r\n");
+}
+
+#[test]
+fn writes_behind_long_replies_are_put_off() {
+    let mut client = Client::new();
+    client.run("SETRANGE long 20000000 x");
+    let mut statuses = |seed, seqs: std::ops::Range<u64>| {
+        let batch = BatchHeader {
+            level: crate::LEVEL,
+            count: 9,
+            time_ms: client.time_ms,
+            seed,
+            grow_to: 0,
+        };
+        let mut out = Outcomes::new();
+        for (index, seq) in (0..).zip(seqs) {
+            let header = client.header(RecordOp::Command, seq);
+            client.engine.apply(&batch, index, &header, &encode("GETEX long"), &mut out);
+        }
+        out.iter().map(|(completion, _)| completion.status).collect::<Vec<_>>()
+    };
+    use AnswerStatus::{Busy, Reply};
+    assert_eq!(statuses(1, 2..7), [Reply, Reply, Reply, Reply, Busy]);
+    assert_eq!(statuses(2, 6..7), [Reply]);
+}

@@ -10,7 +10,8 @@ use super::stream::references_option;
 use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::parse_i64;
-use crate::value::ValueRef;
+use crate::value::packed::Item;
+use crate::value::{Aggregate, ValueRef};
 use holdfast_proto::command::{self as table, CommandSpec};
 
 /// Instructions for what a command looks at in the values of its keys.
@@ -67,6 +68,14 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
                     + stream.log.len() * 20;
             }
         }
+        "pfselftest" if keys.level() >= 5 => return 2_000_000,
+        // Every key that anybody waits for is looked at.
+        "swapdb" | "flushdb" | "flushall" if keys.level() >= 5 => {
+            let fixed = if spec.name == "swapdb" { 3_000 } else { 30_000 };
+            return fixed + keys.space().waiters.key_count() as u64 * 200;
+        }
+        // Numbers of thousands of digits.
+        "incrbyfloat" if keys.level() >= 5 => return string_len(keys, args[1]).min(5_000) * 20,
         // Shorter ones compare nothing.
         "set" if args.len() < 5 => return 0,
         // Each entry is looked for in all groups.
@@ -80,7 +89,34 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
     }
     let Some(rate) = rate_of(spec.name) else { return 0 };
     let Ok(found) = table::keys(spec, args) else { return 0 };
-    found.iter().map(|position| of_key(keys, &rate, args[position.index as usize])).sum()
+    let of_each = |key: &[u8]| of_key(keys, &rate, key) + of_long_elements(keys, &rate, key);
+    found.iter().map(|position| args[position.index as usize]).map(of_each).sum()
+}
+
+/// Commands that hash, compare or copy elements take longer than their rate says if those are long.
+fn of_long_elements(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
+    /// What the rates allow for.
+    const ORDINARY_BYTES: usize = 512;
+    if keys.level() < 5 || rate.element < 3 {
+        return 0;
+    }
+    let Some(entry) = keys.peek_live(key) else { return 0 };
+    let value = entry.value();
+    let allowed = value.aggregate_len().unwrap_or(0) * ORDINARY_BYTES;
+    let lengths = |item: Item<'_>| item.text_len();
+    // What the value takes on this replica only saves the look: no element is much longer than its memory.
+    let bytes: usize = match value {
+        ValueRef::List(list) if list.memory() > allowed / 2 => list.iter().map(lengths).sum(),
+        ValueRef::Set(set) if set.memory() > allowed / 2 => set.iter().map(lengths).sum(),
+        ValueRef::ZSet(zset) if zset.memory() > allowed / 2 => {
+            zset.iter().map(|(member, _)| member.text_len()).sum()
+        }
+        ValueRef::Hash(hash) if hash.memory() > allowed / 2 => {
+            hash.iter().map(|(field, value)| field.text_len() + value.text_len()).sum()
+        }
+        _ => 0,
+    };
+    bytes.saturating_sub(allowed) as u64 / 4
 }
 
 fn of_key(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {

@@ -192,6 +192,12 @@ impl Registered {
         self.readonly || !self.spec.subcommands.is_empty() && self.is_readonly_sub(args)
     }
 
+    /// Whether its reply is as long on all replicas. Those of other reads may follow how a replica stores a value.
+    #[inline]
+    pub(crate) fn replies_alike(&self) -> bool {
+        self.spec.flags.has(flag::FAST) || !self.readonly && self.spec.subcommands.is_empty()
+    }
+
     fn is_readonly_sub(&self, args: &[&[u8]]) -> bool {
         let sub = args.get(1).and_then(|name| table::lookup_sub(self.spec, name));
         sub.is_none_or(|sub| !sub.is_logged())

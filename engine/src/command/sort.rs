@@ -76,6 +76,33 @@ impl Lookups {
     }
 }
 
+/// Each name that patterns and elements make is put together and hashed. Ordinary ones are free.
+fn admit_names<'a>(
+    keys: &mut Keys<'_>,
+    patterns: &[&[u8]],
+    elements: impl Iterator<Item = &'a [u8]>,
+) -> CommandResult {
+    const FREE_BYTES: usize = 256;
+    const BYTES_MAX: usize = 256 << 20;
+    if keys.level() < 5 || patterns.iter().all(|pattern| *pattern == b"#") {
+        return Ok(());
+    }
+    let own: usize = patterns.iter().map(|pattern| pattern.len()).sum();
+    let beyond = |element: &[u8]| {
+        (own + element.len() * patterns.len()).saturating_sub(FREE_BYTES * patterns.len())
+    };
+    let bytes = elements.map(beyond).fold(0, usize::saturating_add);
+    if bytes > BYTES_MAX {
+        return Err(CommandError::Text(
+            "ERR the names that the patterns make are too long together",
+        ));
+    }
+    if keys.clock().script {
+        keys.space().charged += bytes / 64;
+    }
+    Ok(())
+}
+
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
     let (elements, is_set) = Elements::read(ctx, args[1])?;
@@ -84,6 +111,9 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
     let content_only = ctx.keys.clock().shows_content_only();
+    if let Some(by) = options.by.filter(|_| !keep_order) {
+        admit_names(&mut ctx.keys, &[by], (0..elements.len()).map(|at| elements.get(at)))?;
+    }
     let order = match (keep_order, is_set) {
         // A set has no order, and what is stored must not depend on the layout of a table.
         (true, true) if options.store.is_some() || content_only => {
@@ -102,6 +132,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     ctx.keys.charge(elements.len());
     let chosen = &order[options.limit(elements.len())];
     let chosen = chosen.iter().map(|&at| elements.get(at));
+    admit_names(&mut ctx.keys, &options.get, chosen.clone())?;
     match options.store {
         Some(key) => store(ctx, key, chosen, &options.get, lookups),
         None => reply(ctx, chosen, &options.get, lookups),

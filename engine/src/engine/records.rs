@@ -210,7 +210,11 @@ impl Engine {
             blocked: None,
         };
         command.run(&mut ctx, args);
-        ctx.blocked
+        let (len, blocked) = (ctx.reply.len(), ctx.blocked);
+        if self.space.level >= 5 {
+            self.space.scripting.queue.replied(len, command.replies_alike());
+        }
+        blocked
     }
 
     /// The error for a command that the shard lacks something for.

@@ -3,6 +3,8 @@
 //! When the scripts of one log entry have worked for a while, the rest of them is put off: not executed, and the
 //! worker sends them again, behind what others have sent meanwhile. How long they have worked is counted in
 //! instructions, so that all replicas put off the same.
+//!
+//! Likewise any write is put off when the replies before it in its entry are long: every replica holds them until the entry ends.
 
 use super::trial::FIRST;
 use holdfast_proto::acl;
@@ -13,6 +15,10 @@ use smallvec::SmallVec;
 /// Of what one script may do, if that is less than [`FIRST`].
 const TURN_SHARE: u64 = 25;
 
+const REPLIED_BYTES_MAX: usize = 64 << 20;
+/// An entry has too few records for shorter ones to add up to much.
+const LONG_REPLY_BYTES: usize = 4096;
+
 /// What the scripts of the entry that is being applied have done.
 #[derive(Debug)]
 pub(crate) struct Queue {
@@ -20,18 +26,29 @@ pub(crate) struct Queue {
     seed: u64,
     used: u64,
     turn: u64,
+    /// Bytes of long replies.
+    replied: usize,
+    /// A reply of the present record may be longer on another replica, and leave less room for those behind it.
+    differs: bool,
 }
 
 impl Queue {
     pub(super) fn new(script_budget: u64) -> Self {
-        Self { seed: 0, used: 0, turn: (script_budget / TURN_SHARE).clamp(1, FIRST) }
+        Self {
+            seed: 0,
+            used: 0,
+            replied: 0,
+            differs: false,
+            turn: (script_budget / TURN_SHARE).clamp(1, FIRST),
+        }
     }
 
     /// A record of the entry with this seed comes.
     #[inline]
     pub(crate) fn look(&mut self, seed: u64, index: u32) {
+        self.differs = false;
         if index == 0 || seed != self.seed {
-            (self.seed, self.used) = (seed, 0);
+            (self.seed, self.used, self.replied) = (seed, 0, 0);
         }
     }
 
@@ -39,10 +56,20 @@ impl Queue {
         self.used += instructions;
     }
 
+    /// A command has a reply of this length; `alike`: on every replica.
+    #[inline]
+    pub(crate) fn replied(&mut self, bytes: usize, alike: bool) {
+        self.differs |= !alike;
+        if bytes > LONG_REPLY_BYTES && !self.differs {
+            self.replied += bytes;
+        }
+    }
+
     /// Whether this record has to come again.
     #[inline]
     pub(crate) fn puts_off(&self, op: RecordOp, body: &[u8]) -> bool {
         self.used >= self.turn && may_run_script(op, body)
+            || self.replied > REPLIED_BYTES_MAX && matches!(op, RecordOp::Command | RecordOp::Exec)
     }
 }
 
