@@ -177,7 +177,13 @@ fn rounds(world: &mut World, each_ms: u64, count: usize) -> Vec<usize> {
 #[test]
 fn slow_writes_go_one_by_one_and_end_with_their_client() {
     let wide = format!("XADD s *{}\n", " f v".repeat(600));
-    for write in ["SUNIONSTORE out a b\n", "MULTI\nSET k v\nLCS a b\nEXEC\n", "XDEL s 1\n", &wide] {
+    for write in [
+        "SUNIONSTORE out a b\n",
+        "MULTI\nSET k v\nLCS a b\nEXEC\n",
+        "XDEL s 1\n",
+        "EVAL x 1 k\n",
+        &wide,
+    ] {
         let mut world = World::new(1);
         let (client, other) = (world.client(), world.client());
         world.send(client, &write.repeat(200));
