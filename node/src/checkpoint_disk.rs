@@ -115,10 +115,27 @@ pub(crate) fn load_checkpoint(
     index: LogIndex,
     config: EngineConfig,
 ) -> anyhow::Result<Engine> {
-    let begun = Instant::now();
-    let files = checkpoint_files::list(folder)?;
-    let file = files.into_iter().find(|file| file.index == index);
-    let file = file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"))?;
+    let file = checkpoint_files::list(folder)?.into_iter().find(|file| file.index == index);
+    let file = file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"));
+    file.and_then(|file| load_described(folder, shard, file, config.clone())).or_else(|error| {
+        // It may be the description that is damaged. The checkpoint has a checksum of its own.
+        let Ok(Some(file)) = checkpoint_files::misdescribed(folder, index) else {
+            return Err(error);
+        };
+        let engine = load_described(folder, shard, file, config).map_err(|_| error)?;
+        tracing::warn!(%shard, %index, "the checkpoint is whole, and is described again");
+        checkpoint_files::describe(folder, file)?;
+        Ok(engine)
+    })
+}
+
+fn load_described(
+    folder: &Path,
+    shard: ShardId,
+    file: CheckpointFile,
+    config: EngineConfig,
+) -> anyhow::Result<Engine> {
+    let (begun, index) = (Instant::now(), file.index);
     let load = || load_file(folder, &file, config);
     let engine = match Life::of_this_process().and_then(|life| Loads::of(folder, life)) {
         Ok(loads) => loads.watch(load),

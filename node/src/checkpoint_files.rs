@@ -114,7 +114,7 @@ impl Writer {
         fs::rename(&self.temporary, &path)?;
         self.finished = true;
         durable::sync_folder_of(&path)?;
-        durable::replace(&description_path(&self.folder, index), file.to_json().as_bytes())?;
+        describe(&self.folder, file)?;
         Ok(file)
     }
 }
@@ -145,6 +145,7 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
         let text = match fs::read_to_string(&path) {
             // A newer one has just taken its place.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
             text => text?,
         };
         let Some(meta) = CheckpointFile::from_json(&text) else {
@@ -189,19 +190,15 @@ pub(crate) fn make_room(folder: &Path, recorded: LogIndex) -> io::Result<()> {
     check_room(&room, last)
 }
 
-/// Removes what a process that died has left of checkpoints: files without a description. The one that the log records was
-/// whole, and is described again: its own checksum shows when it is loaded whether it still is.
-pub(crate) fn tidy_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::Result<()> {
+/// Removes what a process that died has left of checkpoints: files without a description, but for the one that the log records.
+pub(crate) fn remove_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(folder) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
-        if path.extension().is_none_or(|end| end != "rdb") || path.with_extension("json").exists() {
-            continue;
-        }
-        if let Some(index) = recorded.filter(|index| rdb_path(folder, *index) == path) {
-            tracing::warn!(path = %path.display(), "a checkpoint's description is missing");
-            describe(folder, index)?;
-        } else {
+        if path.extension().is_some_and(|end| end == "rdb")
+            && !path.with_extension("json").exists()
+            && recorded.is_none_or(|index| rdb_path(folder, index) != path)
+        {
             tracing::info!(path = %path.display(), "removing a checkpoint that was not finished");
             fs::remove_file(&path)?;
         }
@@ -209,7 +206,8 @@ pub(crate) fn tidy_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::Re
     Ok(())
 }
 
-fn describe(folder: &Path, index: LogIndex) -> io::Result<()> {
+/// What the file shows of itself, if its description is missing or wrong in one thing. With more it is another file.
+pub(crate) fn misdescribed(folder: &Path, index: LogIndex) -> io::Result<Option<CheckpointFile>> {
     let mut file = io::BufReader::new(File::open(rdb_path(folder, index))?);
     let (mut crc, mut len_bytes) = (crc32fast::Hasher::new(), 0);
     while let len @ 1.. = io::BufRead::fill_buf(&mut file)?.len() {
@@ -217,8 +215,16 @@ fn describe(folder: &Path, index: LogIndex) -> io::Result<()> {
         len_bytes += len as u64;
         io::BufRead::consume(&mut file, len);
     }
-    let described = CheckpointFile { index, len_bytes, crc32: crc.finalize() };
-    durable::replace(&description_path(folder, index), described.to_json().as_bytes())
+    let found = CheckpointFile { index, len_bytes, crc32: crc.finalize() };
+    let said = fs::read_to_string(description_path(folder, index)).ok();
+    let is_near = |said: CheckpointFile| {
+        said != found && (said.len_bytes == len_bytes || said.crc32 == found.crc32)
+    };
+    Ok(said.as_deref().and_then(CheckpointFile::from_json).is_none_or(is_near).then_some(found))
+}
+
+pub(crate) fn describe(folder: &Path, file: CheckpointFile) -> io::Result<()> {
+    durable::replace(&description_path(folder, file.index), file.to_json().as_bytes())
 }
 
 /// Removes what is older than the checkpoint that the log records, but for `spare`: a replica may just
@@ -299,8 +305,15 @@ mod tests {
         assert_eq!(list(folder.path()).unwrap().len(), 2);
         fs::write(rdb_path(folder.path(), LogIndex(15)), b"without a description").unwrap();
         fs::remove_file(description_path(folder.path(), LogIndex(12))).unwrap();
-        tidy_nameless(folder.path(), Some(LogIndex(12))).unwrap();
-        assert_eq!(list(folder.path()).unwrap()[0], found[0], "what the log records stays");
+        remove_nameless(folder.path(), Some(LogIndex(12))).unwrap();
+        let again = || misdescribed(folder.path(), LogIndex(12)).unwrap();
+        assert_eq!(again(), Some(found[0]), "what the log records stays");
+        for (len_bytes, is_near) in [(found[0].len_bytes, true), (77, false)] {
+            describe(folder.path(), CheckpointFile { len_bytes, crc32: 1, ..found[0] }).unwrap();
+            assert_eq!(again().is_some(), is_near);
+        }
+        describe(folder.path(), found[0]).unwrap();
+        assert_eq!(again(), None);
         assert!(!rdb_path(folder.path(), LogIndex(15)).exists());
         assert_eq!(list(folder.path()).unwrap().len(), 2);
         CheckedReader::open(folder.path(), &found[0]).unwrap().verify().unwrap();

@@ -193,7 +193,7 @@ impl ReplicaDisk for DataDisk {
         let loaded = self.log.load(shard).context("the log writer stopped")?;
         let (stored, reader) = loaded.with_context(|| format!("{shard}: read the log"))?;
         let recorded = stored.as_ref().map(|stored| stored.checkpoint.index);
-        checkpoint_files::tidy_nameless(&self.folder(shard), recorded)
+        checkpoint_files::remove_nameless(&self.folder(shard), recorded)
             .context("remove an unfinished checkpoint")?;
         Ok((stored, reader))
     }
