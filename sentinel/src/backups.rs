@@ -67,9 +67,10 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
     let settings = settings(&group.topology);
     let (backups, gap_ms) = (group.metadata.backups(), sentinel.archivist().gap_ms());
-    // The archived log cannot be replayed across a resharding either.
-    let archives = settings.backup_log_interval > 0;
-    let gap_ms = gap_ms.max(if archives { group.topology.resharded_ms } else { 0 });
+    // Neither the archived log nor a shard's last backup leads across a resharding.
+    let is_kept =
+        settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
+    let gap_ms = gap_ms.max(if is_kept { group.topology.resharded_ms } else { 0 });
     let after_gap = || Some(gap_ms).filter(|ms| *ms > 0).and_then(|ms| backups.wanted(ms, now_ms));
     let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
         return;

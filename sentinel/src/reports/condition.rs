@@ -83,6 +83,11 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                     report.add(Condition::Healthy, text);
                 }
             }
+            Some(seen) if seen.short_of_room && hosts(topology, node.id) => {
+                let text =
+                    format!("node {name} is short of disk space or inodes: it takes no writes");
+                report.add(Condition::Degraded, text);
+            }
             Some(_) if node.duty() != NodeDuty::Serves => {
                 report.add(Condition::Healthy, format!("node {name} {}", duty_text(node.duty())));
             }
@@ -275,6 +280,10 @@ mod tests {
         let (mut status, topology) = cluster();
         let report = examine(&status, &topology, &[]);
         assert_eq!((report.condition, report.findings.len()), (Condition::Healthy, 0));
+
+        status.nodes[0].short_of_room = true;
+        assert_eq!(examine(&status, &topology, &[]).condition, Condition::Degraded);
+        status.nodes[0].short_of_room = false;
 
         status.nodes[1].replicas[0].applied_index = 7;
         let report = examine(&status, &topology, &[]);
