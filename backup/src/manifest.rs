@@ -129,12 +129,12 @@ impl Manifest {
     }
 }
 
-/// The oldest first. One that was made while the clocks were ahead is not the newest until its date has come.
-pub fn sort(backups: &mut [Manifest], now_ms: u64) {
+/// The oldest first. One that was made while the clocks were ahead does not count by its date.
+pub fn sort(backups: &mut [Manifest]) {
     let is_overtaken = |backup: &&Manifest| {
         let overtakes =
             |other: &Manifest| other.begun_ms < backup.begun_ms && backup.is_behind(other);
-        backup.is_in_future(now_ms) && backups.iter().any(overtakes)
+        backups.iter().any(overtakes)
     };
     let overtaken: Vec<String> =
         backups.iter().filter(is_overtaken).map(|it| it.id.clone()).collect();
@@ -162,16 +162,13 @@ mod tests {
 
     #[test]
     fn a_backup_from_the_future_is_not_the_newest_when_the_log_has_gone_on() {
-        let order = |now_ms| {
-            let mut all = [(1, 1), (9, 2), (2, 3)].map(|(hour, index): (u64, u64)| {
-                let mut backup = sample(&[&[(0, 16_383)]]);
-                backup.shards[0].index = index;
-                Manifest { id: index.to_string(), begun_ms: hour * 3_600_000, ..backup }
-            });
-            sort(&mut all, now_ms);
-            all.map(|backup| backup.id).concat()
-        };
-        assert_eq!([order(3 * 3_600_000), order(0), order(u64::MAX)], ["213", "213", "132"]);
+        let mut all = [(1, 1), (9, 2), (2, 3)].map(|(hour, index): (u64, u64)| {
+            let mut backup = sample(&[&[(0, 16_383)]]);
+            backup.shards[0].index = index;
+            Manifest { id: index.to_string(), begun_ms: hour * 3_600_000, ..backup }
+        });
+        sort(&mut all);
+        assert_eq!(all.map(|backup| backup.id).concat(), "213");
     }
 
     fn sample(slots: &[&[(u32, u32)]]) -> Manifest {

@@ -15,6 +15,8 @@ const DAYS_BEFORE_MONDAY: u64 = 3;
 /// A backup without manifest that is older than a finished one of this age is not under way any more; nor is
 /// a restore after this time.
 const ABANDONED_AFTER_MS: u64 = DAY_MS;
+/// The last backup before most keys of a shard went stays this long: nobody may have wanted that.
+const BEFORE_LOSS_MS: u64 = 14 * DAY_MS;
 /// The object that keeps a backup.
 const PIN: &str = "pinned";
 /// Before the time at which a restore began.
@@ -83,13 +85,25 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     };
     let (days, weeks, months) =
         (last(keep.days, day), last(keep.weeks, week), last(keep.months, month));
+    let before_loss = before_loss(&newest_first).map(|backup| &backup.id);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
+            || before_loss == Some(&backup.id)
             || (weeks.contains(&week(backup)) && is_first_of(backup, week))
             || (months.contains(&month(backup)) && is_first_of(backup, month))
     };
     let others = newest_first.iter().skip(1).filter(|backup| backup.scheduled);
     others.copied().filter(|backup| !is_kept(backup)).collect()
+}
+
+fn before_loss<'a>(newest_first: &[&'a Manifest]) -> Option<&'a Manifest> {
+    let (newest, others) = newest_first.split_first()?;
+    let had_more = |backup: &&Manifest| {
+        let mut parts = backup.shards.iter();
+        parts.any(|part| newest.part(part.shard).is_some_and(|now| now.keys * 2 < part.keys))
+    };
+    let last = others.iter().copied().find(had_more);
+    last.filter(|backup| backup.begun_ms + BEFORE_LOSS_MS >= newest.begun_ms)
 }
 
 fn day(backup: &Manifest) -> u64 {
@@ -258,6 +272,18 @@ mod tests {
         assert_eq!(kept(&backups, nothing), ["0228"]);
         backups[7].scheduled = false;
         assert_eq!(kept(&backups, nothing), ["0108", "0228"]);
+    }
+
+    #[test]
+    fn the_last_one_before_a_loss_stays_for_two_weeks() {
+        let mut backups = two_months();
+        for (day, backup) in backups.iter_mut().enumerate() {
+            let keys = if day < 10 { 500 } else { 249 };
+            backup.shards.push(ShardPart { shard: 1, keys, ..ShardPart::default() });
+        }
+        let nothing = Keep { days: 0, weeks: 0, months: 0 };
+        assert_eq!(kept(&backups[..24], nothing), ["0110", "0124"]);
+        assert_eq!(kept(&backups[..25], nothing), ["0125"]);
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub(crate) fn run(
         _ if is_short && kept.is_none() => Some(
             "its archived log does not lead from a backup to its end: later writes are missing, and any that a recovery gave up are back",
         ),
+        _ if kept.is_none() && is_misdated(&backups) => Some(
+            "the dates of its backups contradict their logs, which decide: if the cluster was put back, abandoned writes are back",
+        ),
         _ => None,
     };
     let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
@@ -84,6 +87,10 @@ pub(crate) fn run(
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
     Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
+}
+
+fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
+    backups.last().is_some_and(|last| backups.iter().any(|other| other.begun_ms > last.begun_ms))
 }
 
 fn is_archived(spec: &v1::ClusterSpec) -> bool {

@@ -91,6 +91,29 @@ impl ShardLog {
         parts
     }
 
+    /// The archive as it was at a moment that it knew before the shard went on from an earlier entry.
+    pub fn as_of(&self, at_ms: u64) -> Self {
+        let superseded = self.superseded().filter(|piece| piece.until_ms >= at_ms);
+        let Some(term) = superseded.map(|piece| piece.term).min() else { return self.clone() };
+        let pieces = self.pieces.iter().filter(|piece| piece.term <= term).copied().collect();
+        Self { pieces, complete: None }
+    }
+
+    /// The last moment with writes that were archived, and that the shard is known to have lost afterwards.
+    pub fn lost_until_ms(&self) -> Option<u64> {
+        let lost = self.superseded().filter(|piece| self.contradicts(piece.last, piece.term));
+        lost.map(|piece| piece.until_ms).max()
+    }
+
+    /// Pieces in place of whose last entry there is one of a later term's piece, or none.
+    fn superseded(&self) -> impl Iterator<Item = &Piece> {
+        let parts = self.parts();
+        self.pieces.iter().filter(move |piece| {
+            let there = parts.get(parts.partition_point(|part| part.last < piece.last));
+            there.is_none_or(|part| part.piece.term > piece.term)
+        })
+    }
+
     /// The parts that follow on entry `index` without a gap. `term`: that entry's, if it is known.
     pub fn after(&self, index: u64, term: Option<u64>) -> Vec<Part> {
         let (mut last, mut term) = (index, term);
@@ -198,6 +221,15 @@ mod tests {
         let torn = self::log(&[(2, 100, 1, 1), (101, 130, 2, 3)]);
         assert_eq!(after(&torn, 1, None), [(2, 100)]);
         assert_eq!(after(&torn, 100, Some(1)), []);
+    }
+
+    #[test]
+    fn a_moment_before_a_loss_has_what_was_lost() {
+        let mut log = log(&[(2, 100, 1, 1), (101, 200, 1, 1), (2, 120, 1, 3)]);
+        log.pieces[2].until_ms = 9000;
+        assert_eq!(log.lost_until_ms(), Some(2005));
+        assert_eq!(after(&log.as_of(2005), 1, None), [(2, 100), (101, 200)]);
+        assert_eq!(after(&log.as_of(2006), 1, None), [(2, 120)]);
     }
 
     #[test]

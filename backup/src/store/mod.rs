@@ -203,7 +203,7 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        manifest::sort(&mut manifests, holdfast_platform::clock::wall_ms());
+        manifest::sort(&mut manifests);
         Ok(manifests)
     }
 

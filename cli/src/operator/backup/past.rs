@@ -56,7 +56,10 @@ impl Past {
         let (begun, mut told) = (Instant::now(), false);
         loop {
             let past = Self::of(source).await?;
-            if let Some(base) = base_for(&past.bases, at_ms) {
+            let logs = past.logs.iter().map(|(shard, log)| (*shard, log.as_of(at_ms))).collect();
+            let backups: Vec<_> = past.bases.iter().filter_map(|it| it.backup.clone()).collect();
+            if let Some(base) = base_for(&bases(&backups, &logs), at_ms) {
+                past.tell_of_losses_before(at_ms, zone);
                 let base = base.clone();
                 return Ok((past, base));
             }
@@ -69,6 +72,17 @@ impl Past {
                 eprintln!("holdfast: waiting until the log of that moment is archived");
             }
             tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn tell_of_losses_before(&self, at_ms: u64, zone: &ZoneArgs) {
+        for (shard, log) in &self.logs {
+            if let Some(until_ms) = log.lost_until_ms().filter(|ms| *ms < at_ms) {
+                let until = zone.show(until_ms);
+                eprintln!(
+                    "holdfast: shard {shard} went on without writes that it had at {until}; the state of that moment has them"
+                );
+            }
         }
     }
 

@@ -113,15 +113,18 @@ impl Source {
                 bail!("the newest backup cannot be used, name another one: {error}");
             }
             let mut finished: Vec<_> = all.into_iter().filter_map(|(_, _, it)| it.ok()).collect();
-            holdfast_backup::manifest::sort(&mut finished, super::past::now_ms());
+            holdfast_backup::manifest::sort(&mut finished);
             let newest =
                 finished.last().with_context(|| format!("there is no finished backup in {url}"))?;
-            if let Some(further) = finished.iter().rfind(|other| newest.is_behind(other)) {
+            let is_later = |other: &&Manifest| {
+                other.begun_ms > newest.begun_ms && !other.is_in_future(super::past::now_ms())
+            };
+            if let Some(later) = finished.iter().rfind(is_later) {
                 bail!(
                     "backup {} has the latest date, but the logs had come further in {}: the clocks were wrong, or the cluster \
                      was put back. Name the one that you want",
-                    newest.id,
-                    further.id
+                    later.id,
+                    newest.id
                 );
             }
             return Ok(newest.clone());
