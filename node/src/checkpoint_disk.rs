@@ -123,8 +123,8 @@ pub(crate) fn load_checkpoint(
             return Err(error);
         };
         let engine = load_described(folder, shard, file, config).map_err(|_| error)?;
-        tracing::warn!(%shard, %index, "the checkpoint is whole, and is described again");
-        checkpoint_files::describe(folder, file)?;
+        let described = checkpoint_files::describe(folder, file);
+        tracing::warn!(%shard, %index, ?described, "the checkpoint is whole, and is described again");
         Ok(engine)
     })
 }

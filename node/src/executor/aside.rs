@@ -207,7 +207,8 @@ impl Kept {
         for entry in entries {
             self.last = entry.index;
             self.bytes += entry.data.len() + size_of::<Committed>();
-            if self.bytes <= KEPT_BYTES_MAX {
+            // The first is what it stands still before.
+            if self.bytes <= KEPT_BYTES_MAX || self.entries.is_empty() {
                 self.entries.push(entry);
             } else {
                 self.incomplete = true;
@@ -459,6 +460,20 @@ mod tests {
         beyond.miss(place(7, SetAside::REST), LogIndex(12));
         assert_eq!(beyond.treatment(LogIndex(9), |_| true), Treatment::Plain);
         assert_eq!(beyond.heed_rest(LogIndex(12)), Verdict::Late);
+    }
+
+    #[test]
+    fn the_entry_that_is_feared_is_kept_however_long_it_is() {
+        let entry = |index, len| Committed {
+            index: LogIndex(index),
+            term: holdfast_proto::ids::Term(1),
+            kind: holdfast_consensus::EntryKind::Normal,
+            data: vec![0; len].into(),
+            recovery: 0,
+        };
+        let mut kept = Kept::default();
+        kept.add([entry(7, KEPT_BYTES_MAX + 1), entry(8, 1)]);
+        assert!(kept.entries.len() == 1 && kept.entries[0].index == LogIndex(7) && kept.incomplete);
     }
 
     #[test]
