@@ -237,7 +237,9 @@ fn long_elements_and_odd_commands_cost_scripts_more() {
     {
         assert!(cost(4, command) < 100 && cost(5, command) > 200_000, "{command}");
     }
-    assert_eq!(cost(4, "SUNION short"), cost(5, "SUNION short"));
+    for command in ["SUNION short", "LTRIM list 0 9"] {
+        assert_eq!(cost(4, command), cost(5, command), "{command}");
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@
 //! | 4 | the sentinels' worker ids go on with time |
 //! | 5 | patterns of `KEYS`, scans and `FUNCTION LIST` have a bound in transactions and scripts too, and scripts pay for them |
 //! | 5 | the replies that one record gives to waiters have a bound; copies of streams count their groups and producers; `RESTORE` takes nodes of over 512 MiB |
-//! | 5 | writes behind 64 MiB of replies in their entry are put off; the names that `SORT` makes have a bound; scripts pay for long elements, `PFSELFTEST`, `SWAPDB`, flushes and long floats |
+//! | 5 | writes that read are put off behind 64 MiB of replies in their entry; the names that `SORT` makes have a bound; scripts pay for long elements, `PFSELFTEST`, `SWAPDB`, flushes and long floats |
 //! | 5 | with a second deadly record all that clients have in the log is set aside (`SetAside::REST`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:

@@ -93,11 +93,11 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
     found.iter().map(|position| args[position.index as usize]).map(of_each).sum()
 }
 
-/// Commands that hash, compare or copy elements take longer than their rate says if those are long.
+/// Commands that hash, sort or copy elements take longer than their rate says if those are long.
 fn of_long_elements(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
     /// What the rates allow for.
     const ORDINARY_BYTES: usize = 512;
-    if keys.level() < 5 || rate.element < 3 {
+    if keys.level() < 5 || rate.element < 20 {
         return 0;
     }
     let Some(entry) = keys.peek_live(key) else { return 0 };

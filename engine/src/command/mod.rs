@@ -170,6 +170,8 @@ pub(crate) struct Registered {
     readonly: bool,
     /// See [`cost::combines`].
     combines: bool,
+    /// See [`replies_alike`].
+    pub(crate) replies_alike: bool,
 }
 
 impl Registered {
@@ -190,12 +192,6 @@ impl Registered {
     #[inline]
     pub(crate) fn is_readonly(&self, args: &[&[u8]]) -> bool {
         self.readonly || !self.spec.subcommands.is_empty() && self.is_readonly_sub(args)
-    }
-
-    /// Whether its reply is as long on all replicas. Those of other reads may follow how a replica stores a value.
-    #[inline]
-    pub(crate) fn replies_alike(&self) -> bool {
-        self.spec.flags.has(flag::FAST) || !self.readonly && self.spec.subcommands.is_empty()
     }
 
     fn is_readonly_sub(&self, args: &[&[u8]]) -> bool {
@@ -226,6 +222,29 @@ impl Registered {
             ctx.reply.error(TOO_LONG);
         }
     }
+}
+
+/// Whether a command's reply is as long on all replicas. Those of other reads may follow how a replica stores a value.
+fn replies_alike(spec: &CommandSpec) -> bool {
+    const OF_CONTENT: &[&str] = &[
+        "getrange",
+        "substr",
+        "lindex",
+        "lrange",
+        "hgetall",
+        "hkeys",
+        "hvals",
+        "smembers",
+        "zrange",
+        "zrevrange",
+        "xrange",
+        "xrevrange",
+        "xread",
+        "eval",
+        "evalsha",
+        "fcall",
+    ];
+    spec.flags.has(flag::FAST) || spec.is_write() || OF_CONTENT.contains(&spec.name)
 }
 
 /// Finds a command by its name in any case, if it exists at this behaviour level.
@@ -303,6 +322,7 @@ impl Registry {
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
         let command = Registered {
             combines: cost::combines(spec),
+            replies_alike: replies_alike(spec),
             run: command.run,
             spec,
             readonly: is_readonly(spec),

@@ -212,7 +212,7 @@ impl Engine {
         command.run(&mut ctx, args);
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
         if self.space.level >= 5 {
-            self.space.scripting.queue.replied(len, command.replies_alike());
+            self.space.scripting.queue.replied(len, command.replies_alike);
         }
         blocked
     }

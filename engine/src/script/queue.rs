@@ -4,7 +4,7 @@
 //! worker sends them again, behind what others have sent meanwhile. How long they have worked is counted in
 //! instructions, so that all replicas put off the same.
 //!
-//! Likewise any write is put off when the replies before it in its entry are long: every replica holds them until the entry ends.
+//! Likewise a write that reads is put off when the replies before it in its entry are long: every replica holds them until the entry ends.
 
 use super::trial::FIRST;
 use holdfast_proto::acl;
@@ -69,7 +69,7 @@ impl Queue {
     #[inline]
     pub(crate) fn puts_off(&self, op: RecordOp, body: &[u8]) -> bool {
         self.used >= self.turn && may_run_script(op, body)
-            || self.replied > REPLIED_BYTES_MAX && matches!(op, RecordOp::Command | RecordOp::Exec)
+            || self.replied > REPLIED_BYTES_MAX && may_reply_long(op, body)
     }
 }
 
@@ -77,6 +77,34 @@ impl Queue {
 pub fn may_run_script(op: RecordOp, body: &[u8]) -> bool {
     op == RecordOp::Exec
         || op == RecordOp::Command && is_one_of(body, &["eval", "evalsha", "fcall"])
+}
+
+/// Again and again, so not what takes its reply out of the data. What is put off goes with its client, and one
+/// that waits for a reply is still there.
+fn may_reply_long(op: RecordOp, body: &[u8]) -> bool {
+    const READING: &[&str] = &[
+        "getex",
+        "hgetex",
+        "lmove",
+        "lmovem",
+        "rpoplpush",
+        "blmove",
+        "blmovem",
+        "brpoplpush",
+        "sort",
+        "georadius",
+        "georadiusbymember",
+        "xread",
+        "xreadgroup",
+        "xclaim",
+        "xautoclaim",
+    ];
+    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let sets_and_gets = is_one_of(body, &["set"])
+        && parse_array(body, &mut args).is_ok()
+        && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
+    may_run_script(op, body)
+        || op == RecordOp::Command && (sets_and_gets || is_one_of(body, READING))
 }
 
 /// Whether a read is a script.
