@@ -54,8 +54,8 @@ pub(crate) fn is_long_write(parts: usize, bytes: usize) -> bool {
     parts >= 1024 || bytes >= 256 * 1024
 }
 
-/// May this command, in the log, take long again and again? What deletes is paid for by what was written. Scripts
-/// take turns at their shard too, but only by what their work is reckoned at.
+/// May this command, in the log, take long again and again? What deletes is paid for by what was written, and
+/// scripts take turns at their shard.
 pub(crate) fn is_heavy_write(spec: &CommandSpec) -> bool {
     matches!(
         spec.name,
@@ -83,9 +83,6 @@ pub(crate) fn is_heavy_write(spec: &CommandSpec) -> bool {
             | "swapdb"
             | "flushdb"
             | "flushall"
-            | "eval"
-            | "evalsha"
-            | "fcall"
             | "script|load"
             | "function|load"
             | "function|restore"

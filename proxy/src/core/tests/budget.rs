@@ -181,7 +181,7 @@ fn slow_writes_go_one_by_one_and_end_with_their_client() {
         "SUNIONSTORE out a b\n",
         "MULTI\nSET k v\nLCS a b\nEXEC\n",
         "XDEL s 1\n",
-        "EVAL x 1 k\n",
+        "SWAPDB 1 2\n",
         &wide,
     ] {
         let mut world = World::new(1);
