@@ -15,7 +15,7 @@ const DAYS_BEFORE_MONDAY: u64 = 3;
 /// A backup without manifest that is older than a finished one of this age is not under way any more; nor is
 /// a restore after this time.
 const ABANDONED_AFTER_MS: u64 = DAY_MS;
-/// The last backup before most keys of a shard went stays this long: nobody may have wanted that.
+/// A backup from before most keys of a shard went stays this long: nobody may have wanted that.
 const BEFORE_LOSS_MS: u64 = 14 * DAY_MS;
 /// The object that keeps a backup.
 const PIN: &str = "pinned";
@@ -85,10 +85,10 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     };
     let (days, weeks, months) =
         (last(keep.days, day), last(keep.weeks, week), last(keep.months, month));
-    let before_loss = before_loss(&newest_first).map(|backup| &backup.id);
+    let before_loss = before_loss(&newest_first);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
-            || before_loss == Some(&backup.id)
+            || before_loss.contains(backup.id.as_str())
             || (weeks.contains(&week(backup)) && is_first_of(backup, week))
             || (months.contains(&month(backup)) && is_first_of(backup, month))
     };
@@ -96,14 +96,16 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     others.copied().filter(|backup| !is_kept(backup)).collect()
 }
 
-fn before_loss<'a>(newest_first: &[&'a Manifest]) -> Option<&'a Manifest> {
-    let (newest, others) = newest_first.split_first()?;
-    let had_more = |backup: &&Manifest| {
-        let mut parts = backup.shards.iter();
-        parts.any(|part| newest.part(part.shard).is_some_and(|now| now.keys * 2 < part.keys))
-    };
-    let last = others.iter().copied().find(had_more);
-    last.filter(|backup| backup.begun_ms + BEFORE_LOSS_MS >= newest.begun_ms)
+/// For each shard that has lost most of its keys, the recent backup in which it had the most.
+fn before_loss<'a>(newest_first: &[&'a Manifest]) -> BTreeSet<&'a str> {
+    let Some(newest) = newest_first.first() else { return BTreeSet::new() };
+    let fullest = newest.shards.iter().filter_map(|now| {
+        let recent =
+            newest_first.iter().filter(|it| it.begun_ms + BEFORE_LOSS_MS >= newest.begun_ms);
+        let counts = recent.filter_map(|backup| Some((backup.part(now.shard)?.keys, &backup.id)));
+        counts.max().filter(|(keys, _)| now.keys * 2 < *keys)
+    });
+    fullest.map(|(_, id)| id.as_str()).collect()
 }
 
 fn day(backup: &Manifest) -> u64 {
@@ -278,12 +280,18 @@ mod tests {
     fn the_last_one_before_a_loss_stays_for_two_weeks() {
         let mut backups = two_months();
         for (day, backup) in backups.iter_mut().enumerate() {
-            let keys = if day < 10 { 500 } else { 249 };
+            let keys = if day < 10 {
+                500
+            } else if day < 20 {
+                5
+            } else {
+                2
+            };
             backup.shards.push(ShardPart { shard: 1, keys, ..ShardPart::default() });
         }
         let nothing = Keep { days: 0, weeks: 0, months: 0 };
         assert_eq!(kept(&backups[..24], nothing), ["0110", "0124"]);
-        assert_eq!(kept(&backups[..25], nothing), ["0125"]);
+        assert_eq!(kept(&backups[..25], nothing), ["0120", "0125"]);
     }
 
     #[test]
