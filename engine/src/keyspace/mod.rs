@@ -456,7 +456,9 @@ impl Keyspace {
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
     pub(crate) fn flush(&mut self, db: u16) {
-        self.export = None;
+        if self.dbs[usize::from(db)].keys > 0 {
+            self.export = None;
+        }
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }

@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 
 /// Buckets visited for one piece, however little they yield: about a millisecond.
 const BUCKETS_MAX: usize = 4096;
+/// Long names of changed keys may take this much together: they are in no account. With more the move is begun again.
+const LONG_NAMES_BYTES_MAX: usize = 64 << 20;
+const LONG_NAME_BYTES: usize = 1024;
 
 /// An export under way. Not replicated.
 pub(crate) struct Export {
@@ -25,6 +28,8 @@ pub(crate) struct Export {
     cursor: u64,
     /// Keys that have changed since the export began, or since they were sent as changed.
     changed: BTreeSet<(u16, Box<[u8]>)>,
+    /// Of the long names among them. Beyond its bound no more are noted, and no piece is made.
+    long_names_bytes: usize,
     /// Scripts that were sent.
     scripts: BTreeSet<[u8; 20]>,
     writer: Writer,
@@ -56,7 +61,7 @@ impl Engine {
             .space
             .export
             .take_if(|known| (known.of.id, known.offset) == (step.id, fetch.offset));
-        let mut export = export.ok_or(MoveError::Interrupted)?;
+        let mut export = export.filter(|it| !it.is_overrun()).ok_or(MoveError::Interrupted)?;
         let frozen = self.migration.frozen.as_ref().filter(|frozen| frozen.of == export.of);
         let len_max = fetch.len_max as usize;
         if export.pending() < len_max && !export.ended {
@@ -82,6 +87,7 @@ impl Export {
             selection,
             cursor: 0,
             changed: BTreeSet::new(),
+            long_names_bytes: 0,
             scripts: BTreeSet::new(),
             writer: Writer::new(space.clock_ahead_ms),
             taken: 0,
@@ -101,9 +107,18 @@ impl Export {
     /// A key is made, changed or removed.
     #[cold]
     pub(crate) fn note(&mut self, db: u16, key: &[u8]) {
-        if self.selection.contains(db, key) && !bugs::active(Bug::TailNotSent) {
-            self.changed.insert((db, key.into()));
+        if self.selection.contains(db, key)
+            && !self.is_overrun()
+            && !bugs::active(Bug::TailNotSent)
+            && self.changed.insert((db, key.into()))
+        {
+            self.long_names_bytes += key.len().saturating_sub(LONG_NAME_BYTES);
         }
+    }
+
+    /// One name alone is no reason: its key has to move some time.
+    fn is_overrun(&self) -> bool {
+        self.long_names_bytes > LONG_NAMES_BYTES_MAX && self.changed.len() > 1
     }
 
     fn pending(&self) -> usize {
@@ -126,6 +141,7 @@ impl Export {
             }
             self.first_pass.get_or_insert(self.offset + self.writer.bytes.len() as u64);
             let Some((db, key)) = self.changed.pop_first() else { return };
+            self.long_names_bytes -= key.len().saturating_sub(LONG_NAME_BYTES);
             let keys = space.dbs[usize::from(db)].slot(Slot::of_key(&key).index());
             match keys.and_then(|keys| keys.entries.get(&key)) {
                 Some(entry) => self.writer.key(db, entry),

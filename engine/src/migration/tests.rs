@@ -320,6 +320,19 @@ fn a_piece_that_comes_twice_costs_nothing_that_is_sealed() {
 }
 
 #[test]
+fn long_names_that_come_and_go_end_the_copy_and_an_idle_flush_does_not() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    pair.copy();
+    pair.source.engine.space.flush(1);
+    assert_eq!(pair.carry(), Ok(()));
+    let name = "x".repeat(8 << 20);
+    for number in 0..9 {
+        pair.write(&[&format!("SET {{m}}{number}{name} 1"), &format!("DEL {{m}}{number}{name}")]);
+    }
+    assert_eq!(pair.carry(), Err(MoveError::Interrupted));
+}
+
+#[test]
 fn what_changes_all_keys_ends_the_copy() {
     for command in ["FLUSHALL", "SWAPDB 0 1"] {
         let mut pair = Pair::with(&["SET {m}a 1"]);

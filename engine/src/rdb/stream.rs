@@ -225,13 +225,13 @@ fn read_consumer<S: Source>(
     let name: Box<[u8]> = input.string()?.into();
     let seen_ms = u64::from_le_bytes(input.source.array()?);
     let active_ms = if kind >= kind::STREAM_LISTPACKS_3 {
-        Some(u64::from_le_bytes(input.source.array()?)).filter(|&at| at != NEVER)
+        u64::from_le_bytes(input.source.array()?)
     } else {
-        Some(seen_ms)
+        seen_ms
     };
     let consumer =
         group.create_consumer(&name, seen_ms).ok_or(Error::Corrupt("a consumer stands twice"))?;
-    group.consumer_mut(consumer).active_ms = active_ms;
+    group.consumer_mut(consumer).active_ms = Some(active_ms).filter(|&at| at != NEVER);
     read_owned(input, group, pending, Some(consumer))
 }
 

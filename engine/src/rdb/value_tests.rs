@@ -271,3 +271,14 @@ fn a_huge_node_of_a_list_is_taken_apart() {
     let written = payload::write_with(reference(&value), &mut StringWriter::plain());
     assert_ne!(written[1], 1, "the number of nodes");
 }
+
+#[test]
+fn a_consumer_seen_at_the_latest_time_is_the_same_after_a_checkpoint() {
+    // No entries, one group, one consumer.
+    let mut body = vec![kind::STREAM_LISTPACKS, 0, 0, 0, 0, 1, 1, b'g', 0, 0, 0, 1, 1, b'c'];
+    body.extend_from_slice(&u64::MAX.to_le_bytes());
+    body.push(0);
+    let Value::Stream(stream) = read_body(&body).unwrap() else { panic!("no stream") };
+    let group = stream.group(b"g").unwrap();
+    assert_eq!(group.consumers().map(|it| it.active_ms).collect::<Vec<_>>(), [None]);
+}

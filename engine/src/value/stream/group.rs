@@ -413,7 +413,8 @@ impl Groups {
             }
             for consumer in group.consumers.iter_mut().flatten() {
                 consumer.seen_ms = shifted(consumer.seen_ms);
-                consumer.active_ms = consumer.active_ms.map(shifted);
+                // In a checkpoint the latest time stands for none.
+                consumer.active_ms = consumer.active_ms.map(|ms| shifted(ms).min(u64::MAX - 1));
             }
         }
         self.memory = self.list.iter().map(Group::memory).sum();
