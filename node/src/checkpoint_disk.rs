@@ -7,7 +7,7 @@ use crate::mark::{Life, Mark};
 use crate::messages::ToExecutor;
 use anyhow::Context;
 use crossbeam_channel::Receiver;
-use holdfast_engine::{Engine, EngineConfig};
+use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -122,6 +122,10 @@ pub(crate) fn load_checkpoint(
         let Ok(Some(file)) = checkpoint_files::misdescribed(folder, index) else {
             return Err(error);
         };
+        // Any RDB file would load.
+        if CheckpointSummary::read(std::fs::File::open(checkpoint_files::rdb_path(folder, index))?).is_err() {
+            return Err(error);
+        }
         let engine = load_described(folder, shard, file, config).map_err(|_| error)?;
         let described = checkpoint_files::describe(folder, file);
         tracing::warn!(%shard, %index, ?described, "the checkpoint is whole, and is described again");

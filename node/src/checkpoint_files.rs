@@ -206,7 +206,8 @@ pub(crate) fn remove_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::
     Ok(())
 }
 
-/// What the file shows of itself, if its description is missing or wrong in one thing. With more it is another file.
+/// What the file shows of itself, if its description is missing, or wrong in its length or in one digit of its checksum.
+/// With more it is another file: successive checkpoints may well be equally long.
 pub(crate) fn misdescribed(folder: &Path, index: LogIndex) -> io::Result<Option<CheckpointFile>> {
     let mut file = io::BufReader::new(File::open(rdb_path(folder, index))?);
     let (mut crc, mut len_bytes) = (crc32fast::Hasher::new(), 0);
@@ -218,7 +219,9 @@ pub(crate) fn misdescribed(folder: &Path, index: LogIndex) -> io::Result<Option<
     let found = CheckpointFile { index, len_bytes, crc32: crc.finalize() };
     let said = fs::read_to_string(description_path(folder, index)).ok();
     let is_near = |said: CheckpointFile| {
-        said != found && (said.len_bytes == len_bytes || said.crc32 == found.crc32)
+        let [one, other] = [said, found].map(|file| format!("{:010}", file.crc32));
+        let digits = one.bytes().zip(other.bytes()).filter(|(a, b)| a != b).count();
+        digits + usize::from(said.len_bytes != len_bytes) == 1
     };
     Ok(said.as_deref().and_then(CheckpointFile::from_json).is_none_or(is_near).then_some(found))
 }
@@ -308,8 +311,8 @@ mod tests {
         remove_nameless(folder.path(), Some(LogIndex(12))).unwrap();
         let again = || misdescribed(folder.path(), LogIndex(12)).unwrap();
         assert_eq!(again(), Some(found[0]), "what the log records stays");
-        for (len_bytes, is_near) in [(found[0].len_bytes, true), (77, false)] {
-            describe(folder.path(), CheckpointFile { len_bytes, crc32: 1, ..found[0] }).unwrap();
+        for (crc32, is_near) in [(found[0].crc32 ^ 1, true), (1, false)] {
+            describe(folder.path(), CheckpointFile { crc32, ..found[0] }).unwrap();
             assert_eq!(again().is_some(), is_near);
         }
         describe(folder.path(), found[0]).unwrap();

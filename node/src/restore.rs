@@ -4,9 +4,11 @@
 use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
 use crate::kept::{self, Kept};
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
+use holdfast_backup::seal::SealError;
 use holdfast_engine::replay::Replay;
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, Term};
@@ -58,7 +60,7 @@ pub(crate) fn run(
     let mut replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
-        archive.latest(backup, &chain).context(UNREADABLE)?
+        archive.latest(backup, &chain).map_err(with_advice)?
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
@@ -89,6 +91,18 @@ pub(crate) fn run(
     Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
 }
 
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    let lacks_key = matches!(
+        error.downcast_ref(),
+        Some(BackupError::Seal { error: SealError::WrongKey { .. }, .. })
+    );
+    error.context(if lacks_key {
+        "it cannot be restored without the right `backup.key`"
+    } else {
+        UNREADABLE
+    })
+}
+
 fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
     backups.last().is_some_and(|last| backups.iter().any(|other| other.begun_ms > last.begun_ms))
 }
@@ -98,4 +112,19 @@ fn is_archived(spec: &v1::ClusterSpec) -> bool {
     // The executors say what is not understood.
     let _ = settings.take(spec);
     settings.backup_log_interval > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_key_is_no_reason_to_delete_anything() {
+        let advice = |error| {
+            let error = anyhow::Error::from(BackupError::Seal { name: String::new(), error });
+            with_advice(error.context("a piece")).to_string()
+        };
+        let wrong = SealError::WrongKey { wanted: String::new(), given: String::new() };
+        assert!(!advice(wrong).contains("delete") && advice(SealError::Damaged).contains("delete"));
+    }
 }
