@@ -80,7 +80,7 @@ impl Past {
             if let Some(until_ms) = log.lost_until_ms().filter(|ms| *ms < at_ms) {
                 let until = zone.show(until_ms);
                 eprintln!(
-                    "holdfast: shard {shard} went on without writes that it had at {until}; the state of that moment has them"
+                    "holdfast: shard {shard} has lost writes, and they are NOT in this state. To get them, ask for the moment {until}"
                 );
             }
         }
