@@ -15,8 +15,9 @@ use std::collections::BTreeSet;
 
 /// Buckets visited for one piece, however little they yield: about a millisecond.
 const BUCKETS_MAX: usize = 4096;
-/// Long names of changed keys may take this much together: they are in no account. With more the move is begun again.
-const LONG_NAMES_BYTES_MAX: usize = 64 << 20;
+/// Long names of changed keys may take this much together: they are in no account. With a quarter of it the slots are to be
+/// frozen, with more the move is begun again.
+const LONG_NAMES_BYTES_MAX: usize = 128 << 20;
 const LONG_NAME_BYTES: usize = 1024;
 
 /// An export under way. Not replicated.
@@ -196,7 +197,8 @@ impl Export {
         self.taken += len;
         self.offset += len as u64;
         // Clients that write faster than this copies are not waited for: that is why a move always ends.
-        let outrun = self.first_pass.is_some_and(|first_pass| self.offset >= 2 * first_pass);
+        let outrun = self.first_pass.is_some_and(|first_pass| self.offset >= 2 * first_pass)
+            || self.long_names_bytes > LONG_NAMES_BYTES_MAX / 4;
         v1::MovePiece {
             offset,
             data,

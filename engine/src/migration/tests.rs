@@ -326,9 +326,14 @@ fn long_names_that_come_and_go_end_the_copy_and_an_idle_flush_does_not() {
     pair.source.engine.space.flush(1);
     assert_eq!(pair.carry(), Ok(()));
     let name = "x".repeat(8 << 20);
-    for number in 0..9 {
-        pair.write(&[&format!("SET {{m}}{number}{name} 1"), &format!("DEL {{m}}{number}{name}")]);
-    }
+    let come_and_go = |pair: &mut Pair, numbers: std::ops::Range<u32>| {
+        for key in numbers.map(|number| format!("{{m}}{number}{name}")) {
+            pair.write(&[&format!("SET {key} 1"), &format!("DEL {key}")]);
+        }
+    };
+    come_and_go(&mut pair, 0..6);
+    assert!(pair.carry().is_ok() && pair.piece.caught_up, "they are not waited for");
+    come_and_go(&mut pair, 6..18);
     assert_eq!(pair.carry(), Err(MoveError::Interrupted));
 }
 

@@ -79,11 +79,13 @@ pub fn may_run_script(op: RecordOp, body: &[u8]) -> bool {
         || op == RecordOp::Command && is_one_of(body, &["eval", "evalsha", "fcall"])
 }
 
-/// Again and again, so not what takes its reply out of the data. What is put off goes with its client, and one
-/// that waits for a reply is still there.
+/// Again and again, so not what takes out what only long requests bring in. What is put off goes with its client, and
+/// one that waits for a reply is still there.
 fn may_reply_long(op: RecordOp, body: &[u8]) -> bool {
     const READING: &[&str] = &[
         "getex",
+        "getdel",
+        "getset",
         "hgetex",
         "lmove",
         "lmovem",
