@@ -96,18 +96,20 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     others.copied().filter(|backup| !is_kept(backup)).collect()
 }
 
-/// For each shard that has lost most of its keys, and for the cluster, the recent backup in which it had the most.
+/// For each shard that has lost most of its keys, and for the cluster, the recent backup in which it had the most, and the last
+/// in which it had over twice as many as now.
 fn before_loss<'a>(newest_first: &[&'a Manifest]) -> BTreeSet<&'a str> {
     let Some(newest) = newest_first.first() else { return BTreeSet::new() };
-    let fullest = |keys: &dyn Fn(&Manifest) -> Option<u64>| {
+    let kept = |keys: &dyn Fn(&Manifest) -> Option<u64>| {
+        let now = keys(newest).unwrap_or(0);
         let recent =
             newest_first.iter().filter(|it| it.begun_ms + BEFORE_LOSS_MS >= newest.begun_ms);
-        let (most, id) = recent.filter_map(|&it| Some((keys(it)?, it.id.as_str()))).max()?;
-        (keys(newest)? * 2 < most).then_some(id)
+        let counts = recent.filter_map(|&it| Some((keys(it)?, it.id.as_str())));
+        let fuller: Vec<_> = counts.filter(|(count, _)| now * 2 < *count).collect();
+        [fuller.first(), fuller.iter().max()].map(|found| found.map(|(_, id)| *id))
     };
-    let of_shards =
-        newest.shards.iter().filter_map(|now| fullest(&|it| Some(it.part(now.shard)?.keys)));
-    of_shards.chain(fullest(&|it| Some(it.keys()))).collect()
+    let of_shards = newest.shards.iter().flat_map(|now| kept(&|it| Some(it.part(now.shard)?.keys)));
+    of_shards.chain(kept(&|it| Some(it.keys()))).flatten().collect()
 }
 
 fn day(backup: &Manifest) -> u64 {
@@ -292,7 +294,7 @@ mod tests {
             backup.shards.push(ShardPart { shard: 1, keys, ..ShardPart::default() });
         }
         let nothing = Keep { days: 0, weeks: 0, months: 0 };
-        assert_eq!(kept(&backups[..24], nothing), ["0110", "0124"]);
+        assert_eq!(kept(&backups[..24], nothing), ["0110", "0120", "0124"]);
         assert_eq!(kept(&backups[..25], nothing), ["0120", "0125"]);
         backups[10].shards[0].shard = 2;
         assert_eq!(kept(&backups[..11], nothing), ["0110", "0111"], "the shard was removed");
