@@ -39,8 +39,8 @@ pub(crate) struct Proxy {
     /// What the sentinels have not answered yet, and the number of the last attempt.
     pub(crate) asking: Option<v1::RegisterProxyRequest>,
     pub(crate) attempt: u64,
-    /// When each sentinel was last sent a heartbeat, but for those on the other side of a cut.
-    pub(crate) beaten: BTreeMap<usize, Duration>,
+    /// When each sentinel was sent its last heartbeats, but for those on the other side of a cut.
+    pub(crate) beaten: BTreeMap<usize, [Duration; 3]>,
     pub(crate) incarnation: u64,
     pub(crate) paused: bool,
     pub(crate) down: u32,

@@ -23,7 +23,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 const PROXY_BEAT: Duration = Duration::from_secs(1);
 
 /// Well below the silence after which a proxy is retired, by whatever clock.
-const SILENCE_MIN: Duration = Duration::from_secs(3);
+const SILENCE_MIN: Duration = Duration::from_secs(4);
 
 /// What processes of the control plane tell each other.
 pub(crate) enum Rpc {
@@ -209,7 +209,8 @@ impl World {
                 self.tell_sentinels(Proc::Proxy(at), beat);
                 for sentinel in 0..self.sentinels.len() {
                     if !self.is_cut(Proc::Proxy(at), Proc::Sentinel(sentinel)) {
-                        self.proxies[at].beaten.insert(sentinel, self.now);
+                        let beaten = self.proxies[at].beaten.entry(sentinel).or_default();
+                        *beaten = [self.now, beaten[0], beaten[1]];
                     }
                 }
                 self.remind(Proc::Proxy(at), PROXY_BEAT, Rpc::ProxyBeat);
@@ -225,7 +226,8 @@ impl World {
     pub(crate) fn check_retirement(&mut self, sentinel: usize, proxy_id: u64) {
         let is_it = |proxy: &&Proxy| proxy.running && proxy.registration.proxy_id() == proxy_id;
         let beaten = self.proxies.iter().find(is_it).and_then(|proxy| proxy.beaten.get(&sentinel));
-        let silence = beaten.map(|at| self.now - *at);
+        // The last two may be on their way, or unread after a pause too short for the sentinel to notice.
+        let silence = beaten.map(|[.., at]| self.now - *at);
         let within_margin = self.plan.clocks == super::plan::Clocks::WithinMargin;
         if let Some(silence) = silence.filter(|silence| within_margin && *silence < SILENCE_MIN) {
             let text =
