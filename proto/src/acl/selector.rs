@@ -150,7 +150,8 @@ impl Selector {
         if parent.contains('|') {
             return Err(RuleError::FirstArgOfSubcommand);
         }
-        if argument.is_empty() {
+        // Rules are kept as one text, and parted at its blanks.
+        if argument.is_empty() || has_spaces(argument) {
             return Err(RuleError::Syntax);
         }
         if !COMMANDS[bit].subcommands.is_empty() {

@@ -155,3 +155,10 @@ fn passwords_are_kept_as_hashes() {
     assert!(user.nopass && user.accepts(b"anything"));
     assert!(!user.describe().contains("two"));
 }
+
+#[test]
+fn a_first_argument_cannot_hold_further_rules() {
+    let mut selector = super::selector::Selector::default();
+    assert!(selector.apply("+select|0").is_ok());
+    assert!(selector.apply("+select|0 +@all ~*").is_err());
+}
