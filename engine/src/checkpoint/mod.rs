@@ -71,6 +71,8 @@ pub(crate) struct Checkpoint {
     origins: Vec<u16>,
     /// Databases flushed since the beginning, with their number then.
     detached: Vec<(u16, Db, Position)>,
+    /// By origin: it was flushed, and has nothing from the beginning any more.
+    flushed: Vec<bool>,
     position: Position,
     /// Large values found in the bucket that was visited last.
     large: Vec<Large>,
@@ -162,6 +164,7 @@ impl Checkpoint {
             selected: None,
             origins: (0..space.dbs.len() as u16).collect(),
             detached: Vec::new(),
+            flushed: vec![false; space.dbs.len()],
             position: Position::default(),
             large: Vec::new(),
             open: None,
@@ -209,9 +212,14 @@ impl Checkpoint {
         self.large.clear();
     }
 
-    /// Takes a database that is being flushed, if it may have entries that are not written.
-    pub(crate) fn detach(&mut self, db: u16, data: Db) {
-        self.detached.push((self.origins[usize::from(db)], data, Position::default()));
+    /// Takes a database that is being flushed, if it may have entries that are not written; else gives it back.
+    pub(crate) fn detach(&mut self, db: u16, data: Db) -> Option<Db> {
+        let origin = self.origins[usize::from(db)];
+        if std::mem::replace(&mut self.flushed[usize::from(origin)], true) {
+            return Some(data);
+        }
+        self.detached.push((origin, data, Position::default()));
+        None
     }
 
     /// Serialises until `budget` bytes are pending; `true` if nothing is left.

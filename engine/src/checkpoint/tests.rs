@@ -421,3 +421,11 @@ fn an_empty_engine_and_many_keys_in_one_slot() {
     assert_eq!(loaded.image(), world.image());
     assert_eq!(loaded.engine.key_count(0), 5000);
 }
+
+#[test]
+fn a_checkpoint_keeps_a_database_only_from_its_first_flush() {
+    let mut engine = Engine::new(EngineConfig::default());
+    engine.checkpoint_begin();
+    (0..100).for_each(|_| engine.space.flush(0));
+    assert_eq!(engine.space.checkpoint.as_ref().map(|it| it.detached.len()), Some(1));
+}

@@ -464,11 +464,11 @@ impl Keyspace {
         }
         self.waiters.database_flushed(db);
         let data = std::mem::take(&mut self.dbs[usize::from(db)]);
-        match &mut self.checkpoint {
+        let data = match &mut self.checkpoint {
             Some(checkpoint) => checkpoint.detach(db, data),
-            None if data.keys > 0 => self.garbage.push(data),
-            None => {}
-        }
+            None => Some(data),
+        };
+        self.garbage.extend(data.filter(|data| data.keys > 0));
         // Whoever fills and flushes faster than this is collected pays for it.
         if self.garbage.len() > self.dbs.len() {
             self.garbage.remove(0);

@@ -15,11 +15,14 @@ const PERIOD: Duration = Duration::from_secs(2);
 const BURST_BYTES: u64 = 16 << 20;
 /// Less in a period is the shards' own records. Only then: the allocator is locked while it is trimmed.
 const QUIET_BYTES: u64 = 4096;
+/// Every so many looks: whether the process has this much more than twice its data.
+const BLOAT_ROUNDS: u64 = 16;
+const BLOAT_BYTES: u64 = 256 << 20;
 
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>) {
     let (mut trimmed_at, mut used_max, mut before) = (0, 0, (0, 0, 0));
-    loop {
+    for round in 1u64.. {
         tokio::time::sleep(PERIOD).await;
         let (mut written, mut reads, mut used) = (0, 0, 0);
         for handle in node.shards.all() {
@@ -32,7 +35,13 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
         used_max = used.max(used_max);
         // As of the last look: what was flushed takes a moment to be freed.
         let freed = used_max - used.max(before.2).min(used_max);
-        if is_quiet && freed.max(written.abs_diff(trimmed_at)) >= BURST_BYTES {
+        let was_burst = freed.max(written.abs_diff(trimmed_at)) >= BURST_BYTES;
+        // Short commands may need much for a moment.
+        let is_bloated = || {
+            let resident = holdfast_platform::usage::Usage::now().resident_bytes;
+            resident > 2 * used + BLOAT_BYTES
+        };
+        if is_quiet && (was_burst || round.is_multiple_of(BLOAT_ROUNDS) && is_bloated()) {
             (trimmed_at, used_max) = (written, used.max(before.2));
             tokio::task::spawn_blocking(trim);
         }
