@@ -13,6 +13,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const PERIOD: Duration = Duration::from_secs(1);
+/// After an audit that has met long elements the next one waits so many times as long, up to [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Looked at by one audit: half a millisecond.
 const ELEMENTS: u32 = 4000;
 
@@ -21,6 +24,8 @@ const ELEMENTS: u32 = 4000;
 pub(super) struct Audits {
     next: AuditPosition,
     last: Option<Instant>,
+    /// How long the last one took.
+    took: Duration,
     proposed: Option<Instant>,
     /// Records applied when this round began, and audits since.
     began_at: u64,
@@ -35,7 +40,7 @@ impl Executor {
         let audits = &mut self.audits;
         let first = audits.next == AuditPosition::default();
         let changed = writes > audits.began_at + audits.own;
-        let due = audits.last.is_none_or(|last| clock::since(last) >= PERIOD);
+        let due = audits.last.is_none_or(|last| clock::since(last) >= pause_after(audits.took));
         if audits.given_up || !due || (first && !changed) || !may_propose(audits.proposed) {
             return;
         }
@@ -60,10 +65,16 @@ impl Executor {
         let elements = body.get(12..).and_then(<[u8]>::first_chunk::<4>);
         let Some((from, elements)) = from.zip(elements) else { return };
         faults::strike(b"audit", || true);
+        let begun = clock::instant();
         let (digest, next) = self.engine.audit(from, u32::from_le_bytes(*elements) as usize);
+        self.audits.took = clock::since(begun);
         self.shared.publish_audit(index, digest);
         self.audits.next = next.unwrap_or_default();
         self.audits.own += 1;
         self.audits.proposed = None;
     }
+}
+
+fn pause_after(took: Duration) -> Duration {
+    (took * PAUSE_FACTOR).clamp(PERIOD, PAUSE_MAX)
 }
