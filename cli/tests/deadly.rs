@@ -126,6 +126,38 @@ async fn many_deadly_records_in_the_log_cost_no_more_deaths_than_a_few() {
     assert!(named.map(|(entry, _)| entry).collect::<BTreeSet<_>>().len() <= 3, "{events:?}");
 }
 
+#[tokio::test]
+async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_who_stays() {
+    const LEFT: usize = 200;
+    const STAYS: i64 = 16;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    make_deadly(&cluster, "slow");
+    let pids = cluster.pids("node");
+    let mut leaves = cluster.connect().await.unwrap();
+    (0..LEFT).for_each(|_| leaves.push(&["RPUSH", "left", "deadly-slow"]));
+    leaves.flush().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    drop(leaves);
+    let mut stays = cluster.connect().await.unwrap();
+    (0..STAYS).for_each(|_| stays.push(&["RPUSH", "stays", "deadly-slow"]));
+    stays.flush().await.unwrap();
+    for length in 1..=STAYS {
+        assert_eq!(stays.reply().await.unwrap(), Value::Integer(length));
+    }
+    let executed = ask(&cluster, &["LLEN", "left"]).await;
+    assert!(matches!(executed, Value::Integer(1..50)), "{executed:?}");
+    // Each replica has the same, whichever leads.
+    assert_eq!(cluster.pids("node"), pids);
+    for node in cluster.names("node") {
+        cluster.signal(&node, Signal::STOP).unwrap();
+        assert_eq!(ask(&cluster, &["LLEN", "left"]).await, executed);
+        assert_eq!(ask(&cluster, &["LLEN", "stays"]).await, Value::Integer(STAYS));
+        cluster.signal(&node, Signal::CONT).unwrap();
+    }
+}
+
 /// Such as one that meets a value whose digest never ends.
 #[tokio::test]
 async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {

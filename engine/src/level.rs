@@ -25,6 +25,7 @@
 //! | 5 | the replies that one record gives to waiters have a bound; copies of streams count their groups and producers; `RESTORE` takes nodes of over 512 MiB |
 //! | 5 | writes that read are put off behind 64 MiB of replies in their entry; the names that `SORT` makes have a bound; scripts pay for long elements, `PFSELFTEST`, `SWAPDB`, flushes and long floats |
 //! | 5 | with a second deadly record all that clients have in the log is set aside (`SetAside::REST`) |
+//! | 6 | a backlog of slow writes is put off (`SetAside::backlog`); the keys of scripts are checked by the co-location rules that come with them |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -32,7 +33,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 5;
+pub const LEVEL: u16 = 6;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

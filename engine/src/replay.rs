@@ -71,6 +71,8 @@ pub struct Replay {
     aside: BTreeMap<LogIndex, u32>,
     /// Entries from which on no client's record is executed, each until the entry that says so is met.
     rests: Vec<LogIndex>,
+    /// Likewise, records from which on commands are put off.
+    backlogs: Vec<(LogIndex, u32)>,
     /// It goes through moves of slots: the state will not be put together with other shards'.
     pub alone: bool,
 }
@@ -82,6 +84,7 @@ impl Replay {
             outcomes: Outcomes::new(),
             aside: BTreeMap::new(),
             rests: Vec::new(),
+            backlogs: Vec::new(),
             alone: false,
         }
     }
@@ -89,15 +92,16 @@ impl Replay {
     /// Learns what an entry says about earlier ones. Before those are applied: their records have ended the
     /// processes that tried to execute them.
     pub fn look_ahead(&mut self, entry: &[u8]) {
-        match SetAside::of_entry(entry) {
-            Some(SetAside { index, record: SetAside::REST }) => self.rests.push(index),
-            Some(SetAside { index, record }) => {
-                let known = self.aside.entry(index).or_insert(record);
-                if *known != record {
-                    *known = ALL;
-                }
+        let Some(decision @ SetAside { index, record }) = SetAside::of_entry(entry) else { return };
+        if let Some(first) = decision.backlog_from() {
+            self.backlogs.push((index, first));
+        } else if record == SetAside::REST {
+            self.rests.push(index);
+        } else {
+            let known = self.aside.entry(index).or_insert(record);
+            if *known != record {
+                *known = ALL;
             }
-            None => {}
         }
     }
 
@@ -122,6 +126,10 @@ impl Replay {
         {
             self.rests.swap_remove(at);
         }
+        if let Some(decision) = SetAside::of_entry(entry) {
+            self.backlogs.retain(|(index, first)| SetAside::backlog(*index, *first) != decision);
+        }
+        let backlog = self.backlogs.iter().min().copied();
         let is_in_rest = self.rests.iter().any(|first| first.0 <= index);
         let aside = self.aside.get(&LogIndex(index)).copied();
         for record in records {
@@ -135,6 +143,10 @@ impl Replay {
                 || is_in_rest && header.worker != WorkerId::SHARD
             {
                 self.engine.refuse(&batch, &header, REFUSED, &mut self.outcomes);
+            } else if header.is_command()
+                && backlog.is_some_and(|first| first <= (LogIndex(index), number))
+            {
+                self.engine.put_off_with_backlog(&batch, &header, &mut self.outcomes);
             } else {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
             }
@@ -276,6 +288,23 @@ mod tests {
         replay.look_ahead(&rest);
         let set = |seq, key| entry(1000, seq, &[&format!("SET {key}{{a}} 1")]);
         let log = [set(1, "a"), set(2, "b"), set(3, "c"), rest.to_vec(), set(4, "d")];
+        for (index, entry) in (2..).zip(log) {
+            assert_eq!(replay.apply(index, &entry, |_, _| false), Ok(false));
+        }
+        assert_eq!(keys(replay), ["a{a}", "d{a}"]);
+    }
+
+    #[test]
+    fn what_is_put_off_with_a_backlog_may_come_again() {
+        let mut replay = replay();
+        let decision = SetAside::backlog(LogIndex(2), 1).entry(LEVEL, 1000);
+        replay.look_ahead(&decision);
+        let log = [
+            entry(1000, 1, &["SET a{a} 1", "SET b{a} 1"]),
+            entry(1000, 3, &["SET c{a} 1"]),
+            decision.to_vec(),
+            entry(1000, 2, &["SET d{a} 1"]),
+        ];
         for (index, entry) in (2..).zip(log) {
             assert_eq!(replay.apply(index, &entry, |_, _| false), Ok(false));
         }

@@ -34,6 +34,7 @@
 
 mod allocator;
 mod archive;
+mod backlog;
 mod backups;
 mod checkpoint_disk;
 mod checkpoint_files;

@@ -10,6 +10,7 @@
 
 use crate::page::{Page, WORDS};
 use holdfast_consensus::log::side_record::boot_id;
+use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -36,6 +37,12 @@ pub(crate) struct Place {
 impl Place {
     /// Every record of the entry.
     pub(crate) const ALL: u32 = u32::MAX;
+
+    /// If this is what a [`SetAside`] says of a backlog: its first record.
+    pub(crate) fn backlog_from(self) -> Option<Self> {
+        let Self { index, record } = self;
+        Some(Self { index, record: SetAside { index, record }.backlog_from()? })
+    }
 }
 
 /// How sure it is that an entry ended the process.
@@ -261,7 +268,8 @@ impl Mark {
 
     /// Whether this entry was in the log already when a record was set aside.
     pub(crate) fn was_decided_after(&self, index: LogIndex) -> bool {
-        self.notes().iter().any(|note| note.decided_at > Some(index))
+        let is_deadly = |note: &Note| note.place.backlog_from().is_none();
+        self.notes().iter().any(|note| note.decided_at > Some(index) && is_deadly(note))
     }
 
     /// The replica leads in this term.

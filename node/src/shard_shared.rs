@@ -1,5 +1,6 @@
 //! What the consensus loop and the executor of a replica publish for other threads.
 
+use crate::backlog::Backlog;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
 use bytes::Bytes;
@@ -37,6 +38,7 @@ pub(crate) struct ShardShared {
     /// By the executor: the last entry that it has begun to apply, in any life of this replica.
     reached: AtomicU64,
     standstill: Mutex<Option<Standstill>>,
+    pub(crate) backlog: Backlog,
     /// By the executor.
     pub(crate) mark: OnceLock<Mark>,
     /// How the kernel calls the thread that it runs on now.
@@ -155,6 +157,7 @@ impl ShardShared {
             applied_index: AtomicU64::new(0),
             reached: AtomicU64::new(UNKNOWN),
             standstill: Mutex::default(),
+            backlog: Backlog::default(),
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),

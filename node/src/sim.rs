@@ -19,7 +19,7 @@ use crate::links::{Link, LinkTable};
 use crate::lock::lock;
 use crate::loops::Loops;
 use crate::mailbox::Mailbox;
-use crate::mark::{self, Life, Mark};
+use crate::mark::{self, Life, Mark, Place};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
@@ -365,9 +365,48 @@ struct Hosted {
     shared: Arc<ShardShared>,
     inbox: Mailbox<ToExecutor>,
     next_duty: Instant,
+    slow: Option<Slow>,
+    /// What came while it was slow.
+    held: Vec<ToExecutor>,
 }
 
+/// An executor with a backlog. Here no time passes while one works, and none can wait: it gets no turn instead.
+#[derive(Clone, Copy)]
+enum Slow {
+    /// Until then. If it serves, it asks to put off the command that `choice` picks of the next ones.
+    Until {
+        end: Instant,
+        choice: usize,
+    },
+    Asked(Term),
+}
+
+/// While an executor is slow it looks this often whether that is over.
+const SLOW_LOOK: Duration = Duration::from_millis(2);
+
 impl Hosted {
+    /// Whether it does not get its turn.
+    fn is_slow(&mut self) -> bool {
+        match self.slow {
+            None => return false,
+            Some(Slow::Asked(term)) if self.executor.awaits_decision(term) => return true,
+            Some(Slow::Until { end, choice }) if clock::instant() < end => {
+                if !self.shared.is_serving() {
+                    return true;
+                }
+                let commands = commands_in(&self.held);
+                let Some(first) = commands.get(choice % commands.len().max(1)) else {
+                    return false;
+                };
+                self.shared.backlog.ask(*first, self.shared.term());
+                self.slow = Some(Slow::Asked(self.shared.term()));
+                return true;
+            }
+            Some(_) => self.slow = None,
+        }
+        false
+    }
+
     /// One of the executor. A record that is to be deadly ends the process; any other panic is the simulation's.
     fn turn(&mut self, inputs: &mut Vec<ToExecutor>, stop: &Stop, blame: bool) {
         let Self { executor, next_duty, .. } = self;
@@ -385,6 +424,22 @@ impl Hosted {
         }
         stop.fatal("a deadly record");
     }
+}
+
+/// Where clients' commands stand in what an executor is given.
+fn commands_in(inputs: &[ToExecutor]) -> Vec<Place> {
+    let mut places = Vec::new();
+    for input in inputs {
+        let ToExecutor::Committed(entries) = input else { continue };
+        for Committed { index, data, .. } in entries {
+            let Ok((_, records)) = holdfast_engine::replay::records(index.0, data) else {
+                continue;
+            };
+            let commands = records.flatten().filter(|record| record.header.is_command());
+            places.extend(commands.map(|record| Place { index: *index, record: record.number }));
+        }
+    }
+    places
 }
 
 /// One node process.
@@ -503,7 +558,9 @@ impl SimNode {
         self.history.push(History::Loaded { shard, raft_id, index: executor.state().1 });
         let (shared, inbox) = (Arc::clone(&handle.shared), handle.executor.clone());
         let next_duty = clock::instant() + executor::DUTY_PERIOD;
-        self.hosted.insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty });
+        let (slow, held) = (None, Vec::new());
+        self.hosted
+            .insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty, slow, held });
         self.shared.shards.insert(handle);
         self.shared.consensus.send(ToConsensus::Open(Box::new(parts)));
         spread(&self.shared, &self.topology);
@@ -608,6 +665,9 @@ impl SimNode {
             }
             Part::Executor(shard) => {
                 let hosted = self.hosted.get(&shard).filter(|h| !h.executor.is_stopped())?;
+                if hosted.slow.is_some() {
+                    return Some(SLOW_LOOK);
+                }
                 hosted.executor.deadline(hosted.next_duty)
             }
         };
@@ -637,6 +697,16 @@ impl SimNode {
                 }
                 let mut inputs = Vec::new();
                 hosted.inbox.take(&mut inputs);
+                if hosted.slow.is_some() {
+                    hosted.held.append(&mut inputs);
+                    if hosted.is_slow() {
+                        return;
+                    }
+                    inputs = std::mem::take(&mut hosted.held);
+                    if let Some(last) = commands_in(&inputs).last() {
+                        hosted.executor.doubt(last.index);
+                    }
+                }
                 for input in &inputs {
                     match input {
                         ToExecutor::Committed(entries) => {
@@ -802,6 +872,14 @@ impl SimNode {
         let hosted = self.hosted.get_mut(&shard)?;
         hosted.executor.spoil();
         Some(hosted.raft_id)
+    }
+
+    /// A replica's executor is slow for so long; a primary has its backlog put off, from a command that `choice` picks.
+    pub fn slow_down(&mut self, shard: ShardId, length: Duration, choice: usize) {
+        if let Some(hosted) = self.hosted.get_mut(&shard) {
+            let end = clock::instant() + length;
+            hosted.slow.get_or_insert(Slow::Until { end, choice });
+        }
     }
 
     // ----- for the checks ---------------------------------------------------------------------

@@ -47,6 +47,11 @@ pub fn until_next(period: Duration) -> Duration {
     period - Duration::from_micros(passed)
 }
 
+/// How long the calling thread has had a processor.
+pub fn processor_time() -> Duration {
+    read(ClockId::ThreadCPUTime)
+}
+
 pub(crate) fn true_monotonic() -> Duration {
     read(ClockId::Boottime)
 }

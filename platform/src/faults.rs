@@ -90,6 +90,8 @@ pub enum Death {
     Kill,
     /// It does not, and goes on for ever.
     Loop,
+    /// It does not, and takes a quarter of a second of a processor.
+    Slow,
 }
 
 /// What a thread panics with when it applies a deadly record.
@@ -213,6 +215,7 @@ fn parse_deadly(text: &str) -> Option<(Death, String)> {
         "overflow" => Death::Overflow,
         "kill" => Death::Kill,
         "loop" => Death::Loop,
+        "slow" => Death::Slow,
         _ => return None,
     };
     (!text.is_empty()).then(|| (how, text.to_owned()))
@@ -324,6 +327,12 @@ fn strike_if_deadly(record: &[u8]) {
         Death::Abort => std::process::abort(),
         Death::Overflow => drop(overflow(0)),
         Death::Kill => end_this_process(),
+        Death::Slow => {
+            let end = crate::clock::processor_time() + Duration::from_millis(250);
+            while crate::clock::processor_time() < end {
+                std::hint::spin_loop();
+            }
+        }
         Death::Loop => loop {
             std::hint::spin_loop();
         },

@@ -114,6 +114,16 @@ impl World {
                 let process = self.machines[node].process.as_mut();
                 self.oracle.spoiled.extend(process.and_then(|p| p.spoil(ShardId(shard))));
             }
+            Fault::Backlog { shard, length, quick } => {
+                let (now, choice) = (self.now, length.as_millis() as usize);
+                for (node, machine) in self.machines.iter_mut().enumerate() {
+                    machine.set_clock(now);
+                    if let Some(process) = machine.process.as_mut().filter(|_| quick != Some(node))
+                    {
+                        process.slow_down(ShardId(shard), length, choice);
+                    }
+                }
+            }
             Fault::DeadlyRecord { spared } => self.make_deadly(spared),
             Fault::WallClock { proc, by } => self.clock_of(proc).set_wall(by),
             Fault::AllClocks { by } => {

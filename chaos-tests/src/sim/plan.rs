@@ -146,6 +146,12 @@ pub enum Fault {
     DeadlyRecord {
         spared: Option<usize>,
     },
+    /// The executors of a shard are slow, but for one node's, and its primary has what waits put off.
+    Backlog {
+        shard: u32,
+        length: Duration,
+        quick: Option<usize>,
+    },
     /// The wall clock is set, by seconds.
     WallClock {
         proc: Proc,
@@ -229,6 +235,7 @@ impl Fault {
             Self::FlipCheckpoint { .. } => "bit flip in checkpoint",
             Self::SpoilMemory { .. } => "memory fails",
             Self::DeadlyRecord { .. } => "deadly record",
+            Self::Backlog { .. } => "backlog",
             Self::WallClock { .. } => "wall clock set",
             Self::AllClocks { .. } => "all wall clocks set",
             Self::ClockRate { .. } => "clock rate",
@@ -613,8 +620,27 @@ impl Plan {
             }
             at += ms(1_000 + rng.below(6_000));
         }
+        if rng.chance(50) {
+            plan.add_backlogs();
+        }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
+    }
+
+    /// Backlogs, some right before another fault. The faults are left unsorted.
+    fn add_backlogs(&mut self) {
+        let mut rng = Rng(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xbac);
+        for _ in 0..1 + rng.below(6) {
+            let other = self.faults.get(rng.below(2 * self.faults.len() as u64 + 1) as usize);
+            let any = BEGIN + ms(rng.below(self.length.as_millis() as u64));
+            let at = other.map_or(any, |(at, _)| at.saturating_sub(ms(rng.below(100))).max(BEGIN));
+            // Without sentinels nobody replaces one that has a checkpoint of what it should not have executed.
+            let is_quick = self.sentinels > 0 && rng.chance(20);
+            let quick = is_quick.then(|| rng.below(self.nodes as u64) as usize);
+            let shard = 1 + rng.below(self.shards as u64) as u32;
+            self.faults
+                .push((at, Fault::Backlog { shard, length: ms(200 + rng.below(300)), quick }));
+        }
     }
 
     /// In some runs a sentinel loses its disk, at the worst moment: another one has missed what was changed

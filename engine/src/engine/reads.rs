@@ -7,7 +7,6 @@ use crate::hash;
 use crate::keyspace::Clock;
 use crate::random::Rng;
 use crate::reply::Reply;
-use holdfast_proto::acl;
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -61,8 +60,7 @@ impl Engine {
         args: &[&[u8]],
         out: &mut Vec<u8>,
     ) -> ReadOutcome {
-        let (caller, args) = acl::split_caller(args);
-        self.space.scripting.run_for(caller);
+        let args = self.space.scripting.prepare(args);
         let Some(command) = command::lookup(args[0], self.space.level) else {
             Reply::new(out, resp3).error(&command::unknown(args).to_string());
             return ReadOutcome::Done;

@@ -11,7 +11,9 @@ use crate::outcome::Outcomes;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use holdfast_proto::acl;
-use holdfast_proto::frame::{AnswerStatus, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags};
+use holdfast_proto::frame::{
+    AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags,
+};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
 
@@ -87,6 +89,22 @@ impl Engine {
             answer_busy(header, out);
         }
         puts_off
+    }
+
+    /// Answers a command of a backlog that the log puts off, unless its lane has an answer.
+    pub fn put_off_with_backlog(
+        &mut self,
+        batch: &BatchHeader,
+        header: &RecordHeader,
+        out: &mut Outcomes,
+    ) {
+        self.time_ms = batch.time_ms;
+        self.space.level = batch.level;
+        // Also behind a gap: only this answer lets a worker drop what its client has left.
+        let is_new = header.seq >= self.lanes.next(header.slot, header.worker).unwrap_or(1);
+        if is_new || self.admit(header, out) {
+            answer_busy(header, out);
+        }
     }
 
     /// Would an admitted record be executed before one that its client sent earlier? Then it is put off.
@@ -184,8 +202,7 @@ impl Engine {
     }
 
     fn run(&mut self, place: Place, args: &[&[u8]], mut reply: Reply<'_>) -> Option<BlockRequest> {
-        let (caller, args) = acl::split_caller(args);
-        self.space.scripting.run_for(caller);
+        let args = self.space.scripting.prepare(args);
         let Some(command) = command::lookup(args[0], self.space.level) else {
             reply.error(&command::unknown(args).to_string());
             return None;

@@ -14,6 +14,7 @@ use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
 use crate::reply::Reply;
 use holdfast_proto::command::{self as table, CommandSpec, flag};
+use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
@@ -69,6 +70,8 @@ pub(super) struct Host {
     no_replicas: bool,
     /// The slots of the keys that the script was given, in order, if it may touch no others.
     slots: Option<SmallVec<[Slot; 4]>>,
+    /// By which the slots of keys are found.
+    rules: Option<Arc<Placement>>,
     /// Whose rights the commands need; `None` has all.
     caller: Option<Arc<Caller>>,
     /// What it may do besides, once it changes something.
@@ -109,6 +112,7 @@ impl Default for Host {
             out_of_memory: false,
             no_replicas: false,
             slots: None,
+            rules: None,
             caller: None,
             promised: 0,
             on_trial: false,
@@ -129,6 +133,18 @@ impl Default for Host {
 /// Whether others may see a difference after it, as `CMD_MAY_REPLICATE` says.
 fn may_change(spec: &CommandSpec) -> bool {
     spec.is_write() || matches!(spec.name, "publish" | "spublish" | "pfcount")
+}
+
+/// What MOVE and COPY write: by a rule that database may be on another shard.
+fn key_in_other_database<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Option<(u16, &'a [u8])> {
+    let (db, key) = match spec.name {
+        "move" => (args[2], args[1]),
+        "copy" => {
+            (args[3..].windows(2).rfind(|pair| command::is_option(pair[0], "DB"))?[1], args[2])
+        }
+        _ => return None,
+    };
+    Some((crate::num::parse_i64(db)?.try_into().ok()?, key))
 }
 
 /// The error reply that a script gets when a command is refused before it runs.
@@ -165,8 +181,11 @@ impl Host {
         self.random = super::api::random_state(ctx.rng.next() as u32);
         self.commands = 0;
         let space = ctx.keys.space();
+        self.rules = space.scripting.rules.take();
         self.slots = space.scripting.own_slots.then(|| {
-            let mut slots: SmallVec<_> = keys.iter().map(|key| Slot::of_key(key)).collect();
+            let mut slots: SmallVec<_> =
+                keys.iter().map(|key| self.slot_of(self.db, key)).collect();
+            slots.extend(self.rules.as_ref().and_then(|rules| rules.slot_of_database(self.db)));
             slots.sort_unstable();
             slots
         });
@@ -303,18 +322,24 @@ impl Host {
             return Err(NO_REPLICAS.into());
         }
         if let Some(slots) = &self.slots {
+            if spec.name == "swapdb" && self.level() >= 6 {
+                return Err(refused("SWAPDB is not allowed from scripts with several shards"));
+            }
             let keys = table::keys(spec, args);
             let keys = keys.iter().flat_map(|keys| keys.iter());
-            for position in keys {
-                let slot = Slot::of_key(args[position.index as usize]);
-                if slots.binary_search(&slot).is_err() {
-                    return Err(refused(
-                        "Script attempted to access a non local key in a cluster node",
-                    ));
-                }
+            let named = keys.map(|position| (self.db, args[position.index as usize]));
+            let is_own = |(db, key)| slots.binary_search(&self.slot_of(db, key)).is_ok();
+            if !named.chain(key_in_other_database(spec, args)).all(is_own) {
+                return Err(refused(
+                    "Script attempted to access a non local key in a cluster node",
+                ));
             }
         }
         Ok(spec)
+    }
+
+    fn slot_of(&self, db: u16, key: &[u8]) -> Slot {
+        self.rules.as_ref().map_or_else(|| Slot::of_key(key), |rules| rules.slot_of(db, key))
     }
 
     /// Whether the user for whom the script runs may run this command.

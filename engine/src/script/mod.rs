@@ -46,6 +46,7 @@ mod vm;
 use holdfast_proto::acl;
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push::Denied;
+use holdfast_proto::placement::Placement;
 use holdfast_proto::sha1;
 use holdfast_proto::text;
 pub(crate) use shebang::Flags;
@@ -124,6 +125,9 @@ pub(crate) struct Scripting {
     caller: Option<Arc<Caller>>,
     /// The last one, who often is the next one too. Not replicated.
     last_caller: Option<Arc<Caller>>,
+    /// The co-location rules that came with the command, and the last ones, with their text.
+    rules: Option<Arc<Placement>>,
+    last_rules: Option<(Box<[u8]>, Arc<Placement>)>,
     /// Instructions that a script may run.
     budget: u64,
     /// The record's script may use all of it: it was on trial, or is part of a transaction.
@@ -151,6 +155,8 @@ impl Scripting {
             no_replicas: false,
             caller: None,
             last_caller: None,
+            rules: None,
+            last_rules: None,
             budget,
             whole: false,
             put_off: false,
@@ -162,10 +168,23 @@ impl Scripting {
         }
     }
 
-    /// Says for whom the next command is executed.
+    /// Takes off the next command for whom it is executed, and under which rules.
     #[inline]
-    pub(crate) fn run_for(&mut self, caller: Option<acl::Caller<'_>>) {
+    pub(crate) fn prepare<'a, 'b>(&mut self, args: &'b [&'a [u8]]) -> &'b [&'a [u8]] {
+        self.rules = acl::split_rules(args).0.map(|text| self.know_rules(text));
+        let (caller, args) = acl::split_caller(args);
         self.caller = caller.map(|caller| self.know(caller));
+        args
+    }
+
+    #[cold]
+    fn know_rules(&mut self, text: &[u8]) -> Arc<Placement> {
+        self.last_rules.take_if(|(known, _)| **known != *text);
+        let (_, rules) = self.last_rules.get_or_insert_with(|| {
+            let rules = Placement::parse(&String::from_utf8_lossy(text)).unwrap_or_default();
+            (text.into(), Arc::new(rules))
+        });
+        Arc::clone(rules)
     }
 
     #[cold]

@@ -18,7 +18,6 @@ use crate::hash;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
 use crate::reply::Reply;
-use holdfast_proto::acl;
 use holdfast_proto::frame::{RecordHeader, flags};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -108,12 +107,11 @@ impl Trial {
         if parse_array(&self.body, &mut args).is_err() || args.is_empty() {
             return (Lent(space), None);
         }
-        let (caller, args) = acl::split_caller(&args);
+        let args = space.scripting.prepare(&args);
         let command = command::lookup(args[0], space.level);
         let Some(command) = command.filter(|_| usize::from(self.db) < space.dbs.len()) else {
             return (Lent(space), None);
         };
-        space.scripting.run_for(caller);
         space.scripting.own_slots = self.own_slots;
         space.scripting.turns = Some(Box::new(Turns::new(self.budget, lender, &self.busy)));
         let clock =

@@ -445,6 +445,25 @@ fn a_script_scans_in_steps_and_pays_for_what_is_sorted_for_it() {
 }
 
 #[test]
+fn the_slots_of_a_scripts_keys_are_found_by_the_rules_that_come_with_it() {
+    let mut engine = Logged::new();
+    engine.frame_flags = flags::OWN_SLOTS;
+    let mut may = |declared: &str, commands: &[&str]| {
+        let call = |command: &&str| format!("redis.call('{}') ", command.replace(' ', "','"));
+        let script: String = commands.iter().map(call).collect();
+        let words = ["\0rules", "prefix bull:; database 3", "EVAL", &script, "1", declared];
+        !engine.call(&words.map(str::as_bytes)).is_error()
+    };
+    assert!(may("bull:a", &["set bull:b 1", "select 1", "set bull:c 1"]));
+    assert!(may("{t}a", &["set {t}b 1", "move {t}b 1"]));
+    assert!(!may("bull:a", &["set other 1"]));
+    assert!(!may("{t}a", &["set bull:{t} 1"]));
+    assert!(!may("{t}a", &["select 3", "set {t}a 1"]));
+    assert!(!may("{t}a", &["move {t}a 3"]) && !may("{t}a", &["copy {t}a {t}b db 1 db 3"]));
+    assert!(!may("{t}a", &["swapdb 0 1"]));
+}
+
+#[test]
 fn a_script_keeps_to_the_slots_of_its_keys_when_told_to() {
     const REFUSED: &[u8] = b"ERR Script attempted to access a non local key in a cluster node";
     let mut engine = Logged::new();

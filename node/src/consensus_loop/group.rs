@@ -22,7 +22,7 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs;
 use holdfast_proto::frame::{
-    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, SetAside, is_durable,
+    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, SetAside, is_durable, sets_aside,
 };
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
@@ -63,8 +63,12 @@ const FOLLOWERS_EVERY_TICKS: u32 = 10;
 /// Workers retired with one tick. Each costs a look at every slot.
 const RETIRE_AT_ONCE: usize = 16;
 
-/// Of a message, as the raft crate numbers them.
+/// Of messages, as the raft crate numbers them.
+const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESPONSE: u32 = 9;
+
+/// Between two events about backlogs.
+const BACKLOG_REPORT_PAUSE: Duration = Duration::from_secs(60);
 
 /// A record that is not applied by then was lost with a leadership.
 const CLOCK_RETRY: Duration = Duration::from_secs(1);
@@ -112,6 +116,7 @@ pub(crate) struct Group {
     /// Ticks until the others' progress is published again.
     followers_in: u32,
     impasse: Impasse,
+    backlog_reported: Option<Duration>,
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
     pub(super) disks: Disks,
@@ -164,6 +169,7 @@ impl Group {
             ticks_without_reads: 0,
             followers_in: 0,
             impasse: Impasse::default(),
+            backlog_reported: None,
             awaited: Vec::new(),
             disks: Disks::default(),
             script: None,
@@ -244,6 +250,9 @@ impl Group {
         let shard = self.shard();
         let (term, from) = (Term(message.term), RaftId(message.from));
         let heard = (message.reached > 0).then(|| Heard::of(&message));
+        if message.kind == HEARTBEAT && term == self.term && !self.leads {
+            self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
+        }
         self.disks.hear(&message);
         self.pacing.hear(&message);
         match self.replica.step(now, message) {
@@ -271,6 +280,7 @@ impl Group {
             self.look_at_disks(now, shell);
             self.look_at_reads();
             self.look_for_a_way_out(now, shell);
+            self.look_at_backlog(now, shell);
         }
         self.wake_executor();
         self.look_at_script();
@@ -370,6 +380,35 @@ impl Group {
                 tracing::warn!(%shard, %index, %to, ?ordered, "the one that could apply it is to lead");
             }
         }
+    }
+
+    /// Proposes to put off what the executor does not want to go on with, if that is safe ([`crate::backlog`]).
+    fn look_at_backlog(&mut self, now: Duration, shell: &Shell) {
+        let shared = &self.handle.shared;
+        shared.backlog.answer(|first, term| {
+            let level = shell.level.max(shared.level());
+            let members = self.replica.progress();
+            let others = members.iter().map(|member| member.raft_id);
+            let may = level >= SetAside::BACKLOG_LEVEL
+                && self.serves
+                && term == self.term
+                && first.index > self.replica.own_entry()
+                && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
+            let decision = SetAside::backlog(first.index, first.record);
+            let entry = decision.entry(level, shared.cluster_time_ms());
+            if !may || self.replica.propose(now, entry).is_err() {
+                return false;
+            }
+            let (shard, index) = (shared.shard, first.index);
+            tracing::warn!(%shard, %index, record = first.record, "a backlog is put off");
+            if self.backlog_reported.is_none_or(|at| now >= at + BACKLOG_REPORT_PAUSE) {
+                self.backlog_reported = Some(now);
+                let text = "slow writes have held the shard for seconds: those behind them are executed \
+                            only if their clients still wait. SLOWLOG names them";
+                shell.event(HostEvent::Report { shard, kind: "backlog", text: text.to_owned() });
+            }
+            true
+        });
     }
 
     /// Further scripts do not queue up behind one that runs long.
@@ -577,9 +616,14 @@ impl Group {
             self.take_role(shell, role);
         }
         self.handle.shared.publish_lease(self.replica.lease_until());
-        for message in out.messages.iter_mut().filter(|message| message.kind == HEARTBEAT_RESPONSE)
-        {
-            Heard::from(&*self.handle.shared).tell(message);
+        for message in &mut out.messages {
+            match message.kind {
+                HEARTBEAT if self.serves => {
+                    message.settled = self.handle.shared.backlog.settled().0
+                }
+                HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
+                _ => {}
+            }
         }
         if !self.absent.is_empty() {
             let is_absent = |m: &mut v1::RaftMessage| self.absent.contains(&RaftId(m.to));
@@ -628,6 +672,13 @@ impl Group {
                 self.note_committed(entry);
             }
         }
+        for entry in committed.iter().filter(|entry| sets_aside(&entry.data)) {
+            let decision = SetAside::of_entry(&entry.data);
+            let place = decision.map(|SetAside { index, record }| Place { index, record });
+            if let Some(first) = place.and_then(Place::backlog_from) {
+                self.handle.shared.backlog.decide(first, entry.index);
+            }
+        }
         while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
             self.in_flight.pop_front();
         }
@@ -657,6 +708,7 @@ impl Group {
         // Also when it went and came back within one turn.
         let lost = self.leads && (!leads || role.term != self.term);
         self.term = role.term;
+        self.handle.shared.backlog.lose_leader();
         self.handle.shared.publish_role(leads, role.term, leader);
         if lost {
             self.lose_leadership(shell);
@@ -734,6 +786,7 @@ impl Group {
     /// The replica leaves this thread.
     pub(crate) fn close(&mut self, shell: &mut Shell) {
         self.lose_leadership(shell);
+        self.handle.shared.backlog.lose_leader();
         self.handle.shared.publish_role(false, self.term, NodeId(0));
         self.handle.executor.send(ToExecutor::RoleChanged);
         self.handle.executor.send(ToExecutor::Stop);

@@ -10,7 +10,7 @@
 //!
 //! Where another replica has applied it, the record is harmless there: then that one is to lead.
 
-use crate::mark::Place;
+use crate::mark::{Mark, Place};
 use crate::shard_shared::{ShardShared, Standstill};
 use holdfast_consensus::PeerProgress;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
@@ -39,6 +39,8 @@ pub(crate) enum WayOut {
 pub(crate) struct Heard {
     /// The last entry that it has ever begun to apply.
     pub(crate) reached: LogIndex,
+    /// The record of that entry at which it is now, or [`Place::ALL`].
+    pub(crate) record: u32,
     /// The last terms in which it led.
     pub(crate) led: Vec<Term>,
     /// Its executor does not go on either.
@@ -48,12 +50,14 @@ pub(crate) struct Heard {
 impl Heard {
     pub(crate) fn of(message: &v1::RaftMessage) -> Self {
         let led = message.led.iter().copied().map(Term).collect();
-        Self { reached: LogIndex(message.reached), led, stands_still: message.stands_still }
+        let record = message.at_record.wrapping_sub(1);
+        Self { reached: LogIndex(message.reached), record, led, stands_still: message.stands_still }
     }
 
     /// Says it to a leader.
     pub(crate) fn tell(self, message: &mut v1::RaftMessage) {
         message.reached = self.reached.0;
+        message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
         message.stands_still = self.stands_still;
     }
@@ -63,7 +67,9 @@ impl From<&ShardShared> for Heard {
     fn from(shared: &ShardShared) -> Self {
         let led = shared.mark.get().map_or_else(Vec::new, |mark| mark.led().collect());
         let stands_still = shared.standstill().is_some();
-        Self { reached: shared.reached(), led, stands_still }
+        let reached = shared.reached();
+        let busy = shared.mark.get().and_then(Mark::busy).filter(|place| place.index == reached);
+        Self { reached, record: busy.map_or(Place::ALL, |place| place.record), led, stands_still }
     }
 }
 
@@ -182,6 +188,16 @@ impl Impasse {
         is_it
     }
 
+    /// Whether none of the others is known to have come to this record.
+    pub(crate) fn are_all_before(
+        &self,
+        place: Place,
+        others: impl Iterator<Item = RaftId>,
+    ) -> bool {
+        let mut heard = others.filter_map(|raft_id| self.heard.get(&raft_id));
+        heard.all(|heard| Place { index: heard.reached, record: heard.record } < place)
+    }
+
     /// How far the furthest of the executors that stand still has come.
     pub(crate) fn furthest_standstill(&self) -> Option<LogIndex> {
         let still = self.heard.values().filter(|heard| heard.stands_still);
@@ -222,7 +238,12 @@ mod tests {
 
     fn said(reached: u64, led: &[u64]) -> Heard {
         let led = led.iter().copied().map(Term).collect();
-        Heard { reached: LogIndex(reached), led, stands_still: reached < PLACE.index.0 }
+        Heard {
+            reached: LogIndex(reached),
+            record: Place::ALL,
+            led,
+            stands_still: reached < PLACE.index.0,
+        }
     }
 
     fn heard(all: &[(u64, u64, u64)]) -> Impasse {
@@ -341,6 +362,19 @@ mod tests {
         let lost = Standstill { lost: true, ..STANDSTILL };
         let out = impasse.way_out(Duration::ZERO, LEADER, lost, &members(3), || None);
         assert_eq!(out, Some(WayOut::HandOver(RaftId(3))));
+    }
+
+    #[test]
+    fn a_leader_knows_who_has_come_to_a_record() {
+        let is_before = |reached, record| {
+            let mut message = v1::RaftMessage::default();
+            Heard { record, ..said(reached, &[]) }.tell(&mut message);
+            let mut impasse = heard(&[(3, 2, 6)]);
+            impasse.hear(Term(3), RaftId(3), Heard::of(&message));
+            impasse.are_all_before(PLACE, [2, 3].map(RaftId).into_iter())
+        };
+        assert!(is_before(6, Place::ALL) && is_before(7, 0) && is_before(7, 1));
+        assert!(!is_before(7, 2) && !is_before(7, Place::ALL) && !is_before(8, 0));
     }
 
     #[test]

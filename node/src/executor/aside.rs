@@ -77,6 +77,8 @@ pub(super) struct Aside {
     known: BTreeMap<LogIndex, Known>,
     /// Entries that say [`SetAside::REST`]: from which one on, and whether that was known in time.
     rests: BTreeMap<LogIndex, (LogIndex, Verdict)>,
+    /// Likewise those that put a backlog off, with its first record.
+    backlogs: BTreeMap<LogIndex, (Place, Verdict)>,
     suspect: Option<LogIndex>,
 }
 
@@ -103,6 +105,10 @@ impl Aside {
     }
 
     fn decide(&mut self, place: Place, at: LogIndex) {
+        if let Some(first) = place.backlog_from() {
+            self.backlogs.entry(at).or_insert((first, Verdict::Heeded));
+            return;
+        }
         if place.record == SetAside::REST {
             self.rests.entry(at).or_insert((place.index, Verdict::Heeded));
             return;
@@ -120,6 +126,8 @@ impl Aside {
     fn miss(&mut self, place: Place, at: LogIndex) {
         if place.record == SetAside::REST {
             self.rests.entry(at).or_insert((place.index, Verdict::Late));
+        } else if let Some(first) = place.backlog_from() {
+            self.backlogs.entry(at).or_insert((first, Verdict::Late));
         }
     }
 
@@ -133,7 +141,11 @@ impl Aside {
         }
         let known = self.known.get(&index).copied().unwrap_or_default();
         let refused = known.refused.map(|(record, _)| record);
-        let feared = known.feared.filter(|record| !(self.is_in_rest(index) && is_clients(*record)));
+        let is_skipped = |record| {
+            let record = if record == Place::ALL { 0 } else { record };
+            self.is_in_rest(index) || self.is_put_off(Place { index, record })
+        };
+        let feared = known.feared.filter(|record| !(is_skipped(*record) && is_clients(*record)));
         match (feared, refused) {
             (Some(feared), None) => Treatment::Not(Place { index, record: feared }),
             // It ended the process without that record as well.
@@ -149,6 +161,17 @@ impl Aside {
     /// Whether no client's record of this entry is to be executed.
     pub(super) fn is_in_rest(&self, index: LogIndex) -> bool {
         self.rests.iter().any(|(at, (first, _))| (*first..*at).contains(&index))
+    }
+
+    /// Whether a client's command in this place is put off.
+    #[inline]
+    pub(super) fn is_put_off(&self, place: Place) -> bool {
+        !self.backlogs.is_empty()
+            && self.backlogs.iter().any(|(at, (first, _))| *first <= place && place.index < *at)
+    }
+
+    pub(super) fn is_suspect(&self, index: LogIndex) -> bool {
+        self.suspect == Some(index)
     }
 
     fn is_new(&self, index: LogIndex) -> bool {
@@ -173,20 +196,25 @@ impl Aside {
         if known.heeded { Verdict::Heeded } else { Verdict::Late }
     }
 
-    /// The entry `at` is applied, which says [`SetAside::REST`].
+    /// The entry `at` is applied, which says [`SetAside::REST`] or puts a backlog off.
     fn heed_rest(&mut self, at: LogIndex) -> Verdict {
-        self.rests.remove(&at).map_or(Verdict::Late, |(_, verdict)| verdict)
+        let rest = self.rests.remove(&at).map(|(_, verdict)| verdict);
+        let backlog = self.backlogs.remove(&at).map(|(_, verdict)| verdict);
+        rest.or(backlog).unwrap_or(Verdict::Late)
     }
 
     /// A state that has refused a record before it came to the entry that says so.
     pub(super) fn is_ahead(&self, applied: LogIndex) -> bool {
-        self.known.values().any(|known| known.heeded) || self.is_in_rest(applied)
+        self.known.values().any(|known| known.heeded)
+            || self.is_in_rest(applied)
+            || self.is_put_off(Place { index: applied, record: Place::ALL })
     }
 
     /// The state is another one, as of `index`.
     fn restored(&mut self, index: LogIndex) {
         self.known = self.known.split_off(&LogIndex(index.0 + 1));
         self.rests.retain(|_, (first, _)| *first > index);
+        self.backlogs.retain(|_, (first, _)| first.index > index);
         self.suspect = self.suspect.filter(|suspect| *suspect > index);
     }
 }
@@ -239,6 +267,14 @@ impl Executor {
         }
     }
 
+    /// The same in the middle of a turn, of a backlog. `in_time`: none of it was executed.
+    pub(super) fn learn_of_backlog(&mut self, first: Place, at: LogIndex, in_time: bool) {
+        let SetAside { index, record } = SetAside::backlog(first.index, first.record);
+        let place = Place { index, record };
+        self.mark.note(Note { place, decided_at: Some(at) });
+        if in_time { self.aside.decide(place, at) } else { self.aside.miss(place, at) }
+    }
+
     /// Entries to apply now: with those kept before them, or none if it stands still.
     pub(super) fn take_up(&mut self, entries: Vec<Committed>) -> Vec<Committed> {
         let Some(mut kept) = self.kept.take() else { return entries };
@@ -280,7 +316,7 @@ impl Executor {
     /// Applies an entry that is not like others.
     pub(super) fn apply_with_care(&mut self, entry: &Committed, treatment: Treatment) {
         // Also if another record of it is refused already.
-        if self.aside.suspect == Some(entry.index) {
+        if self.aside.is_suspect(entry.index) {
             let node = std::sync::Arc::clone(&self.node);
             let _alone = lock(&node.trial);
             self.mark.try_alone();
@@ -295,10 +331,12 @@ impl Executor {
     /// An entry that sets a record aside: was it executed here?
     pub(super) fn heed(&mut self, entry: &Committed) {
         let Some(SetAside { index, record }) = SetAside::of_entry(&entry.data) else { return };
-        let verdict = match record {
-            SetAside::REST => self.aside.heed_rest(entry.index),
-            _ => self.aside.heed(index, entry.index),
-        };
+        let verdict =
+            if record == SetAside::REST || (Place { index, record }).backlog_from().is_some() {
+                self.aside.heed_rest(entry.index)
+            } else {
+                self.aside.heed(index, entry.index)
+            };
         if verdict == Verdict::Late {
             self.begin_again(index, "it had executed a record that is set aside");
         }
@@ -460,6 +498,22 @@ mod tests {
         beyond.miss(place(7, SetAside::REST), LogIndex(12));
         assert_eq!(beyond.treatment(LogIndex(9), |_| true), Treatment::Plain);
         assert_eq!(beyond.heed_rest(LogIndex(12)), Verdict::Late);
+    }
+
+    #[test]
+    fn a_backlog_reaches_from_its_record_to_the_entry_that_says_so() {
+        let backlog = SetAside::backlog(LogIndex(7), 2).record;
+        let notes = [note(7, 1, None), note(9, 0, None), note(7, backlog, Some(12))];
+        let mut aside = Aside::new(None, &notes, LogIndex(5));
+        let places = [place(7, 1), place(7, 2), place(11, 0), place(12, 0)];
+        assert_eq!(places.map(|at| aside.is_put_off(at)), [false, true, true, false]);
+        assert_eq!(aside.treatment(LogIndex(7), |_| true), Treatment::Not(place(7, 1)));
+        assert_eq!(aside.treatment(LogIndex(9), |_| true), Treatment::Plain);
+        assert_eq!([6, 7, 11].map(|at| aside.is_ahead(LogIndex(at))), [false, true, true]);
+        aside.miss(place(7, backlog), LogIndex(12));
+        assert_eq!(aside.heed_rest(LogIndex(12)), Verdict::Heeded, "it was learnt twice");
+        aside.miss(place(7, backlog), LogIndex(12));
+        assert_eq!(aside.heed_rest(LogIndex(12)), Verdict::Late);
     }
 
     #[test]

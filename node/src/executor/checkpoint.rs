@@ -176,9 +176,10 @@ impl CheckpointJob {
 impl Executor {
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
+        let is_in_doubt = self.is_in_doubt();
         match &self.checkpoint.state {
             // Who loaded a state from before a decision that it acts by already could not tell that it does.
-            State::Idle if self.lost || self.aside.is_ahead(self.applied) => {}
+            State::Idle if self.lost || is_in_doubt || self.aside.is_ahead(self.applied) => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
                 if self.checkpoint.is_due(used_memory, &self.node.room) {

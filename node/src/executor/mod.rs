@@ -7,6 +7,7 @@
 
 mod aside;
 mod audit;
+mod backlog;
 mod checkpoint;
 mod duties;
 mod holds;
@@ -32,6 +33,7 @@ use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use aside::{Aside, Kept, Treatment};
 use audit::Audits;
+use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind};
@@ -91,6 +93,7 @@ pub(crate) struct Executor {
     applied: LogIndex,
     mark: Mark,
     aside: Aside,
+    effort: Effort,
     /// While it stands still before an entry.
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
@@ -132,6 +135,7 @@ impl Executor {
         let mut executor = Self {
             checkpoint: CheckpointJob::new(folder, applied, mark.failed_saves()),
             aside: Self::open_mark(&mark, applied),
+            effort: Effort::default(),
             mark,
             kept: None,
             lost: false,
@@ -169,6 +173,8 @@ impl Executor {
     /// Handles what came, then does what time demands.
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.mark.turn();
+        self.effort.begin_turn();
+        self.take_decisions_between_entries();
         self.reads.long_turn = false;
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
@@ -185,6 +191,8 @@ impl Executor {
             }
         }
         self.expire_holds();
+        self.effort.end_turn();
+        self.settle();
         let now = clock::instant();
         if told {
             *next_duty = (*next_duty).min(now + DUTY_PERIOD);
@@ -368,7 +376,12 @@ impl Executor {
         let mut at = BATCH_HEADER_LEN;
         let mut ordinal = 0;
         let is_in_rest = self.aside.is_in_rest(entry.index);
-        let mut clock = clock::instant();
+        let entered = clock::instant();
+        let mut clock = entered;
+        let is_open = |index| self.shared.backlog.is_open(index);
+        let look_up_from = self.effort.begin_entry(entered, entry.index, is_open);
+        // Who tries a suspect keeps others from trying theirs.
+        let look_up_from = look_up_from.filter(|_| !self.aside.is_suspect(entry.index));
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);
@@ -381,20 +394,29 @@ impl Executor {
                 return self.stop_at(entry.index, "a record in it is not whole");
             };
             at = end;
+            let place = Place { index: entry.index, record: position };
+            self.mark.record(position);
+            let is_long = look_up_from.is_some_and(|from| clock >= from) && header.is_command();
+            if is_long {
+                self.look_up(place);
+                clock = clock::instant();
+            }
             let answer = self.outcomes.completions.len();
             let (begun, replied) = (clock, self.outcomes.buf.len());
-            self.mark.record(position);
             if treatment.refuses(position) {
-                let place = Place { index: entry.index, record: position };
                 self.refuse(&batch, place, &header, body);
             } else if is_in_rest && header.worker != WorkerId::SHARD {
                 self.refuse_with_rest(&batch, &header);
+            } else if self.aside.is_put_off(place) && header.is_command() {
+                self.engine.put_off_with_backlog(&batch, &header, &mut self.outcomes);
             } else {
-                faults::strike(body, || {
-                    let next = self.engine.lane_next(header.slot, header.worker);
-                    next.unwrap_or(1) == header.seq
+                self.effort.spend_on(is_long, || {
+                    faults::strike(body, || {
+                        let next = self.engine.lane_next(header.slot, header.worker);
+                        next.unwrap_or(1) == header.seq
+                    });
+                    self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
                 });
-                self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
             }
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);
@@ -419,6 +441,7 @@ impl Executor {
                 self.slot_usage.reply(header.slot, self.outcomes.buf.len() - replied);
             }
         }
+        self.effort.end_entry(clock - entered);
         // What ends the process from here on is no record's fault alone; and some may be answered.
         self.mark.record(Place::ALL);
         self.mark.reach(reached.max(entry.index));

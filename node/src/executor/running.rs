@@ -86,6 +86,7 @@ impl Executor {
         self.mark.turn();
         self.replies.refresh(&self.node.links);
         inputs.drain(..).for_each(|input| self.handle(input));
+        self.settle();
         self.replies.flush();
     }
 }

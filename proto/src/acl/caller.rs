@@ -3,12 +3,19 @@
 //! The commands that a script calls are checked where it runs, on every replica alike, so the record
 //! says what its user may do: three words in front of the command. A client cannot send them, because
 //! proxies know no command of that name.
+//!
+//! Likewise two words in front of all that say by which co-location rules the script's keys are found.
 
 use crate::resp::encode;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The word before name and permissions. (A client's words are text, by custom.)
 const ON_BEHALF: &[u8] = b"\0on-behalf";
+/// The word before the rules.
+const UNDER_RULES: &[u8] = b"\0rules";
+
+/// The behaviour level from which on scripts come with the co-location rules.
+pub const RULES_LEVEL: u16 = 6;
 
 /// Whom a command is executed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,20 +28,43 @@ pub struct Caller<'a> {
 impl Caller<'_> {
     /// The command (a RESP array of `len` bulk strings) with this caller in front.
     pub fn wrap(&self, raw: &[u8], len: usize) -> Bytes {
-        let head = memchr::memchr(b'\n', raw).map_or(0, |at| at + 1);
-        let room = raw.len() + self.name.len() + self.permissions.len() + 64;
-        let mut out = BytesMut::with_capacity(room);
-        encode::array(&mut out, len + 3);
-        for word in [ON_BEHALF, self.name, self.permissions] {
-            encode::bulk(&mut out, word);
+        prefix(&[ON_BEHALF, self.name, self.permissions], raw, len)
+    }
+}
+
+/// A command, with or without a caller, with these co-location rules in front.
+pub fn wrap_in_rules(rules: &str, raw: &[u8]) -> Bytes {
+    let digits = raw.iter().skip(1).take_while(|byte| byte.is_ascii_digit());
+    let len = digits.fold(0, |len, digit| len * 10 + usize::from(digit - b'0'));
+    prefix(&[UNDER_RULES, rules.as_bytes()], raw, len)
+}
+
+fn prefix(words: &[&[u8]], raw: &[u8], len: usize) -> Bytes {
+    let head = memchr::memchr(b'\n', raw).map_or(0, |at| at + 1);
+    let room = raw.len() + words.iter().map(|word| word.len()).sum::<usize>() + 64;
+    let mut out = BytesMut::with_capacity(room);
+    encode::array(&mut out, len + words.len());
+    for word in words {
+        encode::bulk(&mut out, word);
+    }
+    out.put_slice(&raw[head..]);
+    out.freeze()
+}
+
+/// The co-location rules in front of a command, if there are any, and the rest.
+#[inline]
+pub fn split_rules<'a, 'b>(args: &'b [&'a [u8]]) -> (Option<&'a [u8]>, &'b [&'a [u8]]) {
+    match args {
+        [first, rules, rest @ ..] if *first == UNDER_RULES && !rest.is_empty() => {
+            (Some(rules), rest)
         }
-        out.put_slice(&raw[head..]);
-        out.freeze()
+        _ => (None, args),
     }
 }
 
 /// The caller in front of a command, if there is one, and the command itself.
 pub fn split_caller<'a, 'b>(args: &'b [&'a [u8]]) -> (Option<Caller<'a>>, &'b [&'a [u8]]) {
+    let (_, args) = split_rules(args);
     match args {
         [first, name, permissions, command @ ..] if *first == ON_BEHALF && !command.is_empty() => {
             (Some(Caller { name, permissions }), command)

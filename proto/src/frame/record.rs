@@ -184,6 +184,12 @@ pub const RUNS_LONG: &[u8] = b"L";
 pub const OUT_OF_ROOM: &str = "MISCONF Errors writing to the AOF file: No space left on device";
 
 impl RecordHeader {
+    /// Whether it is a client's command or transaction.
+    #[inline]
+    pub fn is_command(&self) -> bool {
+        self.worker != WorkerId::SHARD && matches!(self.op, RecordOp::Command | RecordOp::Exec)
+    }
+
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(self.op as u8);
         out.put_u8(self.flags);
@@ -316,7 +322,7 @@ pub fn sets_aside(entry: &[u8]) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SetAside {
     pub index: LogIndex,
-    /// Its number in that entry; `u32::MAX`: all of them; or [`SetAside::REST`].
+    /// Its number in that entry; `u32::MAX`: all of them; or [`SetAside::REST`], or what [`SetAside::backlog`] makes.
     pub record: u32,
 }
 
@@ -325,6 +331,21 @@ impl SetAside {
     pub const REST: u32 = u32::MAX - 1;
     /// The behaviour level that knows it.
     pub const REST_LEVEL: u16 = 5;
+    /// The one that knows [`SetAside::backlog`].
+    pub const BACKLOG_LEVEL: u16 = 6;
+    /// No entry has as many records.
+    const BACKLOG: u32 = 1 << 30;
+
+    /// Clients' commands and transactions from that record on, up to the entry that says so, are put off: they keep no
+    /// place in their lanes, and may come again.
+    pub fn backlog(index: LogIndex, first: u32) -> Self {
+        Self { index, record: Self::BACKLOG | first }
+    }
+
+    /// The first record of a backlog; `None`: this is about something else.
+    pub fn backlog_from(&self) -> Option<u32> {
+        (self.record >> 30 == 1).then_some(self.record & !Self::BACKLOG)
+    }
 
     /// The log entry that says so.
     pub fn entry(&self, level: u16, time_ms: u64) -> Bytes {

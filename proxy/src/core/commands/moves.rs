@@ -14,7 +14,7 @@ use crate::core::index::ClientIndex;
 use crate::core::upstream::{Kind, Owner, Request, is_single_key};
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
-use holdfast_proto::acl::split_caller;
+use holdfast_proto::acl::{split_caller, split_rules};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, flags};
@@ -68,7 +68,7 @@ impl Locator<'_> {
         let mut db = request.db;
         while let Ok(len) = parse_array(rest, &mut args) {
             rest = &rest[len..];
-            if !self.holds_command(request, &mut db, split_caller(&args).1) {
+            if !self.holds_command(request, &mut db, &args) {
                 return false;
             }
         }
@@ -76,6 +76,7 @@ impl Locator<'_> {
     }
 
     fn holds_command(&self, request: &mut Request, db: &mut u16, args: &[&[u8]]) -> bool {
+        let (has_rules, args) = (split_rules(args).0.is_some(), split_caller(args).1);
         let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return true };
         match handler_of(spec) {
             Handler::Local(_) if spec.name == "select" => {
@@ -86,7 +87,8 @@ impl Locator<'_> {
                 return true;
             }
             Handler::Script
-                if self.map.has_several_shards() && !self.is_pinned(*db, spec, args) =>
+                if self.map.has_several_shards()
+                    && (has_rules || !self.is_pinned(*db, spec, args)) =>
             {
                 request.flags |= flags::OWN_SLOTS;
             }

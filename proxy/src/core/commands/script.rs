@@ -21,7 +21,7 @@ use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
 use crate::core::upstream::{Handle, Owner};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::acl::split_caller;
+use holdfast_proto::acl::{RULES_LEVEL, split_caller};
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
@@ -129,7 +129,7 @@ impl WorkerCore {
                 let pinned = self.is_pinned(db, resolved.spec, &request);
                 let flags = self.script_flags(pinned, keyless) | track;
                 let Some(client) = self.clients.get(index) else { return };
-                let raw = client.account.script_body(&request);
+                let raw = client.account.script_body(&request, self.rules_of_scripts().as_deref());
                 let sent = self.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
                 if !logged
                     && let Some((number, _)) = sent
@@ -162,10 +162,20 @@ impl WorkerCore {
         }
     }
 
-    /// Flags of a frame with a script. With one shard, a script may touch whatever it likes; so may
-    /// one whose keys are where co-location rules put them (`pinned`), whatever slots their names have.
+    /// The co-location rules that go with scripts, if there are any and the shards understand them. Also with one
+    /// shard: a second one may come while a script is under way.
+    pub(crate) fn rules_of_scripts(&self) -> Option<String> {
+        self.sends_rules().then(|| self.settings.colocation_rules.describe())
+    }
+
+    fn sends_rules(&self) -> bool {
+        !self.settings.colocation_rules.is_empty() && self.topology.level >= RULES_LEVEL.into()
+    }
+
+    /// Flags of a frame with a script. With one shard, a script may touch whatever it likes; so may one whose keys are
+    /// where co-location rules put them (`pinned`), if the shard cannot be told the rules.
     pub(crate) fn script_flags(&self, pinned: bool, keyless: bool) -> u8 {
-        let bounded = self.upstream.map().has_several_shards() && !pinned;
+        let bounded = self.upstream.map().has_several_shards() && (!pinned || self.sends_rules());
         let own_slots = if bounded { flags::OWN_SLOTS } else { 0 };
         own_slots | if keyless { flags::KEYLESS } else { 0 }
     }

@@ -225,10 +225,10 @@ impl WorkerCore {
             }
             _ => return self.reject(index, resolved.index, respond::NOT_IN_MULTI),
         };
-        let queued = queued.detached();
+        let (queued, rules) = (queued.detached(), self.rules_of_scripts());
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = &mut client.transaction else { return };
-        transaction.bytes += queued.len_bytes(&client.account);
+        transaction.bytes += queued.len_bytes(&client.account, rules.as_deref());
         if transaction.bytes > TRANSACTION_BYTES_MAX {
             transaction.queue.clear();
             return self.reject(index, resolved.index, "ERR the transaction is too large");
@@ -404,7 +404,8 @@ impl WorkerCore {
         let keys =
             transaction.footprint(&self.settings.colocation_rules, client.db, watches.as_deref());
         self.census.note(self.now_us, resolved.spec.name, client.db, &keys);
-        let body = encode_exec(&transaction, watches.as_deref(), &client.account);
+        let rules = self.rules_of_scripts();
+        let body = encode_exec(&transaction, watches.as_deref(), &client.account, rules.as_deref());
         let kind = Kind::Write(RecordOp::Exec);
         let flags = self.script_flags(!transaction.unpinned, false);
         // Queued HELLOs run behind the shard's part: who speaks RESP2 in the end gets no type of RESP3.
@@ -723,13 +724,11 @@ impl Queued {
     }
 
     /// What it takes until EXEC is answered.
-    fn len_bytes(&self, account: &Account) -> usize {
+    fn len_bytes(&self, account: &Account, rules: Option<&str>) -> usize {
         /// For an answer of the nodes, which are all asked at once.
         const ANSWER_BYTES: usize = 64 * 1024;
         match self {
-            Self::Shard(request) if !account.unrestricted && is_script(request) => {
-                account.script_body(request).len()
-            }
+            Self::Shard(request) if is_script(request) => account.script_body(request, rules).len(),
             Self::Node(request, ..) => request.raw.len() + ANSWER_BYTES,
             Self::Shard(request) => request.raw.len(),
             _ => self.request().raw.len() + size_of::<Self>(),
@@ -765,7 +764,12 @@ impl ExecRest {
 }
 
 /// The record's body as `RecordOp::Exec` says.
-fn encode_exec(transaction: &Transaction, watches: Option<&Watches>, account: &Account) -> Bytes {
+fn encode_exec(
+    transaction: &Transaction,
+    watches: Option<&Watches>,
+    account: &Account,
+    rules: Option<&str>,
+) -> Bytes {
     let watches = watches.map_or(&[][..], |watches| &watches.list);
     let mut body = BytesMut::with_capacity(8 + watches.len() * 12 + transaction.bytes);
     body.put_u16_le(watches.len() as u16);
@@ -779,8 +783,8 @@ fn encode_exec(transaction: &Transaction, watches: Option<&Watches>, account: &A
     });
     body.put_u32_le(records.clone().count() as u32);
     for request in records {
-        if !account.unrestricted && is_script(request) {
-            body.put_slice(&account.script_body(request));
+        if is_script(request) {
+            body.put_slice(&account.script_body(request, rules));
         } else {
             body.put_slice(&request.raw);
         }

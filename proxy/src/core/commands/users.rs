@@ -42,13 +42,18 @@ impl Account {
         self.name == internal::USER
     }
 
-    /// A script's call as the shard gets it: with what its user may do, if that is not everything.
-    pub(crate) fn script_body(&self, request: &RawRequest) -> Bytes {
-        if self.unrestricted {
-            return request.raw.clone();
-        }
+    /// A script's call as the shard gets it: with what its user may do, if that is not everything, and with `rules`.
+    pub(crate) fn script_body(&self, request: &RawRequest, rules: Option<&str>) -> Bytes {
         let (name, permissions) = (self.name.as_bytes(), self.permissions.as_bytes());
-        Caller { name, permissions }.wrap(&request.raw, request.len())
+        let body = if self.unrestricted {
+            request.raw.clone()
+        } else {
+            Caller { name, permissions }.wrap(&request.raw, request.len())
+        };
+        match rules {
+            Some(rules) => holdfast_proto::acl::wrap_in_rules(rules, &body),
+            None => body,
+        }
     }
 }
 

@@ -146,3 +146,20 @@ fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
     let lines = "eval 1 0 \nexec 1 2 t:\nrename 2 0 q:\nsort 1 0 \n";
     assert_eq!(world.told(client).split("\r\n").nth(2), Some(lines));
 }
+
+#[test]
+fn scripts_take_the_rules_along_and_keep_to_their_slots() {
+    let mut topology = v1::Topology { level: 6, ..topology(2, "") };
+    let rules = ("colocation-rules".to_owned(), "prefix bull: slot 1".to_owned());
+    topology.spec.as_mut().unwrap().settings.extend([rules]);
+    let mut world = World::with(topology);
+    let client = world.client();
+    world.send(client, "EVAL return{} 1 bull:a");
+    let sent = world.received_one(0);
+    assert_eq!(sent.text(), "\0rules prefix bull: slot 1 EVAL return{} 1 bull:a");
+    assert_eq!(sent.header().flags, holdfast_proto::frame::flags::OWN_SLOTS);
+    let other = world.client();
+    world.send(other, "MULTI\nEVAL return{} 1 bull:a\nEXEC");
+    let Received::Write { body, .. } = world.received_one(0) else { panic!("a record") };
+    assert!(body[6..].starts_with(b"*6\r\n$6\r\n\0rules\r\n"));
+}

@@ -221,6 +221,25 @@ fn a_script_that_was_put_off_is_not_run_for_a_client_that_left() {
 }
 
 #[test]
+fn what_follows_a_write_of_a_backlog_goes_with_it_and_so_does_a_wait() {
+    let mut world = World::new(1);
+    let (stays, leaves, waits) = (world.client(), world.client(), world.client());
+    world.send(leaves, "INCR a\nINCR b\nINCR c");
+    world.send(stays, "INCR d");
+    world.send(waits, "BLPOP e 0");
+    let sent = world.received(0);
+    let now = world.now();
+    world.core.client_gone(leaves, now);
+    world.core.client_gone(waits, now);
+    world.received(0);
+    world.answer(0, sent[1].tag(), AnswerStatus::Busy, b"");
+    world.answer(0, sent[4].tag(), AnswerStatus::Busy, b"");
+    world.disconnect(0);
+    world.primary_is(1, 1, 2);
+    assert_eq!(texts(&world.received(1)[..5]), ["INCR a", "PING", "PING", "INCR d", "PING"]);
+}
+
+#[test]
 fn a_read_that_was_put_off_ends_with_its_client_and_a_message_does_not() {
     let mut world = World::new(1);
     let client = world.client();

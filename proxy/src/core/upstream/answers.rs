@@ -96,6 +96,7 @@ impl Upstream {
                 {
                     self.long_scripts += 1;
                 }
+                self.drop_if_abandoned_wait(index);
                 self.wait_and_pause(index, BUSY_PAUSE_US);
             }
             AnswerStatus::Moving => {

@@ -37,13 +37,16 @@ impl Upstream {
 
     /// It may have blocked without this worker's hearing of it, and would take an element for nobody.
     pub(super) fn unblock_given_up(&mut self, request: &Request) {
-        let mut args = SmallVec::<[&[u8]; 8]>::new();
-        let spec =
-            parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
-        if request.kind == Kind::Write(RecordOp::Command)
-            && spec.is_some_and(|spec| spec.is_blocking())
-        {
+        if may_block(request) {
             self.release_kept_reply(request);
+        }
+    }
+
+    /// The request is to come again. If its client has left it could take an element before its wait is ended.
+    pub(super) fn drop_if_abandoned_wait(&mut self, index: RequestIndex) {
+        let request = self.requests.get(index);
+        if request.owner == Owner::Nobody && !request.was_blocked && may_block(request) {
+            self.replace_by_filler(index);
         }
     }
 
@@ -94,4 +97,11 @@ impl Upstream {
             }
         }
     }
+}
+
+fn may_block(request: &Request) -> bool {
+    let mut args = SmallVec::<[&[u8]; 8]>::new();
+    let spec =
+        parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+    request.kind == Kind::Write(RecordOp::Command) && spec.is_some_and(|spec| spec.is_blocking())
 }

@@ -258,11 +258,7 @@ impl Upstream {
         let Some(index) = self.requests.of_tag(tag) else { return };
         let request = self.requests.get(index);
         match (request.kind, request.owner) {
-            (Kind::Write(_), _) => {
-                // It may be a part of a command that waits for all of them.
-                let ended = Box::new(self.replace_by_filler(index));
-                self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
-            }
+            (Kind::Write(_), owner) => self.abandon_writes(index, owner),
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),
             (Kind::Read(ReadOp::Command), Owner::Scatter { .. })
             | (Kind::Read(_), Owner::Snapshot { .. }) => {
@@ -270,6 +266,21 @@ impl Upstream {
                 self.events.push(Event::GivenUp(ended, respond::SHARD_DOWN));
             }
             _ => {}
+        }
+    }
+
+    /// With it go the client's later writes to that shard: none is to be executed without the one before.
+    fn abandon_writes(&mut self, mut index: RequestIndex, owner: Owner) {
+        let client = |owner: Owner| owner.asker().map(|asker| (asker.client, asker.generation));
+        while index != NONE {
+            let request = self.requests.get(index);
+            let is_write = matches!(request.kind, Kind::Write(_)) && !request.was_blocked;
+            if is_write && client(request.owner) == client(owner) {
+                // It may be a part of a command that waits for all of them.
+                let ended = Box::new(self.replace_by_filler(index));
+                self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
+            }
+            index = self.requests.next_in_shard(index);
         }
     }
 

@@ -1,0 +1,193 @@
+//! An executor's part in putting off a backlog ([`crate::backlog`]). Hot path: one comparison for each record.
+//!
+//! Where it waits, it is an executor that is slow: it does nothing else, for it may be in the middle of an entry.
+
+use super::Executor;
+use crate::mark::Place;
+use holdfast_platform::clock;
+use holdfast_proto::frame::SetAside;
+use holdfast_proto::ids::{LogIndex, Term};
+use std::time::{Duration, Instant};
+
+/// After so much work in one turn the executor looks up before each command. It is also how far a follower goes beyond
+/// what its leader has applied.
+const LONG: Duration = Duration::from_millis(250);
+/// Of processor time for commands from then on, until a primary has the rest put off.
+const BUDGET: Duration = Duration::from_secs(2);
+/// A follower waits no longer in one turn: more than the budget and two of the longest records.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(2);
+
+/// How long entries have taken.
+#[derive(Debug, Default)]
+pub(super) struct Effort {
+    /// All of them.
+    total: Duration,
+    /// Until this turn; `None`: it is on a thread that must not wait.
+    before_turn: Option<Duration>,
+    /// Until an entry before which the leader has applied everything.
+    settled: Duration,
+    /// A later entry that is to take that one's place, and the time until it.
+    next: (LogIndex, Duration),
+    /// Of [`BUDGET`] and [`WAIT_MAX`], in this turn.
+    spent: Duration,
+    waited: Duration,
+    /// The last entry in which the executor has looked up.
+    long: LogIndex,
+}
+
+impl Effort {
+    pub(super) fn begin_turn(&mut self) {
+        self.before_turn = Some(self.total);
+        (self.spent, self.waited) = (Duration::ZERO, Duration::ZERO);
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.before_turn = None;
+    }
+
+    /// From when on the executor looks up during this entry. `is_open`: as [`crate::backlog::Backlog::is_open`].
+    pub(super) fn begin_entry(
+        &mut self,
+        now: Instant,
+        index: LogIndex,
+        is_open: impl Fn(LogIndex) -> bool,
+    ) -> Option<Instant> {
+        if !is_open(index) {
+            (self.settled, self.next) = (self.total, (index, self.total));
+        } else if !is_open(self.next.0) {
+            (self.settled, self.next) = (self.next.1, (index, self.total));
+        }
+        Some(now + LONG.saturating_sub(self.total - self.before_turn?.min(self.settled)))
+    }
+
+    pub(super) fn end_entry(&mut self, took: Duration) {
+        self.total += took;
+    }
+
+    /// Runs a command, which `counts` towards the budget if the executor has looked up before it.
+    #[inline]
+    pub(super) fn spend_on(&mut self, counts: bool, command: impl FnOnce()) {
+        let begun = counts.then(clock::processor_time);
+        command();
+        if let Some(begun) = begun {
+            self.spent += clock::processor_time().saturating_sub(begun);
+        }
+    }
+}
+
+impl Executor {
+    /// Before a client's command when there has been much work.
+    #[cold]
+    pub(super) fn look_up(&mut self, place: Place) {
+        self.doubt(place.index);
+        loop {
+            self.take_decisions(place);
+            let waits = self.shared.backlog.is_open(place.index) && self.effort.waited < WAIT_MAX;
+            if !waits || self.aside.is_put_off(place) {
+                break;
+            }
+            std::thread::sleep(POLL);
+            self.effort.waited += POLL;
+        }
+        if self.effort.spent >= BUDGET && !self.aside.is_put_off(place) {
+            self.effort.spent = Duration::ZERO;
+            self.ask_to_put_off(place);
+        }
+    }
+
+    /// This entry may belong to a backlog.
+    pub(crate) fn doubt(&mut self, index: LogIndex) {
+        self.effort.long = index;
+    }
+
+    /// Whether the state may have what is put off by a decision that is not known here yet.
+    pub(super) fn is_in_doubt(&mut self) -> bool {
+        let is_certain = self.shared.backlog.is_certain(self.effort.long);
+        if is_certain && self.effort.long > LogIndex(0) {
+            self.take_decisions_between_entries();
+            self.effort.long = LogIndex(0);
+        }
+        !is_certain && self.engine.level() >= SetAside::BACKLOG_LEVEL
+    }
+
+    /// At the end of a turn. Who serves has applied the decisions of all former leaders.
+    pub(super) fn settle(&self) {
+        if self.shared.is_serving() && !self.aside.is_ahead(self.applied) {
+            self.shared.backlog.settle(self.applied);
+        }
+    }
+
+    pub(super) fn take_decisions_between_entries(&mut self) {
+        self.take_decisions(Place { index: LogIndex(self.applied.0 + 1), record: 0 });
+    }
+
+    fn ask_to_put_off(&mut self, place: Place) {
+        let term = self.shared.term();
+        if !self.shared.is_serving() {
+            return;
+        }
+        self.shared.backlog.ask(place, term);
+        while self.awaits_decision(term) {
+            std::thread::sleep(POLL);
+        }
+        self.take_decisions(place);
+    }
+
+    /// Whether what was asked in this term is still undecided.
+    pub(crate) fn awaits_decision(&mut self, term: Term) -> bool {
+        let shared = &self.shared;
+        if (!shared.is_leader() || shared.term() != term) && !shared.is_serving() {
+            shared.backlog.withdraw();
+            // Nobody may see what it executes now: the next leader may commit the decision.
+            self.refuse_parked();
+            self.note_role();
+        }
+        self.shared.backlog.is_asked()
+    }
+
+    fn take_decisions(&mut self, next: Place) {
+        for (first, at) in self.shared.backlog.take_decisions() {
+            if at >= next.index {
+                self.learn_of_backlog(first, at, first >= next);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies entries of 100 ms, each in a turn of its own. Returns the first before which it looks up.
+    fn first_held(settled_at: impl Fn(u64) -> u64) -> Option<u64> {
+        let (mut effort, now) = (Effort::default(), clock::instant());
+        (1..100).find(|&index| {
+            effort.begin_turn();
+            let from = effort.begin_entry(now, LogIndex(index), |at| at.0 > settled_at(index));
+            effort.end_entry(Duration::from_millis(100));
+            from == Some(now)
+        })
+    }
+
+    #[test]
+    fn a_follower_goes_only_so_far_beyond_its_leader() {
+        assert_eq!(first_held(|index| index), None);
+        assert_eq!(first_held(|index| index - 1), None, "it hears of each entry a little later");
+        assert_eq!(first_held(|index| index.min(10)), Some(13));
+        assert!(first_held(|index| index / 2).is_some_and(|index| index < 10), "a slower leader");
+    }
+
+    #[test]
+    fn a_long_turn_is_noticed_unless_its_thread_must_not_wait() {
+        let (mut effort, now) = (Effort::default(), clock::instant());
+        effort.begin_turn();
+        assert_eq!(effort.begin_entry(now, LogIndex(1), |_| false), Some(now + LONG));
+        effort.end_entry(LONG);
+        assert_eq!(effort.begin_entry(now, LogIndex(2), |_| false), Some(now));
+        effort.end_turn();
+        assert_eq!(effort.begin_entry(now, LogIndex(2), |_| true), None);
+        effort.begin_turn();
+        assert_eq!(effort.begin_entry(now, LogIndex(3), |_| false), Some(now + LONG));
+    }
+}
