@@ -389,7 +389,8 @@ impl Group {
             let level = shell.level.max(shared.level());
             let members = self.replica.progress();
             let others = members.iter().map(|member| member.raft_id);
-            let may = level >= SetAside::BACKLOG_LEVEL
+            // Replicas reckon with it from the first entry of that level on.
+            let may = shared.level() >= SetAside::BACKLOG_LEVEL
                 && self.serves
                 && term == self.term
                 && first.index > self.replica.own_entry()

@@ -337,6 +337,10 @@ impl Executor {
             } else {
                 self.aside.heed(index, entry.index)
             };
+        if (Place { index, record }).backlog_from().is_some() {
+            // Later decisions are about later entries.
+            self.doubt(LogIndex(0));
+        }
         if verdict == Verdict::Late {
             self.begin_again(index, "it had executed a record that is set aside");
         }

@@ -32,7 +32,7 @@ pub(super) struct Effort {
     /// Of [`BUDGET`] and [`WAIT_MAX`], in this turn.
     spent: Duration,
     waited: Duration,
-    /// The last entry in which the executor has looked up.
+    /// The last entry that ended in long work.
     long: LogIndex,
 }
 
@@ -80,7 +80,6 @@ impl Executor {
     /// Before a client's command when there has been much work.
     #[cold]
     pub(super) fn look_up(&mut self, place: Place) {
-        self.doubt(place.index);
         loop {
             self.take_decisions(place);
             let waits = self.shared.backlog.is_open(place.index) && self.effort.waited < WAIT_MAX;
@@ -96,7 +95,7 @@ impl Executor {
         }
     }
 
-    /// This entry may belong to a backlog.
+    /// This entry may belong to a backlog; 0: none does.
     pub(crate) fn doubt(&mut self, index: LogIndex) {
         self.effort.long = index;
     }
@@ -104,10 +103,7 @@ impl Executor {
     /// Whether the state may have what is put off by a decision that is not known here yet.
     pub(super) fn is_in_doubt(&mut self) -> bool {
         let is_certain = self.shared.backlog.is_certain(self.effort.long);
-        if is_certain && self.effort.long > LogIndex(0) {
-            self.take_decisions_between_entries();
-            self.effort.long = LogIndex(0);
-        }
+        self.take_decisions(Place { index: LogIndex(self.applied.0 + 1), record: 0 });
         !is_certain && self.engine.level() >= SetAside::BACKLOG_LEVEL
     }
 
@@ -116,10 +112,6 @@ impl Executor {
         if self.shared.is_serving() && !self.aside.is_ahead(self.applied) {
             self.shared.backlog.settle(self.applied);
         }
-    }
-
-    pub(super) fn take_decisions_between_entries(&mut self) {
-        self.take_decisions(Place { index: LogIndex(self.applied.0 + 1), record: 0 });
     }
 
     fn ask_to_put_off(&mut self, place: Place) {

@@ -174,7 +174,6 @@ impl Executor {
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.mark.turn();
         self.effort.begin_turn();
-        self.take_decisions_between_entries();
         self.reads.long_turn = false;
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
@@ -379,9 +378,9 @@ impl Executor {
         let entered = clock::instant();
         let mut clock = entered;
         let is_open = |index| self.shared.backlog.is_open(index);
-        let look_up_from = self.effort.begin_entry(entered, entry.index, is_open);
+        let long_from = self.effort.begin_entry(entered, entry.index, is_open);
         // Who tries a suspect keeps others from trying theirs.
-        let look_up_from = look_up_from.filter(|_| !self.aside.is_suspect(entry.index));
+        let look_up_from = long_from.filter(|_| !self.aside.is_suspect(entry.index));
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);
@@ -442,6 +441,9 @@ impl Executor {
             }
         }
         self.effort.end_entry(clock - entered);
+        if long_from.is_some_and(|from| clock >= from) {
+            self.doubt(entry.index);
+        }
         // What ends the process from here on is no record's fault alone; and some may be answered.
         self.mark.record(Place::ALL);
         self.mark.reach(reached.max(entry.index));

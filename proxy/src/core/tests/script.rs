@@ -234,6 +234,7 @@ fn what_follows_a_write_of_a_backlog_goes_with_it_and_so_does_a_wait() {
     world.received(0);
     world.answer(0, sent[1].tag(), AnswerStatus::Busy, b"");
     world.answer(0, sent[4].tag(), AnswerStatus::Busy, b"");
+    world.pass(20, &[0]);
     world.disconnect(0);
     world.primary_is(1, 1, 2);
     assert_eq!(texts(&world.received(1)[..5]), ["INCR a", "PING", "PING", "INCR d", "PING"]);

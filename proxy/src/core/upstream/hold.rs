@@ -1,7 +1,7 @@
 //! Shards without a primary: holding their requests, finding the new primary, and giving up.
 
 use super::moves::Steps;
-use super::request::{Kind, NONE, Owner, Progress, Request};
+use super::request::{Asker, Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
 use super::{Event, LinkState, Session, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
@@ -96,6 +96,9 @@ impl Upstream {
     /// Deadlines, pauses, pings, probes.
     pub(crate) fn tick(&mut self) {
         self.hurry = false;
+        if !self.departed.is_empty() {
+            self.abandon_later_writes();
+        }
         self.tick_session();
         self.confirm_long_replies();
         self.requests.forget_skipped();
@@ -258,7 +261,12 @@ impl Upstream {
         let Some(index) = self.requests.of_tag(tag) else { return };
         let request = self.requests.get(index);
         match (request.kind, request.owner) {
-            (Kind::Write(_), owner) => self.abandon_writes(index, owner),
+            (Kind::Write(_), owner) => {
+                self.abandon_write(index);
+                if let Some(Asker { client, generation, reply }) = owner.asker() {
+                    self.departed.entry((client, generation)).or_insert(reply);
+                }
+            }
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),
             (Kind::Read(ReadOp::Command), Owner::Scatter { .. })
             | (Kind::Read(_), Owner::Snapshot { .. }) => {
@@ -269,18 +277,29 @@ impl Upstream {
         }
     }
 
-    /// With it go the client's later writes to that shard: none is to be executed without the one before.
-    fn abandon_writes(&mut self, mut index: RequestIndex, owner: Owner) {
-        let client = |owner: Owner| owner.asker().map(|asker| (asker.client, asker.generation));
-        while index != NONE {
-            let request = self.requests.get(index);
-            let is_write = matches!(request.kind, Kind::Write(_)) && !request.was_blocked;
-            if is_write && client(request.owner) == client(owner) {
-                // It may be a part of a command that waits for all of them.
-                let ended = Box::new(self.replace_by_filler(index));
-                self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
+    fn abandon_write(&mut self, index: RequestIndex) {
+        // It may be a part of a command that waits for all of them.
+        let ended = Box::new(self.replace_by_filler(index));
+        self.events.push(Event::GivenUp(ended, respond::OUTCOME_UNKNOWN));
+    }
+
+    /// Before anything is sent again: no write is to be executed without an abandoned one before it.
+    fn abandon_later_writes(&mut self) {
+        let departed = std::mem::take(&mut self.departed);
+        let is_later = |Asker { client, generation, reply }| {
+            let first = departed.get(&(client, generation));
+            first.is_some_and(|first| reply.wrapping_sub(*first) as i32 >= 0)
+        };
+        for shard in self.router.shards.indices() {
+            let mut index = self.router.shards[shard].list.head;
+            while index != NONE {
+                let request = self.requests.get(index);
+                let is_write = matches!(request.kind, Kind::Write(_)) && !request.was_blocked;
+                if is_write && request.owner.asker().is_some_and(is_later) {
+                    self.abandon_write(index);
+                }
+                index = self.requests.next_in_shard(index);
             }
-            index = self.requests.next_in_shard(index);
         }
     }
 

@@ -58,6 +58,7 @@ use long_replies::LongReplies;
 use moves::Steps;
 use request::{NONE, Progress, Requests};
 use session::Session;
+use std::collections::BTreeMap;
 
 /// What an entry of the list costs besides its body, for the bound on held bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 160;
@@ -132,6 +133,8 @@ pub(crate) struct Upstream {
     answering: Option<LinkIndex>,
     /// Ticks are needed in a millisecond rather than in a tenth of a second.
     hurry: bool,
+    /// Clients, with their generations, of which a write was abandoned since the last tick; and its reply.
+    departed: BTreeMap<(ClientIndex, u32), u32>,
     events: Vec<Event>,
     dirty_links: Vec<LinkIndex>,
     actions: Vec<Action>,
@@ -154,6 +157,7 @@ impl Upstream {
             tells_moments: false,
             answering: None,
             hurry: false,
+            departed: BTreeMap::new(),
             events: Vec::new(),
             dirty_links: Vec::new(),
             actions: Vec::new(),
