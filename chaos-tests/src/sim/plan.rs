@@ -613,14 +613,16 @@ impl Plan {
         let spares = plan.sentinels > 0 && rng.chance(30);
         let spared = spares.then(|| rng.below(plan.nodes as u64) as usize);
         let (mut at, end) = (BEGIN + ms(rng.below(1_000)), BEGIN + plan.length);
-        while at < end {
+        // A shard that deadly records keep down seldom has a backlog.
+        let only_backlogs = matches!(seed % 8, 3 | 4);
+        while at < end && !only_backlogs {
             for _ in 0..if rng.chance(20) { 1 + rng.below(4) } else { 1 } {
                 plan.faults.push((at, Fault::DeadlyRecord { spared }));
                 at += ms(rng.below(20));
             }
             at += ms(1_000 + rng.below(6_000));
         }
-        if rng.chance(50) {
+        if only_backlogs || matches!(seed % 16, 2 | 9) {
             plan.add_backlogs();
         }
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -630,7 +632,7 @@ impl Plan {
     /// Backlogs, some right before another fault. The faults are left unsorted.
     fn add_backlogs(&mut self) {
         let mut rng = Rng(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xbac);
-        for _ in 0..1 + rng.below(6) {
+        for _ in 0..4 + rng.below(20) {
             let other = self.faults.get(rng.below(2 * self.faults.len() as u64 + 1) as usize);
             let any = BEGIN + ms(rng.below(self.length.as_millis() as u64));
             let at = other.map_or(any, |(at, _)| at.saturating_sub(ms(rng.below(100))).max(BEGIN));

@@ -398,6 +398,7 @@ impl Group {
             let decision = SetAside::backlog(first.index, first.record);
             let entry = decision.entry(level, shared.cluster_time_ms());
             if !may || self.replica.propose(now, entry).is_err() {
+                tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be put off now");
                 return false;
             }
             let (shard, index) = (shared.shard, first.index);

@@ -80,6 +80,10 @@ impl Executor {
     /// Before a client's command when there has been much work.
     #[cold]
     pub(super) fn look_up(&mut self, place: Place) {
+        // Who tries a suspect keeps others from trying theirs.
+        if self.aside.is_suspect(place.index) {
+            return self.take_decisions(place);
+        }
         loop {
             self.take_decisions(place);
             let waits = self.shared.backlog.is_open(place.index) && self.effort.waited < WAIT_MAX;

@@ -379,8 +379,6 @@ impl Executor {
         let mut clock = entered;
         let is_open = |index| self.shared.backlog.is_open(index);
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
-        // Who tries a suspect keeps others from trying theirs.
-        let look_up_from = long_from.filter(|_| !self.aside.is_suspect(entry.index));
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);
@@ -395,7 +393,7 @@ impl Executor {
             at = end;
             let place = Place { index: entry.index, record: position };
             self.mark.record(position);
-            let is_long = look_up_from.is_some_and(|from| clock >= from) && header.is_command();
+            let is_long = long_from.is_some_and(|from| clock >= from) && header.is_command();
             if is_long {
                 self.look_up(place);
                 clock = clock::instant();
