@@ -217,17 +217,21 @@ impl OverTcp for DuplexStream {
     }
 }
 
-/// Ready when the other end has closed or is lost, though input is unread. Such a socket is readable all the time, so
+/// Ready when the other end has closed or is lost, though input is unread, and that `counts`. Such a socket is readable all the time, so
 /// no event can be waited for.
 fn poll_hang_up(
     socket: Option<&TcpStream>,
     timer: &mut Option<Pin<Box<Sleep>>>,
+    counts: impl Fn() -> bool,
     cx: &mut Context<'_>,
 ) -> Poll<()> {
     let Some(socket) = socket else { return Poll::Pending };
     loop {
         ready!(timer.get_or_insert_with(|| Box::pin(sleep(HANG_UP_PERIOD))).as_mut().poll(cx));
         *timer = None;
+        if !counts() {
+            continue;
+        }
         let state = pin!(socket.ready(Interest::READABLE | Interest::ERROR)).poll(cx);
         if let Poll::Ready(state) = state
             && state.is_ok_and(|state| state.is_read_closed() || state.is_error())
@@ -327,11 +331,8 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
             return Poll::Ready(Ok(()));
         }
         if !shell.core.borrow().wants_input(key) {
-            // Any other wait ends by itself, and what was sent is executed then.
-            if shell.core.borrow().is_blocked(key) {
-                return poll_hang_up(stream.tcp(), timer, cx).map(Ok);
-            }
-            return Poll::Pending;
+            let counts = || shell.core.borrow().ends_with_hang_up(key);
+            return poll_hang_up(stream.tcp(), timer, counts, cx).map(Ok);
         }
         let read = poll_read(shell, stream, cx);
         connection.is_reading.set(read.is_pending());

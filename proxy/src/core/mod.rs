@@ -54,6 +54,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use upstream::{Asker, Event, Kind, Owner, Request, Upstream, UpstreamConfig};
 
+/// For so long after one of its writes was put off with a backlog, a client counts as having a part in it.
+const BACKLOG_US: u64 = 5_000_000;
+
 /// The time of an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
@@ -403,10 +406,13 @@ impl WorkerCore {
         self.clients.mark(index);
     }
 
-    /// Whether the client waits for something to take, or for the end of a pause.
-    pub fn is_blocked(&self, key: ClientKey) -> bool {
-        let client = self.clients.get(key.index);
-        client.is_some_and(|client| client.generation == key.generation && client.is_blocked())
+    /// Whether the client is let go when it hangs up, with what it has sent and is unread: it waits for something to take or for
+    /// the end of a pause, or its writes hold a shard up. Any other wait ends by itself, and what was sent is executed then.
+    pub fn ends_with_hang_up(&self, key: ClientKey) -> bool {
+        self.clients.get(key.index).is_some_and(|client| {
+            client.generation == key.generation
+                && (client.is_blocked() || self.now_us < client.backlog_until_us)
+        })
     }
 
     /// May the shell read more from this client?
@@ -535,9 +541,14 @@ impl WorkerCore {
     fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
         if answer.status == AnswerStatus::Busy
             && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
-            && !self.clients.is_connected(asker)
         {
-            self.upstream.abandon(answer.tag);
+            if !self.clients.is_connected(asker) {
+                self.upstream.abandon(answer.tag);
+            } else if self.upstream.is_of_backlog(answer.tag)
+                && let Some(client) = self.clients.get_mut(asker.client)
+            {
+                client.backlog_until_us = self.now_us + BACKLOG_US;
+            }
         }
         let ended = self.upstream.answered(link, answer);
         if self.upstream.has_events() {

@@ -157,6 +157,8 @@ pub(crate) struct Client {
     pub(crate) active_us: u64,
     /// Since when it leaves more unread than the soft limit.
     pub(super) slow_since_us: Option<u64>,
+    /// Until then it counts as having writes in a shard's backlog.
+    pub(crate) backlog_until_us: u64,
     pub(crate) last_command: Option<&'static CommandSpec>,
     /// Where the answer to the next change of the metadata goes, if it has a place already.
     pub(crate) change_place: Option<ChangePlace>,
@@ -224,6 +226,7 @@ impl Client {
             created_us: now_us,
             active_us: now_us,
             slow_since_us: None,
+            backlog_until_us: 0,
             last_command: None,
             change_place: None,
         }

@@ -220,6 +220,32 @@ fn a_split_write_that_is_dropped_with_its_client_leaves_nothing_behind() {
 }
 
 #[test]
+fn a_write_for_all_shards_is_not_dropped_with_its_client() {
+    let mut world = World::new(2);
+    let client = world.client();
+    world.send(client, "SWAPDB 0 1");
+    let parts = [0, 1].map(|link| world.received_one(link));
+    world.core.client_gone(client, world.now());
+    world.answer(0, parts[0].tag(), AnswerStatus::Busy, b"");
+    world.pass(20, &[0, 1]);
+    assert_eq!(texts(&world.received(0)), ["SWAPDB 0 1"]);
+}
+
+#[test]
+fn a_client_whose_writes_hold_a_shard_up_ends_when_it_hangs_up() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "INCR a");
+    for (waited_ms, ends) in [(0, false), (2_000, true)] {
+        let sent = world.received_one(0);
+        world.pass(waited_ms, &[0, 1, 2]);
+        world.answer(0, sent.tag(), AnswerStatus::Busy, b"");
+        assert_eq!(world.core.ends_with_hang_up(client), ends);
+        world.pass(20, &[0, 1, 2]);
+    }
+}
+
+#[test]
 fn reads_of_several_shards_that_were_put_off_end_with_their_client() {
     let both = format!("MGET {} {}", key_of_shard(1, 2), key_of_shard(2, 2));
     for command in ["KEYS *", &both] {

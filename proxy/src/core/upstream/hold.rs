@@ -8,7 +8,7 @@ use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::respond;
 use bytes::Bytes;
 use holdfast_proto::bugs;
-use holdfast_proto::frame::{ReadOp, RecordOp};
+use holdfast_proto::frame::{ReadOp, RecordOp, flags};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
 
 /// Pause after the primary said that it is not serving yet; it announces itself when it does.
@@ -256,11 +256,20 @@ impl Upstream {
         self.events.push(Event::GivenUp(Box::new(ended), text));
     }
 
+    /// Whether this is a write that has waited as only those of a backlog do.
+    pub(crate) fn is_of_backlog(&self, tag: u64) -> bool {
+        const WAITED_US: u64 = 1_000_000;
+        self.requests.of_tag(tag).map(|index| self.requests.get(index)).is_some_and(|request| {
+            matches!(request.kind, Kind::Write(_)) && self.now_us >= request.received_us + WAITED_US
+        })
+    }
+
     /// The client of a request that was put off has left: it need not be executed any more.
     pub(crate) fn abandon(&mut self, tag: u64) {
         let Some(index) = self.requests.of_tag(tag) else { return };
         let request = self.requests.get(index);
         match (request.kind, request.owner) {
+            (Kind::Write(_), _) if is_for_all_shards(request) => {}
             (Kind::Write(_), owner) => {
                 self.abandon_write(index);
                 if let Some(Asker { client, generation, reply }) = owner.asker() {
@@ -295,7 +304,10 @@ impl Upstream {
             while index != NONE {
                 let request = self.requests.get(index);
                 let is_write = matches!(request.kind, Kind::Write(_)) && !request.was_blocked;
-                if is_write && request.owner.asker().is_some_and(is_later) {
+                if is_write
+                    && !is_for_all_shards(request)
+                    && request.owner.asker().is_some_and(is_later)
+                {
                     self.abandon_write(index);
                 }
                 index = self.requests.next_in_shard(index);
@@ -315,4 +327,9 @@ impl Upstream {
         shard.unanswered_bytes = shard.unanswered_bytes + FILLER.len() - was.body.len();
         was
     }
+}
+
+/// Such a command is executed whether its client is there or not: other shards may have done so, and would differ for good.
+fn is_for_all_shards(request: &Request) -> bool {
+    matches!(request.owner, Owner::Scatter { .. }) && request.flags & flags::KEYLESS != 0
 }
