@@ -22,6 +22,8 @@ struct Read {
 
 impl ReadOrder {
     pub(super) fn sent(&mut self, shard: ShardId, header: &ReadHeader, body: &[u8]) {
+        // The low half of a tag names the request. An earlier sending is never answered if its replica began again.
+        self.0.retain(|read| read.tag as u32 != header.tag as u32);
         let prefix = COUNTER_PREFIX.as_bytes();
         if header.op == ReadOp::Command && body.windows(prefix.len()).any(|part| part == prefix) {
             let waits = header.depends_on_seq > 0;
