@@ -138,6 +138,7 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
     let mut leaves = cluster.connect().await.unwrap();
     (0..LEFT).for_each(|_| leaves.push(&["RPUSH", "left", "deadly-slow"]));
     leaves.flush().await.unwrap();
+    // Its writes are to be in the log when it leaves, and no reply tells of that.
     tokio::time::sleep(Duration::from_millis(300)).await;
     drop(leaves);
     let mut stays = cluster.connect().await.unwrap();

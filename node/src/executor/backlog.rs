@@ -1,4 +1,4 @@
-//! An executor's part in putting off a backlog ([`crate::backlog`]). Hot path: one comparison for each record.
+//! An executor's part in putting off a backlog ([`crate::backlog`]). Hot path: a few comparisons for each record.
 //!
 //! Where it waits, it is an executor that is slow: it does nothing else, for it may be in the middle of an entry.
 
@@ -16,6 +16,7 @@ const LONG: Duration = Duration::from_millis(250);
 const BUDGET: Duration = Duration::from_secs(2);
 /// A follower waits no longer in one turn: more than the budget and two of the longest records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// It sleeps and looks again: its mailbox is no use in the middle of an entry, and these waits are rare and long.
 const POLL: Duration = Duration::from_millis(2);
 
 /// How long entries have taken.
