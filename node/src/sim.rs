@@ -5,13 +5,14 @@
 //! ([`SimNode::turn`]); what it wants from the world is gathered and taken by the simulation.
 
 mod archive;
+mod hosted;
 
 use crate::checkpoint_disk::{CheckpointDisk, Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::cluster_clock::ClusterClock;
 use crate::consensus_loop::{ConsensusLoop, Peers, Shell};
 use crate::core::hosting::{self, Effect, Hosting, Opening};
-use crate::executor::{self, Executor};
+use crate::executor;
 use crate::heartbeat;
 use crate::host::{HAND_OVER_TIMEOUT, spread};
 use crate::link_server::{Reader, take_hello, welcome};
@@ -19,11 +20,10 @@ use crate::links::{Link, LinkTable};
 use crate::lock::lock;
 use crate::loops::Loops;
 use crate::mailbox::Mailbox;
-use crate::mark::{self, Life, Mark, Place};
+use crate::mark::{self, Life, Mark};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
-use crate::shard_shared::ShardShared;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::turns::Turn as _;
 use anyhow::Context;
@@ -36,17 +36,18 @@ use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, Replica, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{Engine, EngineConfig};
+use holdfast_platform::clock;
 use holdfast_platform::mtls::Mtls;
-use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::whole_frames_len;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
+use hosted::{Hosted, SLOW_LOOK, Slow, commands_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 pub use holdfast_engine::LEVEL;
@@ -358,89 +359,6 @@ enum Closing {
 
 /// While something is being closed the host looks this often how far it is.
 const CLOSING_LOOK: Duration = Duration::from_micros(200);
-
-struct Hosted {
-    raft_id: RaftId,
-    executor: Executor,
-    shared: Arc<ShardShared>,
-    inbox: Mailbox<ToExecutor>,
-    next_duty: Instant,
-    slow: Option<Slow>,
-    /// What came while it was slow.
-    held: Vec<ToExecutor>,
-}
-
-/// An executor with a backlog. Here no time passes while one works, and none can wait: it gets no turn instead.
-#[derive(Clone, Copy)]
-enum Slow {
-    /// Until then. If it serves, it asks to put off the command that `choice` picks of the next ones.
-    Until {
-        end: Instant,
-        choice: usize,
-    },
-    Asked(Term),
-}
-
-/// While an executor is slow it looks this often whether that is over.
-const SLOW_LOOK: Duration = Duration::from_millis(2);
-
-impl Hosted {
-    /// Whether it does not get its turn.
-    fn is_slow(&mut self) -> bool {
-        match self.slow {
-            None => return false,
-            Some(Slow::Asked(term)) if self.executor.awaits_decision(term) => return true,
-            Some(Slow::Until { end, choice }) if clock::instant() < end => {
-                if !self.shared.is_serving() {
-                    return true;
-                }
-                let commands = commands_in(&self.held);
-                let Some(first) = commands.get(choice % commands.len().max(1)) else {
-                    return false;
-                };
-                self.shared.backlog.ask(*first, self.shared.term());
-                self.slow = Some(Slow::Asked(self.shared.term()));
-                return true;
-            }
-            Some(_) => self.slow = None,
-        }
-        false
-    }
-
-    /// One of the executor. A record that is to be deadly ends the process; any other panic is the simulation's.
-    fn turn(&mut self, inputs: &mut Vec<ToExecutor>, stop: &Stop, blame: bool) {
-        let Self { executor, next_duty, .. } = self;
-        if executor.is_stopped() {
-            return;
-        }
-        let turn = std::panic::AssertUnwindSafe(|| executor.turn(inputs, next_duty));
-        let Err(panic) = std::panic::catch_unwind(turn) else { return };
-        if !panic.is::<faults::Struck>() {
-            std::panic::resume_unwind(panic);
-        }
-        // A real process can tell whose fault a panic was, and cannot of other deaths.
-        if blame {
-            executor.blame();
-        }
-        stop.fatal("a deadly record");
-    }
-}
-
-/// Where clients' commands stand in what an executor is given.
-fn commands_in(inputs: &[ToExecutor]) -> Vec<Place> {
-    let mut places = Vec::new();
-    for input in inputs {
-        let ToExecutor::Committed(entries) = input else { continue };
-        for Committed { index, data, .. } in entries {
-            let Ok((_, records)) = holdfast_engine::replay::records(index.0, data) else {
-                continue;
-            };
-            let commands = records.flatten().filter(|record| record.header.is_command());
-            places.extend(commands.map(|record| Place { index: *index, record: record.number }));
-        }
-    }
-    places
-}
 
 /// One node process.
 pub struct SimNode {

@@ -1,0 +1,96 @@
+//! A replica's executor in a simulation, which may be slow or meet a deadly record.
+
+use crate::executor::Executor;
+use crate::mailbox::Mailbox;
+use crate::mark::Place;
+use crate::messages::ToExecutor;
+use crate::shard_shared::ShardShared;
+use crate::shared::Stop;
+use holdfast_consensus::Committed;
+use holdfast_platform::{clock, faults};
+use holdfast_proto::ids::{RaftId, Term};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub(super) struct Hosted {
+    pub(super) raft_id: RaftId,
+    pub(super) executor: Executor,
+    pub(super) shared: Arc<ShardShared>,
+    pub(super) inbox: Mailbox<ToExecutor>,
+    pub(super) next_duty: Instant,
+    pub(super) slow: Option<Slow>,
+    /// What came while it was slow.
+    pub(super) held: Vec<ToExecutor>,
+}
+
+/// An executor with a backlog. Here no time passes while one works, and none can wait: it gets no turn instead.
+#[derive(Clone, Copy)]
+pub(super) enum Slow {
+    /// Until then. If it serves, it asks to put off the command that `choice` picks of the next ones.
+    Until {
+        end: Instant,
+        choice: usize,
+    },
+    Asked(Term),
+}
+
+/// While an executor is slow it looks this often whether that is over.
+pub(super) const SLOW_LOOK: Duration = Duration::from_millis(2);
+
+impl Hosted {
+    /// Whether it does not get its turn.
+    pub(super) fn is_slow(&mut self) -> bool {
+        match self.slow {
+            None => return false,
+            Some(Slow::Asked(term)) if self.executor.awaits_decision(term) => return true,
+            Some(Slow::Until { end, choice }) if clock::instant() < end => {
+                if !self.shared.is_serving() {
+                    return true;
+                }
+                let commands = commands_in(&self.held);
+                let Some(first) = commands.get(choice % commands.len().max(1)) else {
+                    return false;
+                };
+                self.shared.backlog.ask(*first, self.shared.term());
+                self.slow = Some(Slow::Asked(self.shared.term()));
+                return true;
+            }
+            Some(_) => self.slow = None,
+        }
+        false
+    }
+
+    /// One of the executor. A record that is to be deadly ends the process; any other panic is the simulation's.
+    pub(super) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, stop: &Stop, blame: bool) {
+        let Self { executor, next_duty, .. } = self;
+        if executor.is_stopped() {
+            return;
+        }
+        let turn = std::panic::AssertUnwindSafe(|| executor.turn(inputs, next_duty));
+        let Err(panic) = std::panic::catch_unwind(turn) else { return };
+        if !panic.is::<faults::Struck>() {
+            std::panic::resume_unwind(panic);
+        }
+        // A real process can tell whose fault a panic was, and cannot of other deaths.
+        if blame {
+            executor.blame();
+        }
+        stop.fatal("a deadly record");
+    }
+}
+
+/// Where clients' commands stand in what an executor is given.
+pub(super) fn commands_in(inputs: &[ToExecutor]) -> Vec<Place> {
+    let mut places = Vec::new();
+    for input in inputs {
+        let ToExecutor::Committed(entries) = input else { continue };
+        for Committed { index, data, .. } in entries {
+            let Ok((_, records)) = holdfast_engine::replay::records(index.0, data) else {
+                continue;
+            };
+            let commands = records.flatten().filter(|record| record.header.is_command());
+            places.extend(commands.map(|record| Place { index: *index, record: record.number }));
+        }
+    }
+    places
+}
