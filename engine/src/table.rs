@@ -43,7 +43,9 @@ union Cell<E> {
     next: *mut Bucket<E>,
 }
 
-#[repr(C, align(64))]
+/// Those of the array begin with a cache line. Chained ones lie anywhere: the gaps that the allocator leaves to align
+/// them are too small for anything else, and take more than the buckets do.
+#[repr(C)]
 struct Bucket<E> {
     /// Bits 0 to 6: which cells hold an entry. Bit 7: [`CHAINED`].
     presence: u8,
@@ -460,7 +462,8 @@ impl<E> Buckets<E> {
     }
 
     fn layout(bits: u8) -> Layout {
-        Layout::array::<Bucket<E>>(1 << bits).expect("a table fits the address space")
+        let array = Layout::array::<Bucket<E>>(1 << bits);
+        array.and_then(|array| array.align_to(64)).expect("a table fits the address space")
     }
 
     fn count(&self) -> usize {
