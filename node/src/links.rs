@@ -86,14 +86,15 @@ impl Link {
 
     /// Has whole frames leave behind those that wait; `frames` is left empty.
     pub(crate) fn push(&self, frames: &mut Vec<u8>) {
-        if frames.is_empty() {
-            return;
-        }
-        let mut out = lock(&self.out);
-        out.write_at_once(frames);
         if !frames.is_empty() {
-            self.push_to(out, frames);
+            let mut out = lock(&self.out);
+            out.write_at_once(frames);
+            if !frames.is_empty() {
+                self.push_to(out, frames);
+            }
         }
+        // Few frames, or none, may be what is left of an answer that was too long.
+        empty(frames);
     }
 
     /// The same, but it is the writer that writes them, which has a turn after its thread's present one.
@@ -116,7 +117,6 @@ impl Link {
         let backlog = out.len();
         self.backlog.store(backlog, Ordering::Relaxed);
         drop(output);
-        empty(frames);
         if backlog > BACKLOG_BYTES_MAX {
             self.close();
         } else if was_empty {
@@ -358,11 +358,14 @@ pub(crate) fn begin_answer(out: &mut Vec<u8>, tag: u64) -> usize {
     start
 }
 
+/// In place of a reply that no frame holds.
+pub(crate) const TOO_LONG: &[u8] = b"-ERR the reply is too long\r\n";
+
 pub(crate) fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerStatus) {
     if out.len() - start - 4 > FRAME_LEN_MAX {
         // It would break the link, and be asked for again.
         out.truncate(start + ANSWER_PREFIX_LEN);
-        out.extend_from_slice(b"-ERR the reply is too long\r\n");
+        out.extend_from_slice(TOO_LONG);
         status = AnswerStatus::Reply;
     }
     let len = out.len() - start - 4;
@@ -401,6 +404,13 @@ mod tests {
         let mut long = vec![0; 8 << 20];
         link.push(&mut long);
         assert_eq!(long.capacity(), 0);
+    }
+
+    #[test]
+    fn an_answer_that_was_given_up_leaves_no_large_buffer() {
+        let mut given_up = Vec::with_capacity(8 << 20);
+        LinkTable::default().open(WorkerId(1)).push(&mut given_up);
+        assert_eq!(given_up.capacity(), 0);
     }
 
     #[test]

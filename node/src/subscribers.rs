@@ -153,15 +153,16 @@ impl Subscribers {
         }
     }
 
-    /// PUBSUB CHANNELS and SHARDCHANNELS.
-    pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+    /// PUBSUB CHANNELS and SHARDCHANNELS; `None` if the pattern takes too long.
+    pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let (table, search) = (lock(&self.table), glob::Search::of_names());
-        table.names[topic as usize]
+        let names = table.names[topic as usize]
             .keys()
             .filter(|name| pattern.is_none_or(|pattern| search.matches(pattern, name)))
             .cloned()
-            .collect()
+            .collect();
+        (!search.is_given_up()).then_some(names)
     }
 
     /// Clients subscribed to a channel, patterns apart (PUBSUB NUMSUB).
@@ -248,9 +249,19 @@ mod tests {
         assert_eq!(receivers(&all, "news", true), [(2, 1)]);
         assert_eq!(receivers(&all, "other", false), [(2, 4)]);
         assert_eq!((all.count(false, b"news"), all.names(Topic::Pattern)), (2, 2));
-        assert_eq!(all.channels(false, Some(b"n?ws")), [Box::from(&b"news"[..])]);
+        assert_eq!(all.channels(false, Some(b"n?ws")).unwrap(), [Box::from(&b"news"[..])]);
         all.register(a, 10, &entries(&[(Topic::Channel, "news", 0)])).unwrap();
         assert_eq!(receivers(&all, "news", false), [(2, 4), (1, 1)]);
+    }
+
+    #[test]
+    fn a_list_of_channels_is_whole_or_refused() {
+        let all = Subscribers::default();
+        all.open(WorkerId(1), 1);
+        let name = "a".repeat(100_000);
+        all.register(WorkerId(1), 1, &entries(&[(Topic::Channel, &name, 1)])).unwrap();
+        let pattern = format!("*{}b", "a".repeat(1000));
+        assert_eq!(all.channels(false, Some(pattern.as_bytes())), None);
     }
 
     #[test]

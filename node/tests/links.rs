@@ -124,3 +124,22 @@ fn a_write_does_not_wait_for_a_whole_pipeline_of_slow_reads() {
     Client::new(&cluster.topology, 2, 1).write(&[b"DEL", b"k"]);
     assert_ne!(answers.nth(READS as usize - 2).unwrap(), ":5000\r\n");
 }
+
+#[test]
+fn a_write_does_not_wait_for_a_whole_pipeline_of_questions_to_the_node() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    let key = [b"{k}".as_slice(), &vec![b'x'; 1 << 20]].concat();
+    client.write(&[b"SET", &key, b"1"]);
+    let slot = Slot::of_key(&key).to_string();
+    let link = pipeline(&mut client, &[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), b"1"]);
+    let mut lengths = std::iter::repeat_with(|| link.receive(PATIENCE).unwrap()).filter_map(
+        |frame| match frame {
+            Response::Answer { payload, .. } => Some(payload.len()),
+            _ => None,
+        },
+    );
+    assert!(lengths.next().unwrap() > key.len());
+    Client::new(&cluster.topology, 2, 1).write(&[b"DEL", &key]);
+    assert!(lengths.nth(READS as usize - 2).unwrap() < key.len());
+}

@@ -12,11 +12,11 @@
 //! They are sent as reads and answered by the primary.
 
 use super::Executor;
-use crate::links::{begin_answer, finish_answer};
+use crate::links::{TOO_LONG, begin_answer, finish_answer};
 use crate::shard_shared::Follower;
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::frame::push::Topic;
-use holdfast_proto::frame::{AnswerStatus, ReadHeader};
+use holdfast_proto::frame::{AnswerStatus, FRAME_LEN_MAX, ReadHeader};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::{encode, parse_array};
 use smallvec::SmallVec;
@@ -47,6 +47,11 @@ pub(crate) enum NodeCommand {
 const SLOWLOG_GET_DEFAULT: usize = 10;
 
 impl NodeCommand {
+    /// Neither the work nor the reply depends on what clients have made, so it may go ahead of reads that wait for their turn.
+    pub(super) fn is_short(&self) -> bool {
+        matches!(self, Self::Info | Self::MemoryStats)
+    }
+
     /// Costs a comparison of a few bytes for every other command.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         // "*1\r\n$4\r\nINFO": the name begins after the second line feed, and no node command is
@@ -112,6 +117,15 @@ pub(crate) fn args_of(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
     args
 }
 
+/// An array of them, unless no frame would hold it.
+pub(super) fn encode_names(reply: &mut Vec<u8>, names: &[impl AsRef<[u8]>]) {
+    if names.iter().map(|name| name.as_ref().len()).sum::<usize>() > FRAME_LEN_MAX {
+        return reply.extend_from_slice(TOO_LONG);
+    }
+    encode::array(reply, names.len());
+    names.iter().for_each(|name| encode::bulk(reply, name.as_ref()));
+}
+
 impl Executor {
     pub(super) fn answer_node_command(
         &mut self,
@@ -137,11 +151,7 @@ impl Executor {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);
             }
             NodeCommand::KeysInSlot(slot, count) => {
-                let keys = self.engine.keys_in_slot(0, *slot, *count);
-                encode::array(&mut reply, keys.len());
-                for key in keys {
-                    encode::bulk(&mut reply, key);
-                }
+                encode_names(&mut reply, &self.engine.keys_in_slot(0, *slot, *count));
             }
             NodeCommand::SlotSizes => {
                 let sizes: Vec<_> = self.engine.slot_sizes(0).collect();
@@ -270,6 +280,13 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_that_no_frame_holds_are_not_copied() {
+        let (name, mut reply) = (vec![b'k'; 1 << 20], Vec::new());
+        encode_names(&mut reply, &vec![&name; FRAME_LEN_MAX / name.len() + 1]);
+        assert_eq!(reply, TOO_LONG);
+    }
 
     #[test]
     fn only_node_commands_are_taken() {

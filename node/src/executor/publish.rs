@@ -5,6 +5,7 @@
 //! Messages stand in the links' output before the answer to the publisher.
 
 use super::Executor;
+use super::info::encode_names;
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_proto::events::EventClasses;
@@ -12,6 +13,7 @@ use holdfast_proto::frame::push::{
     Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
 };
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, RecordHeader, flags};
+use holdfast_proto::glob;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
@@ -153,10 +155,9 @@ impl Executor {
         let sharded = subcommand.starts_with(b"shard");
         match subcommand.as_slice() {
             b"channels" | b"shardchannels" if args.len() <= 2 => {
-                let names = subscribers.channels(sharded, args.get(1).copied());
-                encode::array(reply, names.len());
-                for name in names {
-                    encode::bulk(reply, &name);
+                match subscribers.channels(sharded, args.get(1).copied()) {
+                    Some(names) => encode_names(reply, &names),
+                    None => encode::error(reply, glob::TOO_SLOW),
                 }
             }
             b"numsub" | b"shardnumsub" => {

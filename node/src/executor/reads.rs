@@ -307,6 +307,9 @@ impl Executor {
         if read.op == ReadOp::Command
             && let Some(command) = super::info::NodeCommand::parse(body)
         {
+            if !command.is_short() && self.is_crowded(worker) {
+                return Served::Later(Condition::Room);
+            }
             self.answer_node_command(worker, read, &command);
             return Served::Yes;
         }
