@@ -45,6 +45,8 @@ pub(crate) struct ShardShared {
     pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
+    /// By the executor: it needs a checkpoint, and the last attempt has failed.
+    pub(crate) fails_checkpoints: AtomicBool,
     cluster_time_ms: AtomicU64,
     clock_ahead_ms: AtomicI64,
     level: AtomicU16,
@@ -161,6 +163,7 @@ impl ShardShared {
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
+            fails_checkpoints: AtomicBool::new(false),
             cluster_time_ms: AtomicU64::new(0),
             clock_ahead_ms: AtomicI64::new(0),
             level: AtomicU16::new(0),
@@ -345,6 +348,7 @@ impl ShardShared {
         status.stands_still = self.standstill().is_some();
         status.undecided_index = self.undecided.load(Ordering::Relaxed);
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
+        status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
         status.keys = self.keys.load(Ordering::Relaxed);
         status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();
         status.used_memory = self.used_memory.load(Ordering::Relaxed);

@@ -194,6 +194,7 @@ impl Executor {
     fn begin_checkpoint(&mut self) {
         self.checkpoint.wanted = false;
         if self.applied <= self.checkpoint.last_index {
+            self.shared.fails_checkpoints.store(false, Ordering::Relaxed);
             for answer in self.checkpoint.answers.drain(..) {
                 // The asker may have given up.
                 let _ = answer.send(self.applied);
@@ -237,6 +238,7 @@ impl Executor {
     pub(super) fn end_checkpoint(&mut self, result: Result<CheckpointFile, String>) {
         self.checkpoint.abort(&mut self.engine);
         self.checkpoint.state = State::Idle;
+        self.shared.fails_checkpoints.store(result.is_err(), Ordering::Relaxed);
         match result {
             Ok(file) => {
                 self.checkpoint.last_index = self.checkpoint.last_index.max(file.index);

@@ -43,6 +43,8 @@ pub enum Reason {
     SlowDisk,
     /// The primary's disk is nearly full.
     FullDisk,
+    /// The primary cannot write a checkpoint, so no copy can be made from it.
+    NoCheckpoint,
     /// The clock of the primary's machine does not agree with the others.
     WrongClock,
     /// The primary's state is not that of the majority.
@@ -60,6 +62,7 @@ impl fmt::Display for Reason {
             Self::Balance => "other nodes lead fewer shards",
             Self::SlowDisk => "its disk is slow",
             Self::FullDisk => "its disk is full",
+            Self::NoCheckpoint => "it cannot write checkpoints",
             Self::WrongClock => "its clock is wrong",
             Self::WrongState => "its state is not the majority's",
             Self::Maintenance => "its node is about to go",
@@ -187,7 +190,7 @@ fn best_target(
         .filter(|r| r.node() != from && check_target(view, shard, from, r).is_ok());
     let best = fit.min_by_key(|r| {
         let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
-        let troubled = trouble(view, r.node()).is_some();
+        let troubled = trouble(view, r.node()).map(|trouble| trouble != Reason::NoCheckpoint);
         let leads = leads.get(&r.node()).copied().unwrap_or(0);
         (troubled, has_much_to_apply(view, shard, r), leads, std::cmp::Reverse(applied), r.node)
     });
@@ -247,7 +250,9 @@ fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
             Reason::WrongState | Reason::Leaving => true,
             // It goes, whatever is wrong with the others.
             Reason::Maintenance => trouble(view, node) != Some(Reason::Maintenance),
-            _ => trouble(view, node).is_none(),
+            Reason::NoCheckpoint => trouble(view, node).is_none(),
+            // Clients notice these, and not that one.
+            _ => trouble(view, node).is_none_or(|trouble| trouble == Reason::NoCheckpoint),
         };
         let (to_node, to_raft_id) = target.filter(|t| fit(t.0) && !odd.contains(&t.1))?;
         Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason })
@@ -267,7 +272,10 @@ fn trouble(view: &ClusterView, node: NodeId) -> Option<Reason> {
     if known.short_of_room {
         return Some(Reason::FullDisk);
     }
-    known.has_wrong_clock().then_some(Reason::WrongClock)
+    if known.has_wrong_clock() {
+        return Some(Reason::WrongClock);
+    }
+    known.replicas.iter().any(|status| status.fails_checkpoints).then_some(Reason::NoCheckpoint)
 }
 
 #[cfg(test)]
@@ -398,6 +406,20 @@ mod tests {
         view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
+    }
+
+    #[test]
+    fn who_cannot_write_checkpoints_leads_only_if_the_others_are_no_better() {
+        let mut view = three_nodes();
+        let next = |view: &ClusterView| away_from_trouble(view).next().map(|t| t.to_node.0);
+        for (node, to) in [(1, Some(2)), (2, Some(3)), (3, None)] {
+            status_mut(&mut view, node).fails_checkpoints = true;
+            assert_eq!(next(&view), to);
+        }
+        for node in [1, 2] {
+            view.nodes.get_mut(&NodeId(node)).unwrap().short_of_room = true;
+        }
+        assert_eq!(next(&view), Some(3));
     }
 
     #[test]

@@ -444,6 +444,12 @@ impl Round<'_> {
             return self.let_go(shard, reserve, "nothing is left to copy");
         }
         let caught_up = self.view.has_caught_up(shard, reserve);
+        if !caught_up
+            && sites::has_run_out_of_disk(self.view, shard, reserve.node())
+            && sites::choose(self.view, shard, need.instead_of()).is_ok()
+        {
+            return self.let_go(shard, reserve, "its node's disk has no room for it");
+        }
         if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
             return Next::Wait(format!("a copy is made on node {node:#}"));
         }

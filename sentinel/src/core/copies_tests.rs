@@ -229,6 +229,27 @@ fn a_drained_node_is_emptied_at_once() {
 }
 
 #[test]
+fn a_copy_for_which_the_disk_has_become_too_small_is_made_elsewhere() {
+    let mut cluster = cluster(2);
+    let leave = |cluster: &mut Cluster, node, bytes| {
+        cluster.view.nodes.get_mut(&NodeId(node)).unwrap().disk_left_bytes = bytes;
+    };
+    status_mut(&mut cluster.view, 1).used_memory = 100;
+    leave(&mut cluster, 4, 200);
+    cluster.duty(2, NodeDuty::Drained);
+    let (_, begun) = cluster.until(2).unwrap();
+    cluster.apply(begun).unwrap();
+    leave(&mut cluster, 4, 70);
+    assert_eq!(cluster.until(10), None, "no other node has room");
+    leave(&mut cluster, 4, 100);
+    leave(&mut cluster, 5, 200);
+    assert_eq!(cluster.until(20), None, "the copy itself takes that much");
+    leave(&mut cluster, 4, 70);
+    let (_, dropped) = cluster.until(21).unwrap();
+    assert!(matches!(dropped, Command::DropReserve(_)), "{dropped:?}");
+}
+
+#[test]
 fn copies_come_and_go_by_order() {
     let mut cluster = cluster(2);
     topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 5;

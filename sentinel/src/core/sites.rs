@@ -145,6 +145,13 @@ pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
     shard.replicas.iter().filter_map(status).map(|status| status.used_memory).max().unwrap_or(0)
 }
 
+/// Whether a node that was chosen for a copy has lost the room for it since. A copy that is being made takes up to half of
+/// what was asked for; the margin keeps the node from being dropped and chosen by turns.
+pub fn has_run_out_of_disk(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) -> bool {
+    let least = size(view, shard) / 4 * 3;
+    view.nodes.get(&node).is_some_and(|known| known.short_of_room || known.disk_left_bytes < least)
+}
+
 /// What a node has too little of for so many bytes more.
 pub(super) fn lacks_room(
     view: &ClusterView,

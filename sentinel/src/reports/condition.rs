@@ -88,6 +88,10 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                     format!("node {name} is short of disk space or inodes: it takes no writes");
                 report.add(Condition::Degraded, text);
             }
+            Some(seen) if seen.replicas.iter().any(|replica| replica.fails_checkpoints) => {
+                let text = format!("node {name} cannot write checkpoints: is its disk too small?");
+                report.add(Condition::Degraded, text);
+            }
             Some(_) if node.duty() != NodeDuty::Serves => {
                 report.add(Condition::Healthy, format!("node {name} {}", duty_text(node.duty())));
             }
@@ -284,6 +288,9 @@ mod tests {
         status.nodes[0].short_of_room = true;
         assert_eq!(examine(&status, &topology, &[]).condition, Condition::Degraded);
         status.nodes[0].short_of_room = false;
+        status.nodes[0].replicas[0].fails_checkpoints = true;
+        assert_eq!(examine(&status, &topology, &[]).condition, Condition::Degraded);
+        status.nodes[0].replicas[0].fails_checkpoints = false;
 
         status.nodes[1].replicas[0].applied_index = 7;
         let report = examine(&status, &topology, &[]);
