@@ -8,6 +8,7 @@ use crate::config::sync_policy;
 use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::BytesMut;
+use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
@@ -36,9 +37,9 @@ const IMPAIRED_FOR: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct Health(Cell<Option<Instant>>);
 
-pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
+pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) -> std::io::Result<()> {
     let health = Rc::new(Health::default());
-    tokio::task::spawn_local(watch_own_timers(Rc::clone(&health)));
+    tokio::task::spawn_local(watch_own_timers(Rc::clone(&health), Beats::new(SELF_CHECK_PERIOD)?));
     let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
     loop {
         match listener.accept().await {
@@ -59,13 +60,10 @@ pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) {
     }
 }
 
-async fn watch_own_timers(health: Rc<Health>) {
+async fn watch_own_timers(health: Rc<Health>, mut beats: Beats) {
     loop {
-        let due = Instant::now() + clock::until_next(SELF_CHECK_PERIOD);
-        tokio::time::sleep_until(due).await;
-        let now = Instant::now();
-        if now.saturating_duration_since(due) > LATE {
-            health.0.set(Some(now));
+        if beats.next().await > LATE {
+            health.0.set(Some(Instant::now()));
         }
     }
 }

@@ -21,6 +21,7 @@ use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
+use holdfast_platform::beats::Beats;
 use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
@@ -47,8 +48,6 @@ const CONTROL_THREADS: usize = 2;
 const SENTINELS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Put aside on the disk for votes and what is under way when it fills up.
 const RESERVE_BYTES: u64 = 32 << 20;
-/// How often it is looked how much room the disk has.
-const ROOM_PERIOD: Duration = Duration::from_millis(100);
 /// Between two attempts to get back an address that another node has taken.
 const REGISTER_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// For telling the sentinels that this node is expected back.
@@ -455,7 +454,7 @@ impl Starter {
             // On a thread of its own: a disk that hangs answers no question about its room either.
             while node.stop.reason().is_none() {
                 node.room.look();
-                std::thread::sleep(clock::until_next(ROOM_PERIOD));
+                std::thread::sleep(clock::until_next(node.room.look_period()));
             }
         })?;
         let host = Host {
@@ -520,8 +519,7 @@ impl Starter {
         let listener = self.bound.heartbeat.try_clone()?;
         self.local_runtime("heartbeat", move || async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            heartbeat::serve(node, listener).await;
-            Ok(())
+            heartbeat::serve(node, listener).await
         })?;
         let _entered = self.control.enter();
         let listener = tokio::net::TcpListener::from_std(self.bound.metrics.try_clone()?)?;
@@ -534,7 +532,7 @@ impl Starter {
         };
         let pages = http::pages(render, || None);
         self.control.spawn(http::serve(listener, pages));
-        self.control.spawn(watchdog::run(Arc::clone(&self.shared)));
+        self.control.spawn(watchdog::run(Arc::clone(&self.shared), Beats::new(watchdog::PERIOD)?));
         self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));

@@ -5,13 +5,14 @@
 
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
+use holdfast_platform::beats::Beats;
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const PERIOD: Duration = Duration::from_millis(250);
+pub(crate) const PERIOD: Duration = Duration::from_millis(300);
 /// The longest commands read or write all data of the shard. The slowest manage this much per second.
 const BYTES_PER_S: u64 = 32 * 1024 * 1024;
 /// One record installs all that a move has staged, and one reads its longest value. The stream is far more compact
@@ -50,12 +51,10 @@ fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
 }
 
 /// Watches until the process ends.
-pub(crate) async fn run(node: Arc<NodeShared>) {
+pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut watchdog = Watchdog::default();
-    let mut ticks = tokio::time::interval(PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        beats.next().await;
         for handle in node.shards.all() {
             let shared = &handle.shared;
             let Some(mark) = shared.mark.get() else { continue };

@@ -1,6 +1,6 @@
 //! What all processes of a cluster have in common around their cores: time, files, ports.
 //!
-//! [`clock`] is the machine's time and [`clocks`] what most machines show; [`config_file`] reads
+//! [`clock`] is the machine's time and [`clocks`] what most machines show, [`beats`] come regularly; [`config_file`] reads
 //! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod beats;
 pub mod clock;
 pub mod clocks;
 pub mod config_file;

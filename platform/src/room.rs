@@ -21,6 +21,8 @@ pub const RESERVE_FILE: &str = "reserve";
 /// Room below which a folder is short of it. A quarter of a second of writes at the speed of a good disk, four
 /// times over; on small disks an eighth of them.
 const SHORT_BYTES: u64 = 256 << 20;
+/// No disk takes so much in a second.
+const PLENTY_BYTES: u64 = 8 << 30;
 /// A disk that takes fewer new files counts as full.
 const FILES_MIN: u64 = 16;
 /// Given away at once, so that whoever fills the disk does not get all of the reserve.
@@ -91,6 +93,11 @@ impl Room {
                 Err(error) => tracing::debug!(%error, "no room is put aside"),
             }
         }
+    }
+
+    /// How often to [`look`](Self::look). Room that is taken at one stroke is missed by the next write in any case.
+    pub fn look_period(&self) -> Duration {
+        Duration::from_millis(if self.left() >= PLENTY_BYTES { 1000 } else { 100 })
     }
 
     /// So many bytes are left.

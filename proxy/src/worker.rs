@@ -17,6 +17,7 @@ use crate::core::{Drain, SharedLimits};
 use crate::link_io;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
+use holdfast_platform::beats::Beats;
 use holdfast_platform::clock::until_next;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::tls::TlsSettings;
@@ -159,6 +160,7 @@ pub(crate) fn run(start: WorkerStart) -> anyhow::Result<()> {
 }
 
 async fn serve(start: WorkerStart) -> anyhow::Result<()> {
+    let beats = Beats::new(WorkerCore::TICK).context("starting a worker's timer")?;
     let mut inbox = start.inbox;
     let strangers_max = start.core.strangers_max;
     let mut core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
@@ -195,7 +197,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         }
     }
     tokio::task::spawn_local(write_to_clients(shell.clone()));
-    tokio::task::spawn_local(tick(shell.clone()));
+    tokio::task::spawn_local(tick(shell.clone(), beats));
     tokio::task::spawn_local(exchange_stats(shell.clone()));
     obey(&shell, &mut inbox).await;
     for listener in listeners {
@@ -277,11 +279,12 @@ async fn write_to_clients(shell: Rc<Shell>) {
     .await
 }
 
-async fn tick(shell: Rc<Shell>) {
+async fn tick(shell: Rc<Shell>, mut beats: Beats) {
     loop {
         let interval = shell.core.borrow().tick_interval();
         tokio::select! {
-            () = tokio::time::sleep(until_next(interval)) => {}
+            _ = beats.next() => {}
+            () = tokio::time::sleep(until_next(interval)), if interval < WorkerCore::TICK => {}
             () = shell.tick.notified() => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -349,7 +352,7 @@ impl Shell {
         let hurry = {
             let mut core = self.core.borrow_mut();
             core.take_dirty(&mut clients, &mut links, &mut actions);
-            core.tick_interval() < Duration::from_millis(10)
+            core.tick_interval() < WorkerCore::TICK
         };
         let mut unwritten = self.unwritten.borrow_mut();
         let was_idle = unwritten.is_empty();

@@ -18,13 +18,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs as long as the sentinel.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let has_work = |group: &Published| group.leads && has_store(&group.topology);
+    let mut published = sentinel.group.watch();
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(clock::until_next(LOOK_EVERY)).await;
         let group = sentinel.group.published();
-        if group.leads && has_store(&group.topology) {
+        if has_work(&group) {
             step(&sentinel, &group);
         } else {
             *sentinel.archivist() = Archivist::default();
+            if published.wait_for(has_work).await.is_err() {
+                return;
+            }
         }
     }
 }

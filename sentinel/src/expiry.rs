@@ -12,8 +12,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs as long as the process.
 pub(crate) async fn run(group: MetadataGroup) {
-    loop {
-        sleep(LOOK_EVERY).await;
+    let mut published = group.watch();
+    while published.wait_for(|group| group.leads).await.is_ok() {
+        sleep(clock::until_next(LOOK_EVERY)).await;
         if !group.leads() {
             continue;
         }

@@ -9,6 +9,7 @@ use std::thread;
 
 use anyhow::Context;
 use bytes::Bytes;
+use holdfast_platform::beats::Beats;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::starts::Start;
@@ -19,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::core::detector::HEARTBEAT_INTERVAL;
 use crate::core::group::Published;
 use crate::driver::Driver;
 use crate::folder::Folder;
@@ -166,7 +168,11 @@ fn spawn_watcher(
     };
     let sight = Arc::clone(sight);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let watch = move || runtime.block_on(watch_nodes(sight, identity, published));
+    let beats = {
+        let _entered = runtime.enter();
+        Beats::new(HEARTBEAT_INTERVAL)?
+    };
+    let watch = move || runtime.block_on(watch_nodes(sight, identity, published, beats));
     Ok(thread::Builder::new().name("heartbeats".to_owned()).spawn(watch)?)
 }
 

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::config::Config;
 use crate::control;
+use crate::core::detector::HEARTBEAT_INTERVAL;
 use crate::core::group::Published;
 use crate::core::metadata::{LogRecord, Metadata};
 use crate::group::{INPUTS_MAX, Input, MetadataGroup};
@@ -27,6 +28,7 @@ use crate::orders::Orders;
 use crate::service::Service;
 use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
+use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::ConfigFile as _;
 use holdfast_platform::mtls::Mtls;
@@ -79,7 +81,8 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     };
     let group = group_of_one();
     let sight = Arc::new(Sight::new());
-    tokio::spawn(watch_nodes(Arc::clone(&sight), identity, group.watch()));
+    let beats = Beats::new(HEARTBEAT_INTERVAL).unwrap();
+    tokio::spawn(watch_nodes(Arc::clone(&sight), identity, group.watch(), beats));
     let sentinel = Arc::new(Sentinel::new(
         config,
         secret.clone(),

@@ -16,12 +16,13 @@ use prost::Message;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::certificates::Certificates;
 use crate::core::detector::{HEARTBEAT_INTERVAL, Input, REFUSAL_SPACING};
 use crate::core::group::Published;
 use crate::core::heard::{Heard, Seen};
+use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
 use holdfast_platform::mtls::{Mtls, Role, Stream};
 
@@ -50,7 +51,8 @@ pub(crate) struct Sight {
     pub(crate) certificates: Certificates,
     heard: Mutex<Heard>,
     news: Notify,
-    began: Instant,
+    /// The same instants for every connection, so that one wake-up serves them all.
+    beat: watch::Sender<()>,
 }
 
 impl Sight {
@@ -59,7 +61,7 @@ impl Sight {
             certificates: Certificates::default(),
             heard: Mutex::default(),
             news: Notify::new(),
-            began: Instant::now() + clock::until_next(HEARTBEAT_INTERVAL) - HEARTBEAT_INTERVAL,
+            beat: watch::Sender::new(()),
         }
     }
 
@@ -70,16 +72,6 @@ impl Sight {
 
     pub(crate) fn take(&self, now: Duration) -> Seen {
         self.lock().take(now)
-    }
-
-    /// The same instants for every connection, so that one wake-up serves them all. After a pause
-    /// the missed ones are skipped.
-    fn beats(&self) -> Interval {
-        let passed = self.began.elapsed().as_millis() / HEARTBEAT_INTERVAL.as_millis();
-        let next = self.began + HEARTBEAT_INTERVAL * (passed as u32 + 1);
-        let mut beats = interval_at(next, HEARTBEAT_INTERVAL);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        beats
     }
 
     /// Notes something; what matters wakes the control task.
@@ -111,13 +103,14 @@ impl Sight {
 }
 
 /// The heartbeat thread's life: watches the nodes of the topology until its sender is gone.
+/// `beats` come each [`HEARTBEAT_INTERVAL`].
 pub(crate) async fn watch_nodes(
     sight: Arc<Sight>,
     identity: Identity,
     mut published: watch::Receiver<Published>,
+    mut beats: Beats,
 ) {
     let mut watchers: BTreeMap<(NodeId, String), JoinHandle<()>> = BTreeMap::new();
-    let mut beats = sight.beats();
     loop {
         let nodes: Vec<(NodeId, String)> = {
             let published = published.borrow_and_update();
@@ -146,7 +139,10 @@ pub(crate) async fn watch_nodes(
                     Ok(()) => break,
                     Err(_) => return,
                 },
-                due = beats.tick() => sight.note(|heard, now| heard.tick(now, due.elapsed())),
+                late = beats.next() => {
+                    sight.note(|heard, now| heard.tick(now, late));
+                    sight.beat.send_replace(());
+                }
             }
         }
     }
@@ -197,11 +193,11 @@ async fn converse(
     };
     let (mut input, mut output) = (BytesMut::with_capacity(1024), BytesMut::new());
     let mut heard = Instant::now();
-    let mut beats = sight.beats();
-    beats.reset_immediately();
+    let mut beats = sight.beat.subscribe();
+    beats.mark_changed();
     loop {
         tokio::select! {
-            _ = beats.tick() => {
+            _ = beats.changed() => {
                 let now = Instant::now();
                 if now > heard + CONNECTION_SILENCE_MAX {
                     return Err(io::ErrorKind::TimedOut.into());
@@ -211,11 +207,8 @@ async fn converse(
                 encode(&request, &mut output);
                 // A stopped process reads nothing, but 3 s of requests fit into its socket.
                 stream.send(&output).await?;
-                if request.sequence == 1 {
-                    // From now on in step with the others.
-                    request.secret = bytes::Bytes::new();
-                    beats = sight.beats();
-                }
+                // Only the first one has to prove who asks.
+                request.secret.clear();
             }
             read = stream.read_buf(&mut input) => {
                 if read? == 0 {

@@ -25,6 +25,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use supervisor::Process;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Start a whole cluster on this machine and print its URI.
 #[derive(clap::Args, Debug, Clone)]
@@ -176,6 +177,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     })
 }
 
+const STATUS_PERIOD: Duration = Duration::from_secs(1);
+
 /// From the start of the processes until somebody asks to stop.
 async fn live(
     args: &UpArgs,
@@ -188,6 +191,7 @@ async fn live(
     let mut status = status_line::StatusLine::new(!args.no_status);
     let started = Instant::now();
     let mut next_status = Instant::now();
+    let mut deaths = signal(SignalKind::child())?;
     loop {
         for process in processes.iter_mut() {
             if let Some(death) = process.supervise(Instant::now())? {
@@ -209,12 +213,14 @@ async fn live(
             announce(args, layout, took, &topology, token.ok().as_deref());
         }
         if ready && Instant::now() >= next_status {
-            next_status = Instant::now() + Duration::from_secs(1);
+            next_status = Instant::now() + clock::until_next(STATUS_PERIOD);
             status.update(&access, processes).await;
         }
-        let pause = if ready { Duration::from_millis(100) } else { Duration::from_millis(30) };
+        let is_calm = ready && processes.iter().all(Process::is_running);
+        let pause = if is_calm { STATUS_PERIOD } else { Duration::from_millis(30) };
         tokio::select! {
             () = tokio::time::sleep(clock::until_next(pause)) => {}
+            _ = deaths.recv() => {}
             () = stop.wait() => {
                 status.say("stopping");
                 return Ok(());
@@ -225,13 +231,12 @@ async fn live(
 
 /// SIGINT or SIGTERM.
 struct StopSignal {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
+    interrupt: Signal,
+    terminate: Signal,
 }
 
 impl StopSignal {
     fn new() -> anyhow::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

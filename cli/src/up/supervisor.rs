@@ -96,6 +96,11 @@ impl Process {
         }
     }
 
+    /// As far as [`Self::supervise`] has noticed.
+    pub(crate) fn is_running(&self) -> bool {
+        matches!(self.state, State::Running { .. })
+    }
+
     /// Notices a death and starts the process again once its pause is over.
     pub(crate) fn supervise(&mut self, now: Instant) -> anyhow::Result<Option<Death>> {
         match &mut self.state {

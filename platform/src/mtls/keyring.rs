@@ -61,7 +61,7 @@ impl Keyring {
                         "internal certificates cannot be used; the old ones stay"
                     );
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(crate::clock::until_next(LOOK_EVERY));
             }
         };
         std::thread::Builder::new().name("certificates".to_owned()).spawn(follow).map(drop)

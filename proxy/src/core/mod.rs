@@ -672,9 +672,12 @@ impl WorkerCore {
         self.settle();
     }
 
+    /// Between two ticks, unless something is urgent.
+    pub const TICK: Duration = Duration::from_millis(50);
+
     /// When the next tick is due.
     pub fn tick_interval(&self) -> Duration {
-        Duration::from_millis(if self.upstream.is_in_hurry() { 1 } else { 50 })
+        if self.upstream.is_in_hurry() { Duration::from_millis(1) } else { Self::TICK }
     }
 
     /// Once a second: closes idle clients and measures the rate of commands.

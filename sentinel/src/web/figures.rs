@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_platform::{clock, http};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::Desk;
 use crate::core::history::{INTERVAL, Source};
@@ -16,7 +16,8 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Runs as long as the process.
 pub(super) async fn gather(desk: Arc<Desk>) {
-    let mut turns = interval(INTERVAL);
+    // With the other sentinels: the processes that are asked wake once for all of them.
+    let mut turns = interval_at(Instant::now() + clock::until_next(INTERVAL), INTERVAL);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         turns.tick().await;
