@@ -90,7 +90,13 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         return Ok(());
     }
     for span in &spans {
-        let (from, until) = (args.zone.show(span.from_ms), args.zone.show(span.until_ms));
+        // The first entries of a log have no time.
+        let from = if span.from_ms == 0 {
+            "the founding".to_owned()
+        } else {
+            args.zone.show(span.from_ms)
+        };
+        let until = args.zone.show(span.until_ms);
         say!("any moment from {from} to {until} can be restored");
     }
     let mut rows = table(["entry", "time", "database", "command", "user", "by way of"]);
