@@ -13,6 +13,7 @@ use holdfast_cli::Authority;
 use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::mtls::Mode;
+use holdfast_proto::resp::reply::Value;
 use holdfast_proto::v1;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -479,6 +480,32 @@ impl Target for LocalCluster {
             self.ask(move |access| Box::pin(crate::harness::drain(access, node, duty)))
         });
         result.err().map(|error| format!("{error:#}"))
+    }
+
+    fn leave_backlog(&self, key: &str, writes: u32) -> anyhow::Result<u32> {
+        /// Whatever has this number in it takes 250 ms to execute, from now on.
+        const SLOW_INCREMENT: i64 = 7_354_918_260_473_519;
+        for name in self.names(Role::Node) {
+            let boot = *self.boots().entry(name.clone()).or_default();
+            write_faults(&self.data.join(name), boot, &format!("deadly slow:{SLOW_INCREMENT}"))?;
+        }
+        let (uri, tls, key) = (self.uris[0].1.clone(), self.tls.clone(), key.to_owned());
+        let executed = async move {
+            let mut leaving = Connection::open(&uri, Some(&tls)).await?;
+            for _ in 0..writes {
+                leaving.push(&["INCRBY", &key, &SLOW_INCREMENT.to_string()]);
+            }
+            leaving.flush().await?;
+            // Until they are in the log; the first one is not answered by then.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            drop(leaving);
+            let mut next = Connection::open(&uri, Some(&tls)).await?;
+            match next.call(&["INCRBY", &key, "0"]).await? {
+                Value::Integer(sum) => Ok(u32::try_from(sum / SLOW_INCREMENT)?),
+                other => anyhow::bail!("behind the backlog: {other:?}"),
+            }
+        };
+        self.ask(|_| Box::pin(executed))
     }
 
     fn hand_over(&self, shard: u32) -> anyhow::Result<()> {

@@ -59,6 +59,9 @@ pub enum FaultKind {
     HandOver,
     /// A shard is added and removed again, while the other lanes go on.
     Reshard,
+    /// A client sends slow writes and leaves, while the other lanes go on. Not part of the mix: everybody waits
+    /// for seconds, and it takes the place of faults that are injected.
+    Backlog,
     /// The plan becomes one of two copies and another persistence mode, then what it was.
     Replan,
     /// A node's copies move to others; then it may have some again.
@@ -82,7 +85,8 @@ pub enum FaultKind {
 }
 
 /// Kinds that are not part of the mix.
-const APART: [FaultKind; 3] = [FaultKind::Upgrade, FaultKind::Majority, FaultKind::SentinelsDown];
+const APART: [FaultKind; 4] =
+    [FaultKind::Backlog, FaultKind::Upgrade, FaultKind::Majority, FaultKind::SentinelsDown];
 
 /// How far off a clock may run: within the drift that leases allow for.
 const CLOCK_RATE_PPM_MAX: u64 = 20_000;
@@ -132,7 +136,7 @@ impl FaultKind {
             | Self::SentinelIsolate => "sentinels",
             Self::ProxyKill | Self::ProxyPause | Self::ProxyCut => "proxies",
             Self::Starve => "machine",
-            Self::Reshard => "shards",
+            Self::Reshard | Self::Backlog => "shards",
             _ => "nodes",
         }
     }
@@ -145,6 +149,7 @@ impl FaultKind {
             Self::SentinelCut | Self::ProxyCut => target.can(Ability::CutLinks),
             Self::Isolate | Self::SentinelIsolate => target.can(Ability::Isolate),
             Self::Reshard => target.can(Ability::Reshard),
+            Self::Backlog => target.can(Ability::Inject),
             Self::PowerCut => target.can(Ability::CutPower),
             Self::MachineLost | Self::Drain => target.can(Ability::LoseMachine),
             Self::DiskLost | Self::Replan => target.can(Ability::LoseCopy),
@@ -300,6 +305,7 @@ impl Lane {
                 self.shared.wait(lasts);
             }
             kind if kind.is_injected() => self.inject(kind, episode, lasts)?,
+            FaultKind::Backlog => self.backlog(episode)?,
             FaultKind::Upgrade => self.upgrade(episode)?,
             FaultKind::RollingRestart => self.rolling_restart(episode)?,
             FaultKind::ReplicaRestart => {
@@ -499,6 +505,16 @@ impl Lane {
                 anyhow::bail!("after the upgrade of {name}: {ailment}");
             }
         }
+        Ok(())
+    }
+
+    fn backlog(&mut self, episode: &mut Episode) -> anyhow::Result<()> {
+        /// Of 250 ms each: more than a primary executes before it puts the rest off.
+        const WRITES: u32 = 20;
+        let key = format!("backlog:{}", episode.start);
+        let executed = self.shared.target.leave_backlog(&key, WRITES)?;
+        episode.detail = format!("{executed} of {WRITES} slow writes were executed");
+        ensure!(executed <= WRITES, "{}", episode.detail);
         Ok(())
     }
 
