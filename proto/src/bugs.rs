@@ -102,11 +102,13 @@ pub enum Bug {
     SnapshotNotValidated = 70,
     /// A commit of a move that is proposed twice takes effect twice.
     CommitTwice = 71,
+    /// A replica that has executed what is put off goes on with that.
+    BacklogKept = 72,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -153,6 +155,7 @@ impl Bug {
         Self::OrderLostInMove,
         Self::SnapshotNotValidated,
         Self::CommitTwice,
+        Self::BacklogKept,
     ];
 }
 

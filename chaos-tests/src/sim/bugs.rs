@@ -51,7 +51,7 @@ impl Run {
         // change is proposed.
         let alone = bug == Bug::LeadAfterRemoval;
         let kinds = match bug {
-            Bug::DeadlyRecordRetried => &[PlanKind::Deadly],
+            Bug::DeadlyRecordRetried | Bug::BacklogKept => &[PlanKind::Deadly],
             Bug::VoteBeforeCopy | Bug::NoMassGuard => &[PlanKind::Moves],
             _ if matches!(known(bug), Self::Cluster(PlanKind::Reshard, _)) => &[PlanKind::Reshard],
             _ => kinds,
@@ -78,6 +78,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
             matches!(fault, Fault::Scene(Scene::FalseDeath { .. }))
         }
         Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
+        Bug::BacklogKept => matches!(fault, Fault::Backlog { .. }),
         Bug::LanesLeftBehind => plan.only_moves_slots(),
         Bug::SnapshotNotValidated => plan.readers > 0,
         Bug::GapIgnored | Bug::OrderLostInMove => plan.think.as_millis() < 25,
@@ -119,7 +120,7 @@ const fn known(bug: Bug) -> Run {
         Bug::UnknownCalledFailed => Cluster(Staged, 24),
         Bug::LeadAfterRemoval => Replicas(135),
         Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
-        Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
+        Bug::DeadlyRecordRetried | Bug::BacklogKept => Cluster(Deadly, 0),
         Bug::SleeperRetires => Cluster(Staged, 31),
         Bug::RefusedWithoutPlace => Cluster(Plain, 4),
         Bug::PromiseNotKept => Cluster(Staged, 32),

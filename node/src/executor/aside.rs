@@ -340,6 +340,9 @@ impl Executor {
         if (Place { index, record }).backlog_from().is_some() {
             // Later decisions are about later entries.
             self.doubt(LogIndex(0));
+            if bugs::active(Bug::BacklogKept) {
+                return;
+            }
         }
         if verdict == Verdict::Late {
             self.begin_again(index, "it had executed a record that is set aside");
