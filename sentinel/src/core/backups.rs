@@ -232,6 +232,8 @@ impl Attempt {
         self.unfit += usize::from(lasting);
         error.clone_into(&mut self.trouble);
         (self.node, self.done_bytes, self.total_bytes) = (NodeId(0), 0, 0);
+        // A shard that has recovered from a loss may never get that far.
+        self.min_index = None;
         self.next = match lasting {
             true => now,
             false => now + RETRY_AFTER * 2_u32.pow(self.failures - 1),
@@ -322,6 +324,19 @@ mod tests {
             panic!("{end:?}")
         };
         assert_eq!(end.error, "shard 1, node 2: 503");
+    }
+
+    #[test]
+    fn after_a_failure_the_primary_is_asked_again_how_far_it_is() {
+        let (metadata, view) = begun();
+        let mut conductor = Conductor::default();
+        let under_way = Answer::UnderWay { min_index: 50, done_bytes: 0, total_bytes: 0 };
+        for (now, answer) in [(ms(0), under_way), (ms(1000), failed("too far behind", false))] {
+            let orders = conductor.step(now, metadata.backups(), &view);
+            conductor.answered(now, &orders[0], answer);
+        }
+        let again = conductor.step(ms(9000), metadata.backups(), &view);
+        assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
     }
 
     #[test]
