@@ -65,6 +65,13 @@ impl Duties {
     }
 }
 
+/// From when on records count as under way. Long ones take their time, and to propose them again would only add to it.
+pub(super) fn under_way_from(records: &[InternalRecord]) -> Instant {
+    const BYTES_PER_MS: usize = 2 << 10;
+    let bytes: usize = records.iter().map(|record| record.0.len()).sum();
+    clock::instant() + Duration::from_millis((bytes / BYTES_PER_MS) as u64)
+}
+
 pub(super) fn may_propose(under_way: Option<Instant>) -> bool {
     under_way.is_none_or(|since| clock::since(since) > PROPOSAL_TIMEOUT)
 }
@@ -161,7 +168,6 @@ impl Executor {
         if due.is_empty() && fields.is_empty() {
             return;
         }
-        self.duties.expire = Some(clock::instant());
         // One record per run of keys of the same database and slot: a record has one of each.
         due.sort_unstable_by_key(|due| (due.0, due.1));
         let groups = due.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1));
@@ -169,5 +175,20 @@ impl Executor {
             InternalRecord::expire(group[0].0, group[0].1, group.iter().map(|(_, _, key)| &key[..]))
         }));
         records.extend(fields.iter().map(InternalRecord::expire_fields));
+        self.duties.expire = Some(under_way_from(records));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_name_is_given_its_time_before_it_is_proposed_again() {
+        let name = vec![0; 20 << 20];
+        let record = InternalRecord::expire(0, Slot::default(), [&name[..]].into_iter());
+        let before = clock::instant();
+        assert!(under_way_from(&[record]) >= before + 10 * PROPOSAL_TIMEOUT);
+        assert!(under_way_from(&[InternalRecord::tick()]) <= clock::instant());
     }
 }

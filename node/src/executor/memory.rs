@@ -7,12 +7,11 @@
 //! way may add, which is counted where it is applied.
 
 use super::Executor;
-use super::duties::may_propose;
+use super::duties::{may_propose, under_way_from};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::{EvictPolicy, EvictionConfig, Victim};
-use holdfast_platform::clock;
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -152,9 +151,9 @@ impl Executor {
         // Nothing may go: as without eviction.
         self.shared.set_out_of_memory(freed == 0);
         if !victims.is_empty() {
-            self.memory.proposed = Some(clock::instant());
-            let shard = self.shared.shard;
-            self.node.consensus.send(ToConsensus::Internal { shard, records: records(victims) });
+            let (shard, records) = (self.shared.shard, records(victims));
+            self.memory.proposed = Some(under_way_from(&records));
+            self.node.consensus.send(ToConsensus::Internal { shard, records });
         }
     }
 }
