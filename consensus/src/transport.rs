@@ -650,6 +650,9 @@ async fn read_frame(stream: &mut Stream, buf: &mut BytesMut, len_max: usize) -> 
     }
 }
 
+/// A longer frame has its memory to itself.
+const SHARING_LEN_MAX: usize = 4 << 20;
+
 /// A complete frame at the front of `buf`. Reserves memory for the rest of an incomplete one only
 /// step by step, as it arrives.
 fn take_frame(buf: &mut BytesMut, len_max: usize) -> io::Result<Option<Bytes>> {
@@ -666,7 +669,12 @@ fn take_frame(buf: &mut BytesMut, len_max: usize) -> io::Result<Option<Bytes>> {
         return Ok(None);
     }
     buf.advance(HEADER_LEN);
-    Ok(Some(buf.split_to(len).freeze()))
+    let frame = buf.split_to(len).freeze();
+    if len > SHARING_LEN_MAX {
+        // Or a short entry behind it would hold all of its memory for as long as the log keeps that.
+        *buf = BytesMut::from(&buf[..]);
+    }
+    Ok(Some(frame))
 }
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -679,4 +687,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
     lock.read().expect("no panic while locked")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_frame_does_not_hold_the_long_one_before_it() {
+        let mut buf = BytesMut::new();
+        for len in [SHARING_LEN_MAX + 1, 3] {
+            buf.extend_from_slice(&(len as u32).to_be_bytes());
+            buf.resize(buf.len() + len, 7);
+        }
+        let [long, short] = [(); 2].map(|()| take_frame(&mut buf, FRAME_LEN_MAX).unwrap().unwrap());
+        assert!(long.is_unique());
+        assert_eq!(short, [7; 3][..]);
+    }
 }
