@@ -144,6 +144,9 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     }
     if let Some(best) = found.copies.first().filter(|_| found.refusal.is_empty()) {
         say!("{}", loss(shard, best, found.newest_index));
+        if may_have_missed_moves(shard, best, topology) {
+            say!("{MISSED_MOVES}");
+        }
     }
     if found.restore_epoch > 0 {
         say!(
@@ -166,6 +169,16 @@ fn loss(shard: u32, best: &ShardCopy, newest_index: u64) -> String {
     )
 }
 
+const MISSED_MOVES: &str = "Slots have moved since about then. If this copy has missed that, keys of any age are lost: it lacks \
+    those of the slots that the shard has got, and drops those of the slots that it has given away. `holdfast restore` has \
+    them; to keep what the copy has, stop its node and copy its folder first.";
+
+/// A move carries old keys in new log entries.
+fn may_have_missed_moves(shard: u32, best: &ShardCopy, topology: &Topology) -> bool {
+    topology.shards.iter().any(|info| info.id == shard && info.slots_epoch > 0)
+        && (topology.resharding.is_some() || topology.resharded_ms >= best.last_entry_ms)
+}
+
 fn time(ms: u64) -> String {
     if ms == 0 { "unknown".to_owned() } else { date_and_time(ms) }
 }
@@ -185,6 +198,7 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
         "copies": copies.collect::<Vec<_>>(),
         "gone": found.gone,
         "newest_index": found.newest_index,
+        "may_have_missed_moves": found.copies.first().is_some_and(|best| may_have_missed_moves(shard, best, topology)),
         "from_backups": found.restore_epoch > 0,
         "refusal": found.refusal,
         "done": found.done,
@@ -327,6 +341,25 @@ fn sentinels_json(asked: &Asked, refusal: Option<&String>, done: bool) -> serde_
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_from_before_a_resharding_may_lack_old_keys() {
+        let shard = |id, slots_epoch| holdfast_proto::v1::ShardInfo {
+            id,
+            slots_epoch,
+            ..Default::default()
+        };
+        let shards = vec![shard(1, 7), shard(2, 0)];
+        let topology = Topology { shards, resharded_ms: 2000, ..Default::default() };
+        let warns = |shard, last_entry_ms| {
+            may_have_missed_moves(
+                shard,
+                &ShardCopy { last_entry_ms, ..Default::default() },
+                &topology,
+            )
+        };
+        assert_eq!([warns(1, 1000), warns(1, 3000), warns(2, 1000)], [true, false, false]);
+    }
 
     fn member(raft_id: u64, last_index: u64) -> Option<SentinelIntroduction> {
         let standing = SentinelStanding::Member.into();
