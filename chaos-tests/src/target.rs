@@ -127,7 +127,7 @@ pub trait Target: Send + Sync {
         Some(format!("{name} cannot be drained"))
     }
 
-    /// Has a client send so many slow increments of a new key and leave. Returns how many were executed in the end.
+    /// Has a client send so many slow writes to a new key and leave. Returns how many were executed in the end.
     fn leave_backlog(&self, _key: &str, _writes: u32) -> anyhow::Result<u32> {
         anyhow::bail!("writes cannot be made slow")
     }

@@ -483,25 +483,26 @@ impl Target for LocalCluster {
     }
 
     fn leave_backlog(&self, key: &str, writes: u32) -> anyhow::Result<u32> {
-        /// Whatever has this number in it takes 250 ms to execute, from now on.
-        const SLOW_INCREMENT: i64 = 7_354_918_260_473_519;
+        /// Whatever has this in it takes 250 ms to execute, from now on.
+        const SLOW: &str = "slow-7354918260473519";
         for name in self.names(Role::Node) {
             let boot = *self.boots().entry(name.clone()).or_default();
-            write_faults(&self.data.join(name), boot, &format!("deadly slow:{SLOW_INCREMENT}"))?;
+            write_faults(&self.data.join(name), boot, &format!("deadly slow:{SLOW}"))?;
         }
         let (uri, tls, key) = (self.uris[0].1.clone(), self.tls.clone(), key.to_owned());
         let executed = async move {
             let mut leaving = Connection::open(&uri, Some(&tls)).await?;
             for _ in 0..writes {
-                leaving.push(&["INCRBY", &key, &SLOW_INCREMENT.to_string()]);
+                // Not a command that counts as cheap: no budget is kept for those.
+                leaving.push(&["RPUSH", &key, SLOW]);
             }
             leaving.flush().await?;
             // Until they are in the log; the first one is not answered by then.
             tokio::time::sleep(Duration::from_millis(100)).await;
             drop(leaving);
             let mut next = Connection::open(&uri, Some(&tls)).await?;
-            match next.call(&["INCRBY", &key, "0"]).await? {
-                Value::Integer(sum) => Ok(u32::try_from(sum / SLOW_INCREMENT)?),
+            match next.call(&["RPUSH", &key, "last"]).await? {
+                Value::Integer(length) => Ok(u32::try_from(length - 1)?),
                 other => anyhow::bail!("behind the backlog: {other:?}"),
             }
         };

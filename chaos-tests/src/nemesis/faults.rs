@@ -510,11 +510,14 @@ impl Lane {
 
     fn backlog(&mut self, episode: &mut Episode) -> anyhow::Result<()> {
         /// Of 250 ms each: more than a primary executes before it puts the rest off.
-        const WRITES: u32 = 20;
+        const WRITES: u32 = 12;
+        /// Until the next one. All replicas do the work, on the same few cores, and again when they replay it.
+        const REST: Duration = Duration::from_secs(15);
         let key = format!("backlog:{}", episode.start);
         let executed = self.shared.target.leave_backlog(&key, WRITES)?;
         episode.detail = format!("{executed} of {WRITES} slow writes were executed");
         ensure!(executed <= WRITES, "{}", episode.detail);
+        self.shared.wait(REST);
         Ok(())
     }
 
