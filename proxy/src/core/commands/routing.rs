@@ -168,6 +168,10 @@ impl WorkerCore {
             self.take_census(index, resolved.spec, &request);
         }
         let write = is_logged(resolved.spec, &request);
+        let may_block = write && resolved.spec.is_blocking();
+        if may_block && !self.upstream.may_wait(shard, request.raw.len()) {
+            return self.reject(index, resolved.index, "OOM too many long commands are waiting");
+        }
         let kind = if write { WRITE_COMMAND } else { READ_COMMAND };
         let track = self.tracking_flag(index, resolved.spec);
         let Some((number, handle)) =
@@ -178,10 +182,7 @@ impl WorkerCore {
         if !write && let Some(client) = self.clients.get_mut(index) {
             client.remember_read(single.then_some(slot), number);
         }
-        if write
-            && resolved.spec.is_blocking()
-            && let Some(client) = self.clients.get_mut(index)
-        {
+        if may_block && let Some(client) = self.clients.get_mut(index) {
             client.stall = Stall::Reply(number);
             client.blocked = Some(handle);
         }

@@ -286,6 +286,28 @@ fn little_is_read_behind_a_command_that_waits_for_an_element() {
 }
 
 #[test]
+fn long_commands_that_wait_take_no_room_from_others() {
+    let mut world = World::new(1);
+    let long = format!("BLPOP {} 0", "k".repeat(600 * KIB));
+    let [first, second, third, other] = [(); 4].map(|()| world.client());
+    world.send(first, &long);
+    world.send(second, &long);
+    world.send(other, "GET a");
+    let waits = world.received(0);
+    assert_eq!(waits.len(), 2, "there is no room while they are on their way");
+    waits.iter().for_each(|wait| world.answer(0, wait.tag(), AnswerStatus::Blocked, b""));
+    let get = world.received_one(0);
+    world.reply(0, &get, "$-1\r\n");
+    world.send(third, &long);
+    assert!(world.told(third).starts_with("-OOM"));
+    world.send(other, "BLPOP a 0");
+    assert_eq!(texts(&world.received(0)), ["BLPOP a 0"]);
+    world.core.client_gone(first, world.now());
+    world.send(third, &long);
+    assert_eq!(world.told(third), "");
+}
+
+#[test]
 fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
     let mut world = World::new(1);
     let client = world.client();

@@ -1,5 +1,6 @@
 //! What nodes say: answers to requests, refusals, who leads.
 
+use super::blocked::blocked_bytes;
 use super::hold::NOT_READY_PAUSE_US;
 use super::request::{Progress, Request};
 use super::{Event, LinkState, REQUEST_OVERHEAD_BYTES, Upstream};
@@ -191,14 +192,17 @@ impl Upstream {
         let request = self.requests.get_mut(index);
         let source = std::mem::replace(&mut request.shard, target);
         let size = request.body.len() + REQUEST_OVERHEAD_BYTES;
+        let blocked = blocked_bytes(request);
         let from = &mut self.router.shards[source];
         self.requests.unlink_from_shard(&mut from.list, index);
         from.unanswered -= 1;
         from.unanswered_bytes -= size;
+        from.blocked_bytes -= blocked;
         let to = &mut self.router.shards[target];
         self.requests.push_to_shard(&mut to.list, index);
         to.unanswered += 1;
         to.unanswered_bytes += size;
+        to.blocked_bytes += blocked;
     }
 
     /// Final answer: the request is forgotten here.
@@ -218,13 +222,22 @@ impl Upstream {
         let shard = &mut self.router.shards[request.shard];
         shard.unanswered -= 1;
         shard.unanswered_bytes -= request.body.len() + REQUEST_OVERHEAD_BYTES;
-        let room = shard.unanswered_bytes <= self.config.held_bytes_max / 2;
+        shard.blocked_bytes -= blocked_bytes(request);
         self.requests.unlink_from_shard(&mut shard.list, index);
-        if room && !shard.stalled_clients.is_empty() {
-            let waiting = std::mem::take(&mut shard.stalled_clients);
+        let request = self.requests.remove(index);
+        self.offer_room(request.shard);
+        request
+    }
+
+    /// Clients that wait for room go on when there is plenty.
+    #[inline]
+    pub(super) fn offer_room(&mut self, shard: ShardIndex) {
+        if !self.router.shards[shard].stalled_clients.is_empty()
+            && self.passing_bytes(shard) <= self.config.held_bytes_max / 2
+        {
+            let waiting = std::mem::take(&mut self.router.shards[shard].stalled_clients);
             self.events.push(Event::Room(waiting.into_iter().map(|(client, _)| client).collect()));
         }
-        self.requests.remove(index)
     }
 
     /// What waited behind it is sent with the next tick.

@@ -2,7 +2,7 @@
 //! that nobody waits any more.
 
 use super::request::{Handle, Kind, Owner, Progress, Request};
-use super::{Draft, Upstream};
+use super::{Draft, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,10 +22,20 @@ impl Upstream {
         }
         let request = self.requests.get_mut(index);
         request.progress = Progress::Blocked;
-        request.was_blocked = true;
+        let shard = request.shard;
+        if !std::mem::replace(&mut request.was_blocked, true) {
+            self.router.shards[shard].blocked_bytes += blocked_bytes(request);
+        }
         // It may wait for hours: the buffer that it came in with others must not.
         request.body = Bytes::copy_from_slice(&request.body);
         self.leave_lane(index);
+        self.offer_room(shard);
+    }
+
+    /// Whether a command of this length may begin to wait. Short ones are bounded by the number of clients.
+    pub(crate) fn may_wait(&self, shard: ShardIndex, len: usize) -> bool {
+        const SHORT_BYTES: usize = 4096;
+        len <= SHORT_BYTES || self.router.shards[shard].blocked_bytes < self.config.held_bytes_max
     }
 
     /// Tells the shard that the reply of a command that had blocked arrived.
@@ -97,6 +107,11 @@ impl Upstream {
             }
         }
     }
+}
+
+/// What a request counts for among those that have blocked.
+pub(super) fn blocked_bytes(request: &Request) -> usize {
+    if request.was_blocked { request.body.len() + REQUEST_OVERHEAD_BYTES } else { 0 }
 }
 
 fn may_block(request: &Request) -> bool {

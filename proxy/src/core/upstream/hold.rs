@@ -1,5 +1,6 @@
 //! Shards without a primary: holding their requests, finding the new primary, and giving up.
 
+use super::blocked::blocked_bytes;
 use super::moves::Steps;
 use super::request::{Asker, Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
@@ -324,6 +325,7 @@ impl Upstream {
         request.kind = Kind::Write(RecordOp::Command);
         request.body = Bytes::from_static(FILLER);
         let shard = &mut self.router.shards[was.shard];
+        shard.blocked_bytes = shard.blocked_bytes + blocked_bytes(request) - blocked_bytes(&was);
         shard.unanswered_bytes = shard.unanswered_bytes + FILLER.len() - was.body.len();
         was
     }

@@ -487,7 +487,13 @@ impl Upstream {
     }
 
     pub(crate) fn has_no_room(&self, shard: ShardIndex) -> bool {
-        self.router.shards[shard].unanswered_bytes >= self.config.held_bytes_max
+        self.passing_bytes(shard) >= self.config.held_bytes_max
+    }
+
+    /// Of the requests whose answers come by themselves.
+    fn passing_bytes(&self, shard: ShardIndex) -> usize {
+        let shard = &self.router.shards[shard];
+        shard.unanswered_bytes - shard.blocked_bytes
     }
 
     /// [`Event::Room`] will name the client (index, generation): when there is room, or when what waits

@@ -39,6 +39,8 @@ pub(crate) struct Shard {
     /// Requests in `list`, and the bytes they hold.
     pub(crate) unanswered: usize,
     pub(crate) unanswered_bytes: usize,
+    /// Of those, in commands that have blocked. They may stay for hours, so others do not wait for their room.
+    pub(crate) blocked_bytes: usize,
     /// Nothing is sent before this time (the primary's queues were full).
     pub(crate) paused_until_us: Option<u64>,
     /// Since when the primary refuses writes because the disks are full.
@@ -235,6 +237,7 @@ impl Router {
             list: List::EMPTY,
             unanswered: 0,
             unanswered_bytes: 0,
+            blocked_bytes: 0,
             paused_until_us: None,
             out_of_room_since_us: None,
             down_since_us: None,
