@@ -34,6 +34,8 @@ pub(crate) struct GroupStorage {
     /// is here.
     cache: VecDeque<Entry>,
     cache_bytes: u64,
+    /// (first index, term) of all that this process has appended. To read an entry for its term may take seconds.
+    terms: Vec<(u64, u64)>,
     /// (index, bytes appended up to it), every [`MARK_BYTES`].
     marks: VecDeque<(u64, u64)>,
     appended_bytes: u64,
@@ -63,6 +65,7 @@ impl GroupStorage {
             last: (stored.last.0.0, stored.last.1.0),
             cache: VecDeque::new(),
             cache_bytes: 0,
+            terms: Vec::new(),
             marks: VecDeque::new(),
             appended_bytes: 0,
             checkpoint: stored.checkpoint.clone(),
@@ -115,7 +118,13 @@ impl GroupStorage {
         while self.marks.back().is_some_and(|m| m.0 >= first.index) {
             self.marks.pop_back();
         }
+        while self.terms.last().is_some_and(|run| run.0 >= first.index) {
+            self.terms.pop();
+        }
         for entry in entries {
+            if self.terms.last().is_none_or(|run| run.1 != entry.term) {
+                self.terms.push((entry.index, entry.term));
+            }
             let bytes = entry_bytes(entry);
             self.cache_bytes += bytes;
             self.appended_bytes += bytes;
@@ -133,6 +142,7 @@ impl GroupStorage {
     pub(crate) fn reset(&mut self, checkpoint: CheckpointMeta) {
         self.cache.clear();
         self.cache_bytes = 0;
+        self.terms.clear();
         self.marks.clear();
         self.truncated = (checkpoint.index.0, checkpoint.term.0);
         self.last = self.truncated;
@@ -174,7 +184,13 @@ impl GroupStorage {
         while self.marks.front().is_some_and(|m| m.0 <= index) {
             self.marks.pop_front();
         }
+        self.terms.drain(..self.run_of(index).unwrap_or(0));
         Ok(self.truncated())
+    }
+
+    /// The place in `terms` that speaks of this index.
+    fn run_of(&self, index: u64) -> Option<usize> {
+        self.terms.partition_point(|run| run.0 <= index).checked_sub(1)
     }
 
     fn cache_first(&self) -> u64 {
@@ -252,9 +268,8 @@ impl Storage for GroupStorage {
         if index > self.last.0 {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
-        let cached = self.cache_first();
-        if index >= cached {
-            return Ok(self.cache[(index - cached) as usize].term);
+        if let Some(run) = self.run_of(index) {
+            return Ok(self.terms[run].1);
         }
         if index == self.checkpoint.index.0 {
             return Ok(self.checkpoint.term.0);
@@ -294,5 +309,45 @@ impl Storage for GroupStorage {
         let state: ConfState = membership_from_wire(members);
         metadata.set_conf_state(state);
         Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::ids::RaftId;
+
+    struct Unreadable;
+
+    impl LogReader for Unreadable {
+        fn entries(
+            &self,
+            shard: ShardId,
+            low: LogIndex,
+            high: LogIndex,
+            _: u64,
+            _: &mut Vec<Entry>,
+        ) -> Result<(), LogError> {
+            Err(LogError::Missing { shard, low, high })
+        }
+    }
+
+    #[test]
+    fn terms_are_known_without_the_entries() {
+        let stored = StoredState::founding(RaftId(1), &[RaftId(1)]);
+        let mut log =
+            GroupStorage::new(ShardId(1), &stored, stored.hard_state, Box::new(Unreadable));
+        let entry = |(index, term)| Entry { index, term, ..Default::default() };
+        log.append(&[(2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)].map(entry));
+        // Another leader's.
+        log.append(&[(5, 5), (6, 5), (7, 6)].map(entry));
+        log.evict(7, 0);
+        let terms = |log: &GroupStorage, from| {
+            (from..=7).map(|index| log.term(index).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(terms(&log, 1), [1, 2, 2, 3, 5, 5, 6]);
+        log.set_checkpoint(CheckpointMeta { index: LogIndex(7), ..stored.checkpoint });
+        log.truncate(5).unwrap();
+        assert_eq!((terms(&log, 5), log.terms.len()), (vec![5, 5, 6], 2));
     }
 }
