@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::config_file::same_secret;
-use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
+use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::mtls::{Mtls, ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
@@ -550,7 +550,7 @@ fn put_frame(out: &mut BytesMut, message: &impl Message) {
 }
 
 async fn accept(shared: Arc<Shared>, listener: Acceptor) {
-    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+    let strangers = Strangers::new(internal_strangers_max());
     loop {
         match listener.accept().await {
             Ok(stream) => {

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
-use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
+use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::mtls::{Role, Stream};
 use holdfast_proto::v1;
 use prost::Message;
@@ -40,7 +40,7 @@ struct Health(Cell<Option<Instant>>);
 pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) -> std::io::Result<()> {
     let health = Rc::new(Health::default());
     tokio::task::spawn_local(watch_own_timers(Rc::clone(&health), Beats::new(SELF_CHECK_PERIOD)?));
-    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+    let strangers = Strangers::new(internal_strangers_max());
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {

@@ -16,7 +16,7 @@ use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::may_run_script;
 use holdfast_platform::config_file::same_secret;
-use holdfast_platform::door::{INTERNAL_STRANGERS_MAX, Stranger, Strangers};
+use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Socket};
@@ -64,7 +64,7 @@ pub(crate) async fn accept(
     listener: Acceptor,
     threads: Vec<UnboundedSender<Greeted>>,
 ) {
-    let (strangers, threads) = (Strangers::new(INTERNAL_STRANGERS_MAX), Rc::new(threads));
+    let (strangers, threads) = (Strangers::new(internal_strangers_max()), Rc::new(threads));
     loop {
         match listener.accept().await {
             Ok(socket) => {

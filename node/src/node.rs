@@ -22,7 +22,7 @@ use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::beats::Beats;
-use holdfast_platform::door::INTERNAL_STRANGERS_MAX;
+use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::socket::Listener;
@@ -536,7 +536,7 @@ impl Starter {
         self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
-        let service = grpc::serve(listener, mtls, INTERNAL_STRANGERS_MAX, callers_of, services);
+        let service = grpc::serve(listener, mtls, internal_strangers_max(), callers_of, services);
         let stop = self.shared.stop.clone();
         self.control.spawn(async move {
             if let Err(error) = service.await {

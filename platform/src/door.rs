@@ -2,6 +2,7 @@
 //! they are, so every port keeps only so many strangers.
 
 use crate::mtls::{Caller, Stream};
+use rustix::process::{Resource, getrlimit};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
@@ -14,7 +15,16 @@ use tonic::transport::server::Connected;
 
 /// At a port that only processes of the cluster and its operators use. They are a few dozen, and
 /// prove themselves within milliseconds.
-pub const INTERNAL_STRANGERS_MAX: usize = 256;
+pub fn internal_strangers_max() -> usize {
+    part_of_files(256, 16)
+}
+
+/// `wanted`, or that part of the files that the process may open. It has several ports, and a log that cannot open a file
+/// ends it.
+pub fn part_of_files(wanted: usize, part: u64) -> usize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    wanted.min(usize::try_from(limit / part).unwrap_or(usize::MAX)).max(1)
+}
 
 /// Connections that have not shown yet who they are. They may wait in silence, but only so many: when
 /// one more comes, the one that came first has to go. Whoever belongs here shows it within milliseconds.

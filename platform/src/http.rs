@@ -1,7 +1,7 @@
 //! The port for Prometheus, probes and the other processes of the cluster ([`serve`]): HTTP/1.1, one request to a
 //! connection; and that for operators and their browsers ([`serve_operators`]).
 
-use crate::door::{INTERNAL_STRANGERS_MAX, Strangers};
+use crate::door::{Strangers, internal_strangers_max};
 use crate::mtls::{Mtls, Stream};
 use crate::tls::TlsSettings;
 use axum::body::{Body, Bytes, to_bytes};
@@ -64,7 +64,7 @@ pub async fn serve(listener: TcpListener, pages: Router) {
 /// The same for a port with pages that only processes of the cluster may use. Those pages check the
 /// [`Caller`](crate::mtls::Caller) among the extensions of the request; the others need no certificate.
 pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
-    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+    let strangers = Strangers::new(internal_strangers_max());
     let mut http = server::conn::http1::Builder::new();
     http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
     loop {
@@ -89,7 +89,7 @@ pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
 /// Answers operators, their programs and browsers until the process ends: with TLS if there are settings for it,
 /// and on connections that stay open for a while. The peer's `SocketAddr` is among the extensions of each request.
 pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<TlsSettings>) {
-    let strangers = Arc::new(Strangers::new(INTERNAL_STRANGERS_MAX));
+    let strangers = Arc::new(Strangers::new(internal_strangers_max()));
     let mut http = server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     loop {

@@ -10,6 +10,7 @@ use std::thread;
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_platform::beats::Beats;
+use holdfast_platform::door::part_of_files;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::starts::Start;
@@ -133,7 +134,8 @@ async fn serve(
     holdfast_platform::systemd::notify_ready();
     let service = SentinelServer::new(Service::new(sentinel))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
-    let server = grpc::serve(api, mtls, API_CONNECTIONS_MAX, roles::callers_of, service);
+    let server =
+        grpc::serve(api, mtls, part_of_files(API_CONNECTIONS_MAX, 4), roles::callers_of, service);
     tokio::select! {
         served = server => served.context("serve the api")?,
         _ = died => anyhow::bail!("the metadata thread has ended"),

@@ -1,7 +1,7 @@
 //! gRPC over [`Mtls`], with roles checked for each method.
 
 use super::{Caller, Mtls, Role, Stream};
-use crate::door::{Crowd, Guest, INTERNAL_STRANGERS_MAX, Strangers};
+use crate::door::{Crowd, Guest, Strangers, internal_strangers_max};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::io;
@@ -56,7 +56,7 @@ async fn admit(
     crowd: Arc<Crowd>,
     admitted: mpsc::Sender<io::Result<Guest>>,
 ) -> Infallible {
-    let strangers = Strangers::new(INTERNAL_STRANGERS_MAX);
+    let strangers = Strangers::new(internal_strangers_max());
     loop {
         let Ok((tcp, _)) = listener.accept().await else {
             // Out of descriptors, mostly.
