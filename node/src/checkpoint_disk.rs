@@ -8,9 +8,11 @@ use crate::messages::ToExecutor;
 use anyhow::Context;
 use crossbeam_channel::Receiver;
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
+use holdfast_platform::room::Earmark;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// Where a checkpoint goes.
@@ -19,6 +21,10 @@ pub(crate) struct Target {
     pub(crate) shard: ShardId,
     /// The last one that the log records: what is older may go if room is needed.
     pub(crate) recorded: LogIndex,
+    /// Of memory: rarely less than it will take.
+    pub(crate) data_bytes: u64,
+    /// Is kept at what is still to be written.
+    pub(crate) earmark: Arc<Earmark>,
 }
 
 /// A part of a checkpoint on its way to the disk.
@@ -90,16 +96,17 @@ impl CheckpointDisk for Files {
 fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<ToExecutor>) {
     match try_write(target, slices) {
         Ok(Some(file)) => inbox.send(ToExecutor::CheckpointEnded(Ok(file))),
-        Ok(None) => {}
+        Ok(None) => target.earmark.set(0),
         Err(error) => inbox.send(ToExecutor::CheckpointEnded(Err(error.to_string()))),
     }
 }
 
 /// `None`: the executor gave the checkpoint up.
 fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
-    checkpoint_files::make_room(&target.folder, target.recorded)?;
+    checkpoint_files::make_room(&target.folder, target.recorded, target.data_bytes)?;
     let mut writer = Writer::create(&target.folder, "taken")?;
     while let Ok(slice) = slices.recv() {
+        target.earmark.set(target.data_bytes.saturating_sub(writer.len_bytes()));
         match slice {
             Slice::Bytes(bytes) => writer.write(&bytes)?,
             Slice::End(index) => return writer.finish(index).map(Some),

@@ -178,16 +178,17 @@ fn check_room(room: &Room, wanted: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for it"))
 }
 
-/// Before a checkpoint is written: an error if one like the last would not fit, even without older ones.
-pub(crate) fn make_room(folder: &Path, recorded: LogIndex) -> io::Result<()> {
+/// Before a checkpoint of `data_bytes` of memory is written: an error if it would not fit, even without older ones. It
+/// is expected to be as long as the last one, unless the data have shrunk.
+pub(crate) fn make_room(folder: &Path, recorded: LogIndex, data_bytes: u64) -> io::Result<()> {
     let Some(room) = room::around(folder) else { return Ok(()) };
     let last = list(folder)?.first().map_or(0, |file| file.len_bytes);
     room.look();
-    if check_room(&room, last).is_err() {
+    if !room.can_spare(data_bytes) {
         remove_old(folder, recorded, 0)?;
         room.look();
     }
-    check_room(&room, last)
+    check_room(&room, last.min(data_bytes))
 }
 
 /// Removes what a process that died has left of checkpoints: files without a description, but for the one that the log records.

@@ -161,10 +161,14 @@ impl Host {
                 self.fetch(shard, leader, index, term);
             }
             HostEvent::CheckpointRecorded { shard, index } => {
+                let mut data_bytes = 0;
                 if let Some(handle) = self.node.shards.get(shard) {
                     handle.shared.checkpoint_recorded.store(index.0, Ordering::Relaxed);
+                    data_bytes = handle.shared.used_memory.load(Ordering::Relaxed);
                 }
-                let spare = usize::from(!self.node.room.is_short());
+                // Only the next checkpoint removes the spare one, so the log must have room until that is due.
+                let room = &self.node.room;
+                let spare = usize::from(room.can_spare(room.at_most(data_bytes + (1 << 30), 4)));
                 if let Err(error) = self.disk.remove_old(shard, index, spare) {
                     tracing::warn!(%shard, %error, "removing old checkpoints failed");
                 }

@@ -144,6 +144,27 @@ fn full_disks_refuse_writes_serve_reads_and_go_on_when_there_is_room() {
     drop(cluster);
 }
 
+/// The log took the room of the next checkpoint, which alone could have freed it.
+#[test]
+fn a_burst_of_writes_on_a_small_disk_does_not_end_all_writing() {
+    const KEYS: usize = 30 * MIB / VALUE_BYTES;
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    let Some(_disks) = Disks::mount(&cluster) else { return };
+    cluster.start_node(1);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let value = vec![b'v'; VALUE_BYTES];
+    for number in 0..3 * DISK_MIB * MIB / VALUE_BYTES / 2 {
+        // At a disk's pace: memory would be full between two looks at its room.
+        std::thread::sleep(Duration::from_millis(6));
+        let key = format!("key:{}", number % KEYS);
+        wait_until("the write to be taken", Duration::from_secs(60), || {
+            client.write(&[b"SET", key.as_bytes(), &value]) == "+OK\r\n"
+        });
+    }
+    drop(cluster);
+}
+
 #[test]
 fn a_primary_goes_where_there_is_room() {
     let Some((disks, cluster)) = start() else { return };

@@ -44,9 +44,40 @@ pub struct Room {
     short_below: u64,
     left: AtomicU64,
     short: AtomicBool,
+    /// Of `left`, by all [`Earmark`]s.
+    earmarked: AtomicU64,
     /// Bytes that the reserve should have, and has.
     reserve_wanted: u64,
     reserve: Mutex<u64>,
+}
+
+/// Room that a checkpoint will need: the folder is short of it before the log has taken that. Only a checkpoint lets
+/// the log shrink again.
+#[derive(Debug)]
+pub struct Earmark {
+    room: Arc<Room>,
+    bytes: Mutex<u64>,
+}
+
+impl Earmark {
+    /// Of nothing yet.
+    pub fn new(room: Arc<Room>) -> Self {
+        Self { room, bytes: Mutex::new(0) }
+    }
+
+    /// It counts from the next look on.
+    pub fn set(&self, bytes: u64) {
+        let mut own = lock(&self.bytes);
+        // Wraps around to less.
+        self.room.earmarked.fetch_add(bytes.wrapping_sub(*own), Ordering::Relaxed);
+        *own = bytes;
+    }
+}
+
+impl Drop for Earmark {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 impl Room {
@@ -105,7 +136,7 @@ impl Room {
         self.left.store(left, Ordering::Relaxed);
         // A little more before it counts as enough again: it would go back and forth otherwise.
         let enough = self.short_below / 4 * if self.is_short() { 5 } else { 4 };
-        let short = left < enough;
+        let short = left < enough + self.earmarked.load(Ordering::Relaxed);
         if self.short.swap(short, Ordering::Relaxed) != short {
             let folder = self.folder.display();
             if short {
@@ -124,6 +155,11 @@ impl Room {
     /// Bytes left when it was looked at last.
     pub fn left(&self) -> u64 {
         self.left.load(Ordering::Relaxed)
+    }
+
+    /// Whether so much more can be earmarked while writes go on.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        self.left() >= 2 * self.short_below + self.earmarked.load(Ordering::Relaxed) + bytes
     }
 
     /// What a checkpoint may take: it leaves a half of what the log has when the folder is short.
@@ -256,6 +292,22 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn what_is_earmarked_is_not_for_new_data() {
+        let room = Arc::new(Room::imagined(1000, 100));
+        let [one, other] = [(); 2].map(|()| Earmark::new(Arc::clone(&room)));
+        let is_short_with = |left| {
+            room.note_left(left);
+            room.is_short()
+        };
+        one.set(200);
+        other.set(100);
+        assert!(!is_short_with(400) && is_short_with(399));
+        one.set(50);
+        drop(other);
+        assert!(!is_short_with(175));
+    }
 
     #[test]
     fn a_folder_is_short_of_room_early_and_has_enough_a_little_later() {

@@ -8,11 +8,12 @@ use crate::messages::ToConsensus;
 use crossbeam_channel::{Sender, bounded};
 use holdfast_engine::{CheckpointStep, Engine};
 use holdfast_platform::clock;
-use holdfast_platform::room::Room;
+use holdfast_platform::room::{Earmark, Room};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::SavePoints;
 use holdfast_proto::v1;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -31,7 +32,9 @@ const REPLAY_MAX: Duration = Duration::from_secs(10);
 const DATA_BYTES_PER_S: u64 = 50 << 20;
 /// The log of one replica takes no more than this part of the disk until a checkpoint is due.
 const LOG_DISK_PART: u64 = 16;
-/// After a failure.
+/// After a first failure: the one before may just not have been recorded yet, so that none could go to make room.
+const FIRST_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// After a further one.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// After a checkpoint that ended the process; four times as long after each further one in a row, three times.
 const RETRY_AFTER_DEATH: Duration = Duration::from_secs(60);
@@ -63,11 +66,14 @@ pub(super) struct CheckpointJob {
     /// What applying the entries since the last one has taken.
     pub(super) replay: Duration,
     save_points: Option<SavePoints>,
+    earmark: Arc<Earmark>,
+    /// The log has become too long since the last one that succeeded.
+    is_log_long: bool,
 }
 
 impl CheckpointJob {
     /// `deaths`: how many processes in a row ended while they made one.
-    pub(super) fn new(folder: PathBuf, last_index: LogIndex, deaths: u32) -> Self {
+    pub(super) fn new(folder: PathBuf, last_index: LogIndex, deaths: u32, room: Arc<Room>) -> Self {
         let pause = deaths.checked_sub(1).map(|more| RETRY_AFTER_DEATH * 4u32.pow(more.min(3)));
         if let Some(pause) = pause {
             tracing::error!(
@@ -89,6 +95,8 @@ impl CheckpointJob {
             log_bytes: 0,
             replay: Duration::ZERO,
             save_points: None,
+            earmark: Arc::new(Earmark::new(room)),
+            is_log_long: false,
         }
     }
 
@@ -129,6 +137,12 @@ impl CheckpointJob {
     pub(super) fn restored(&mut self, index: LogIndex) {
         self.last_index = index;
         self.count_anew();
+        self.let_room_go();
+    }
+
+    fn let_room_go(&mut self) {
+        self.is_log_long = false;
+        self.earmark.set(0);
     }
 
     fn count_anew(&mut self) {
@@ -159,13 +173,16 @@ impl CheckpointJob {
         matches!(self.state, State::Running { .. }).then_some(SLICE_PAUSE)
     }
 
+    fn has_long_log(&self, used_memory: u64, room: &Room) -> bool {
+        self.log_bytes >= room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART)
+    }
+
     fn is_due(&self, used_memory: u64, room: &Room) -> bool {
         if self.retry_at.is_some_and(|at| clock::instant() < at) {
             return false;
         }
-        let log_bytes_max = room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART);
         let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
-        if self.wanted || self.log_bytes >= log_bytes_max || self.replay >= replay_max {
+        if self.wanted || self.has_long_log(used_memory, room) || self.replay >= replay_max {
             return true;
         }
         let since = clock::since(self.last_end).as_secs();
@@ -201,12 +218,15 @@ impl Executor {
             }
             return;
         }
-        let index = self.applied;
+        let (index, data_bytes) = (self.applied, self.shared.used_memory.load(Ordering::Relaxed));
+        self.checkpoint.is_log_long |= self.checkpoint.has_long_log(data_bytes, &self.node.room);
         let (slices, receiver) = bounded(SLICES_QUEUED_MAX + 2);
         let target = Target {
             folder: self.checkpoint.folder.clone(),
             shard: self.shared.shard,
             recorded: LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed)),
+            data_bytes,
+            earmark: Arc::clone(&self.checkpoint.earmark),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
@@ -245,6 +265,7 @@ impl Executor {
                 self.checkpoint.last_end = clock::instant();
                 self.checkpoint.last_unix_s = clock::wall_ms() / 1000;
                 self.checkpoint.retry_at = None;
+                self.checkpoint.let_room_go();
                 self.mark.saved();
                 self.shared.checkpoint_index.store(file.index.0, Ordering::Relaxed);
                 self.shared.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
@@ -260,9 +281,13 @@ impl Executor {
             Err(reason) => {
                 tracing::error!(shard = %self.shared.shard, reason, "a checkpoint was given up");
                 self.checkpoint.wanted = true;
+                // Writes must not take what becomes free meanwhile, or the next one would not fit either.
+                let needed = self.shared.used_memory.load(Ordering::Relaxed);
+                self.checkpoint.earmark.set(if self.checkpoint.is_log_long { needed } else { 0 });
                 // Who asked for it need not wait until it succeeds.
                 self.checkpoint.answers.clear();
-                self.checkpoint.retry_at = Some(clock::instant() + RETRY_AFTER);
+                let pause = self.checkpoint.retry_at.map_or(FIRST_RETRY_AFTER, |_| RETRY_AFTER);
+                self.checkpoint.retry_at = Some(clock::instant() + pause);
             }
         }
     }
@@ -274,8 +299,8 @@ mod tests {
 
     #[test]
     fn a_short_log_that_is_slow_to_replay_makes_one_due() {
-        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0);
-        let room = Room::imagined(1 << 40, 0);
+        let room = Arc::new(Room::imagined(1 << 40, 0));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
         job.replay = REPLAY_MAX;
         assert!(job.is_due(1 << 20, &room));
         assert!(!job.is_due(1 << 30, &room));

@@ -133,7 +133,12 @@ impl Executor {
         shared.publish_reached(mark.reached());
         shared.mark.get_or_init(|| mark.clone());
         let mut executor = Self {
-            checkpoint: CheckpointJob::new(folder, applied, mark.failed_saves()),
+            checkpoint: CheckpointJob::new(
+                folder,
+                applied,
+                mark.failed_saves(),
+                Arc::clone(&node.room),
+            ),
             aside: Self::open_mark(&mark, applied),
             effort: Effort::default(),
             mark,
