@@ -21,8 +21,7 @@ pub(crate) struct Target {
     pub(crate) shard: ShardId,
     /// The last one that the log records: what is older may go if room is needed.
     pub(crate) recorded: LogIndex,
-    /// Of memory: rarely less than it will take.
-    pub(crate) data_bytes: u64,
+    pub(crate) expected_len: u64,
     /// Is kept at what is still to be written.
     pub(crate) earmark: Arc<Earmark>,
 }
@@ -103,10 +102,10 @@ fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<ToExe
 
 /// `None`: the executor gave the checkpoint up.
 fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
-    checkpoint_files::make_room(&target.folder, target.recorded, target.data_bytes)?;
+    checkpoint_files::make_room(&target.folder, target.recorded, target.expected_len)?;
     let mut writer = Writer::create(&target.folder, "taken")?;
     while let Ok(slice) = slices.recv() {
-        target.earmark.set(target.data_bytes.saturating_sub(writer.len_bytes()));
+        target.earmark.set(target.expected_len.saturating_sub(writer.len_bytes()));
         match slice {
             Slice::Bytes(bytes) => writer.write(&bytes)?,
             Slice::End(index) => return writer.finish(index).map(Some),

@@ -178,17 +178,17 @@ fn check_room(room: &Room, wanted: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for it"))
 }
 
-/// Before a checkpoint of `data_bytes` of memory is written: an error if it would not fit, even without older ones. It
-/// is expected to be as long as the last one, unless the data have shrunk.
-pub(crate) fn make_room(folder: &Path, recorded: LogIndex, data_bytes: u64) -> io::Result<()> {
+/// Before a checkpoint is written: an error if it would not fit, even without older ones. The estimate of its length may be
+/// too high, so it is tried if one like the last would.
+pub(crate) fn make_room(folder: &Path, recorded: LogIndex, expected_len: u64) -> io::Result<()> {
     let Some(room) = room::around(folder) else { return Ok(()) };
     let last = list(folder)?.first().map_or(0, |file| file.len_bytes);
     room.look();
-    if !room.can_spare(data_bytes) {
+    if !room.can_spare(expected_len) {
         remove_old(folder, recorded, 0)?;
         room.look();
     }
-    check_room(&room, last.min(data_bytes))
+    check_room(&room, last.min(expected_len))
 }
 
 /// Removes what a process that died has left of checkpoints: files without a description, but for the one that the log records.

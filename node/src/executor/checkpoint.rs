@@ -67,8 +67,12 @@ pub(super) struct CheckpointJob {
     pub(super) replay: Duration,
     save_points: Option<SavePoints>,
     earmark: Arc<Earmark>,
-    /// The log has become too long since the last one that succeeded.
-    is_log_long: bool,
+    /// What the ones that failed since the last were to free.
+    unsaved_log_bytes: u64,
+    /// Bytes of memory when the one under way began.
+    begun_bytes: u64,
+    /// The same of the last one, and its length.
+    last_bytes: (u64, u64),
 }
 
 impl CheckpointJob {
@@ -96,7 +100,9 @@ impl CheckpointJob {
             replay: Duration::ZERO,
             save_points: None,
             earmark: Arc::new(Earmark::new(room)),
-            is_log_long: false,
+            unsaved_log_bytes: 0,
+            begun_bytes: 0,
+            last_bytes: (0, 0),
         }
     }
 
@@ -140,9 +146,22 @@ impl CheckpointJob {
         self.let_room_go();
     }
 
+    /// None is needed any more.
     fn let_room_go(&mut self) {
-        self.is_log_long = false;
+        self.unsaved_log_bytes = 0;
         self.earmark.set(0);
+    }
+
+    /// The length of one of so much memory: what has come since the last one counts in full.
+    fn expected_len(&self, used_memory: u64) -> u64 {
+        let (last_memory, last_len) = self.last_bytes;
+        last_len.min(used_memory) + used_memory.saturating_sub(last_memory)
+    }
+
+    /// One has failed. If the log is long, writes must not take what becomes free, or the next one would not fit either.
+    fn keep_room(&self, used_memory: u64, room: &Room) {
+        let is_long = self.unsaved_log_bytes + self.log_bytes >= log_bytes_max(used_memory, room);
+        self.earmark.set(if is_long { self.expected_len(used_memory) } else { 0 });
     }
 
     fn count_anew(&mut self) {
@@ -173,16 +192,15 @@ impl CheckpointJob {
         matches!(self.state, State::Running { .. }).then_some(SLICE_PAUSE)
     }
 
-    fn has_long_log(&self, used_memory: u64, room: &Room) -> bool {
-        self.log_bytes >= room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART)
-    }
-
     fn is_due(&self, used_memory: u64, room: &Room) -> bool {
         if self.retry_at.is_some_and(|at| clock::instant() < at) {
             return false;
         }
         let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
-        if self.wanted || self.has_long_log(used_memory, room) || self.replay >= replay_max {
+        if self.wanted
+            || self.log_bytes >= log_bytes_max(used_memory, room)
+            || self.replay >= replay_max
+        {
             return true;
         }
         let since = clock::since(self.last_end).as_secs();
@@ -190,13 +208,21 @@ impl CheckpointJob {
     }
 }
 
+fn log_bytes_max(used_memory: u64, room: &Room) -> u64 {
+    room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART)
+}
+
 impl Executor {
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
         let is_in_doubt = self.is_in_doubt();
         match &self.checkpoint.state {
+            State::Idle if self.lost => {
+                self.checkpoint.let_room_go();
+                self.shared.fails_checkpoints.store(false, Ordering::Relaxed);
+            }
             // Who loaded a state from before a decision that it acts by already could not tell that it does.
-            State::Idle if self.lost || is_in_doubt || self.aside.is_ahead(self.applied) => {}
+            State::Idle if is_in_doubt || self.aside.is_ahead(self.applied) => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
                 if self.checkpoint.is_due(used_memory, &self.node.room) {
@@ -218,19 +244,20 @@ impl Executor {
             }
             return;
         }
-        let (index, data_bytes) = (self.applied, self.shared.used_memory.load(Ordering::Relaxed));
-        self.checkpoint.is_log_long |= self.checkpoint.has_long_log(data_bytes, &self.node.room);
+        let index = self.applied;
+        self.checkpoint.begun_bytes = self.shared.used_memory.load(Ordering::Relaxed);
         let (slices, receiver) = bounded(SLICES_QUEUED_MAX + 2);
         let target = Target {
             folder: self.checkpoint.folder.clone(),
             shard: self.shared.shard,
             recorded: LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed)),
-            data_bytes,
+            expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
                 self.engine.checkpoint_begin();
+                self.checkpoint.unsaved_log_bytes += self.checkpoint.log_bytes;
                 self.checkpoint.count_anew();
                 self.checkpoint.state = State::Running { slices, index };
             }
@@ -265,6 +292,7 @@ impl Executor {
                 self.checkpoint.last_end = clock::instant();
                 self.checkpoint.last_unix_s = clock::wall_ms() / 1000;
                 self.checkpoint.retry_at = None;
+                self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.let_room_go();
                 self.mark.saved();
                 self.shared.checkpoint_index.store(file.index.0, Ordering::Relaxed);
@@ -281,9 +309,8 @@ impl Executor {
             Err(reason) => {
                 tracing::error!(shard = %self.shared.shard, reason, "a checkpoint was given up");
                 self.checkpoint.wanted = true;
-                // Writes must not take what becomes free meanwhile, or the next one would not fit either.
-                let needed = self.shared.used_memory.load(Ordering::Relaxed);
-                self.checkpoint.earmark.set(if self.checkpoint.is_log_long { needed } else { 0 });
+                let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
+                self.checkpoint.keep_room(used_memory, &self.node.room);
                 // Who asked for it need not wait until it succeeds.
                 self.checkpoint.answers.clear();
                 let pause = self.checkpoint.retry_at.map_or(FIRST_RETRY_AFTER, |_| RETRY_AFTER);
@@ -296,6 +323,24 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn after_failures_with_a_long_log_the_room_for_the_next_one_is_kept() {
+        let room = Arc::new(Room::imagined(16_000, 1000));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        job.last_bytes = (6000, 2000);
+        let is_short = |job: &CheckpointJob, used_memory, left| {
+            job.keep_room(used_memory, &room);
+            room.note_left(left);
+            room.is_short()
+        };
+        job.count(1, 600);
+        assert!(!is_short(&job, 6000, 1000));
+        job.unsaved_log_bytes = 600;
+        assert!(!is_short(&job, 6000, 3000), "the file is shorter than the memory");
+        assert!(is_short(&job, 6001, 3000));
+        assert!(!is_short(&job, 100, 1500), "the data have expired");
+    }
 
     #[test]
     fn a_short_log_that_is_slow_to_replay_makes_one_due() {
