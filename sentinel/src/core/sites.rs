@@ -149,7 +149,7 @@ pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
 /// what was asked for; the margin keeps the node from being dropped and chosen by turns.
 pub fn has_run_out_of_disk(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) -> bool {
     let least = size(view, shard) / 4 * 3;
-    view.nodes.get(&node).is_some_and(|known| known.short_of_room || known.disk_left_bytes < least)
+    view.is_live(node) && view.nodes.get(&node).is_some_and(|known| known.disk_left_bytes < least)
 }
 
 /// What a node has too little of for so many bytes more.
