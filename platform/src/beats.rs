@@ -29,9 +29,10 @@ impl Beats {
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         let spec = |time| Timespec::try_from(time).map_err(io::Error::other);
         let first = clock::until_next(period);
-        let due = Instant::now() + first;
         let times = Itimerspec { it_interval: spec(period)?, it_value: spec(first)? };
         timerfd_settime(&timer, TimerfdTimerFlags::empty(), &times)?;
+        // Afterwards, or a pause between the two would count as lateness of every beat.
+        let due = Instant::now() + first;
         Ok(Self { timer: Receiver::from_owned_fd_unchecked(timer)?, period, due })
     }
 
