@@ -518,6 +518,13 @@ impl WorkerCore {
         self.settle();
     }
 
+    /// A link's connection is gone because the machine at its other end did not answer.
+    pub fn link_timed_out(&mut self, link: LinkIndex, now: Now) {
+        self.set_now(now);
+        self.upstream.link_timed_out(link);
+        self.settle();
+    }
+
     fn take_frame(&mut self, link: LinkIndex, frame: Response) {
         self.upstream.heard(link);
         match frame {

@@ -312,6 +312,20 @@ fn a_read_that_may_end_primaries_is_not_sent_to_a_third() {
 }
 
 #[test]
+fn a_read_is_not_blamed_for_a_primary_that_was_cut_off() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "GET a");
+    world.disconnect(0);
+    world.primary_is(1, 1, 2);
+    assert_eq!(texts(&world.received(1)), ["GET a"]);
+    world.core.link_timed_out(1.into(), world.now());
+    world.disconnect(1);
+    world.primary_is(2, 1, 3);
+    assert_eq!(texts(&world.received(2)), ["GET a"]);
+}
+
+#[test]
 fn a_dead_shard_does_not_delay_the_others() {
     let mut world = World::new(2);
     let (dead, live) = (key_of_shard(1, 2), key_of_shard(2, 2));

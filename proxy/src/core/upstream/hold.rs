@@ -76,6 +76,17 @@ impl Upstream {
         }
     }
 
+    /// The same, but it is no read's fault: the machine of a process that ends or hangs still answers.
+    pub(crate) fn link_timed_out(&mut self, link_index: LinkIndex) {
+        let node = self.links[link_index].node;
+        for shard in self.router.shards.indices() {
+            if self.router.shards[shard].primary.node == Some(node) {
+                self.hold(shard);
+            }
+        }
+        self.link_down(link_index);
+    }
+
     /// A stuck link answers again: its shards are up, nothing needs to be sent twice.
     pub(super) fn link_recovered(&mut self, link_index: LinkIndex) {
         self.links[link_index].stuck = false;
