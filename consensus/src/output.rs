@@ -27,7 +27,8 @@ pub struct Outputs {
     /// Write to the log, in order.
     pub writes: Vec<LogWrite>,
     /// A snapshot was installed: load the checkpoint of this index in place of the current state,
-    /// then report `applied` of its index.
+    /// then report `applied` of its index. That of [`crate::StoredState::GENESIS`] is the empty state
+    /// and has no file.
     pub restored: Option<CheckpointMeta>,
     /// Committed entries for the executor, each index exactly once, without gaps.
     pub committed: Vec<Committed>,

@@ -15,7 +15,7 @@ use crate::convert::membership_to_wire;
 use crate::error::{InstallError, StepError};
 use crate::output::SnapshotToInstall;
 use crate::replica::Replica;
-use crate::state::CheckpointMeta;
+use crate::state::{CheckpointMeta, StoredState};
 
 /// A live follower may hold back truncation until the log is this many times `log_tail_bytes`.
 const LAG_FACTOR: u64 = 4;
@@ -63,6 +63,9 @@ impl Replica {
         let log = &self.raw.raft.raft_log;
         if meta.index <= log.committed || log.match_term(meta.index, meta.term) {
             // Nothing to install: raft acknowledges it.
+            self.step_raft(message)?;
+        } else if self.incoming.is_none() && meta.index == StoredState::GENESIS.0 {
+            // A founder that came late. The state is the empty one: there is nothing to pull.
             self.step_raft(message)?;
         } else if self.incoming.is_none() {
             self.out.install = Some(SnapshotToInstall {

@@ -290,15 +290,19 @@ impl Storage for GroupStorage {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let meta = &self.checkpoint;
         let members = &meta.membership;
-        let usable = meta.index > StoredState::GENESIS
+        let usable = meta.index >= StoredState::GENESIS
             && meta.index.0 >= request_index
             && meta.index.0 >= self.truncated.0
             // A receiver refuses a snapshot whose membership does not name it.
             && [&members.voters, &members.learners, &members.voters_outgoing]
                 .iter()
                 .any(|list| list.contains(&to));
-        if !usable {
+        // The genesis state is offered, since a leader that needs the receiver's acknowledgement for its
+        // first commit will never have another. But earlier builds take only a real checkpoint.
+        if !usable || meta.index == StoredState::GENESIS {
             self.snapshot_wanted.set(true);
+        }
+        if !usable {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let mut snapshot = Snapshot::default();

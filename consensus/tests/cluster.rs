@@ -604,6 +604,22 @@ fn a_follower_behind_the_log_gets_a_snapshot() {
     assert_eq!(cluster.machines[&behind].state.len(), 30);
 }
 
+/// It does not know the founders, and without it the leader commits nothing that a checkpoint could hold.
+#[test]
+fn a_founder_that_comes_late_gets_the_empty_state() {
+    let mut cluster = Cluster::new(0, World::calm(16));
+    let (first, late) = (RaftId(1), RaftId(2));
+    cluster.add(first, vec![first, late, RaftId(3)]);
+    cluster.add(late, Vec::new());
+    assert_eq!(cluster.elect(), first);
+    cluster.propose(first, "value").unwrap();
+    converge(&mut cluster);
+    cluster.kill(late);
+    cluster.start(late).unwrap();
+    converge(&mut cluster);
+    assert_eq!(cluster.machines[&late].state.len(), 1);
+}
+
 #[test]
 fn the_log_waits_for_its_archive_but_not_for_ever() {
     let mut world = World::calm(16);

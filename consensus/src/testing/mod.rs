@@ -474,7 +474,9 @@ impl Cluster {
         }
         if let Some(meta) = out.restored.take() {
             let machine = self.machine(id);
-            machine.state = machine.checkpoints[&meta.index].clone();
+            if meta.index > StoredState::GENESIS {
+                machine.state = machine.checkpoints[&meta.index].clone();
+            }
             self.oracle.look_at(self.status(id).recovery, self.now);
             self.oracle.restored(id, meta.index);
             self.with_applied(id, meta.index);

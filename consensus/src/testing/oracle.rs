@@ -132,7 +132,7 @@ impl Oracle {
 
     /// A snapshot only ever contains what was committed.
     pub fn restored(&mut self, id: RaftId, index: LogIndex) {
-        if self.looking_at.0 < self.recovery {
+        if self.looking_at.0 < self.recovery || index == crate::StoredState::GENESIS {
             return;
         }
         let newest = self.committed.keys().next_back().copied();

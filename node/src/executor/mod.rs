@@ -36,7 +36,7 @@ use audit::Audits;
 use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
-use holdfast_consensus::{Committed, EntryKind};
+use holdfast_consensus::{Committed, EntryKind, StoredState};
 use holdfast_engine::{EncodingLimits, Engine, LEVEL, Lookahead, Outcomes, Watched};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
@@ -520,8 +520,12 @@ impl Executor {
         self.checkpoint.abort(&mut self.engine);
         let config = self.engine.config().clone();
         self.shared.loads.store(true, Ordering::Relaxed);
-        match self.node.checkpoints.load(self.checkpoint.folder(), self.shared.shard, index, config)
-        {
+        let (folder, shard) = (self.checkpoint.folder(), self.shared.shard);
+        let loaded = match index {
+            StoredState::GENESIS => Ok(Engine::new(config)),
+            _ => self.node.checkpoints.load(folder, shard, index, config),
+        };
+        match loaded {
             Ok(engine) => {
                 self.engine = engine;
                 self.reconfigure_engine();
@@ -537,7 +541,6 @@ impl Executor {
         self.watch();
         self.checkpoint.restored(index);
         self.publish();
-        let shard = self.shared.shard;
         self.node.consensus.send(ToConsensus::Applied { shard, index });
     }
 

@@ -399,7 +399,10 @@ impl<T> Group<T> {
         }
         let mut changed = false;
         if let Some(meta) = outputs.restored.take() {
-            let (index, metadata) = self.installing.take().expect("a snapshot was offered");
+            let (index, metadata) = match meta.index {
+                StoredState::GENESIS => (meta.index, Metadata::clone(&self.state.metadata)),
+                _ => self.installing.take().expect("a snapshot was offered"),
+            };
             assert_eq!(index, meta.index, "another snapshot than the one that was offered");
             self.replica.set_snapshot_data(self.cipher.snapshot(&metadata));
             self.replace_state(index, metadata);
