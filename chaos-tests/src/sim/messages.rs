@@ -64,6 +64,8 @@ pub(crate) struct Listeners {
     sessions: BTreeMap<usize, Vec<Session>>,
     /// Tokens of messages that a primary handed out after their `PUBLISH` was sent again.
     resent: BTreeSet<u64>,
+    /// Tokens of transactions that were unanswered when a shard went on after it had lost entries.
+    outlived_loss: BTreeSet<u64>,
     /// What transactions publish is in order for each shard, not across a move (docs/scaling.md).
     slots_move: bool,
 }
@@ -87,6 +89,12 @@ impl Listeners {
     pub(crate) fn note_handed_out(&mut self, encoded: &[u8]) {
         let resent = Message::decode(encoded).ok().filter(|message| message.resent);
         self.resent.extend(resent.and_then(|message| token_of(message.payload)));
+    }
+
+    /// The transaction that publishes `token` may be executed before a loss of entries and again after it.
+    pub(crate) fn note_outlived_loss(&mut self, token: u64) {
+        self.outlived_loss.insert(token);
+        self.resent.insert(token);
     }
 
     /// Takes what a subscriber got; the text of what is wrong with it.
@@ -140,7 +148,7 @@ impl Listeners {
         for (client, session) in
             self.sessions.iter().flat_map(|(client, all)| all.iter().map(move |s| (client, s)))
         {
-            let mut seen = BTreeSet::new();
+            let (mut seen, mut again) = (BTreeSet::new(), BTreeSet::new());
             let mut last: BTreeMap<(Channel, (usize, u64)), usize> = BTreeMap::new();
             for &(channel, token) in &session.heard {
                 let known = by_token.get(&token).filter(|(_, message)| message.channel == channel);
@@ -150,6 +158,9 @@ impl Listeners {
                     continue;
                 };
                 if !seen.insert(token) {
+                    if self.outlived_loss.contains(&token) && again.insert(token) {
+                        continue;
+                    }
                     let text = format!("subscriber {client} heard {token} on {channel:?} twice");
                     found.add("messages come once", text);
                 }

@@ -86,3 +86,16 @@ fn seeds_that_once_failed_run_clean() {
         assert_eq!(report.violation, None, "seed {seed}");
     }
 }
+
+/// Power fails just after a shard's first writes: the recovered shard knows none of the workers.
+#[test]
+fn a_write_that_a_loss_of_power_took_may_publish_again() {
+    let ms = std::time::Duration::from_millis;
+    let plan = PlanKind::Messages.plan(179_835_295_100_117);
+    assert_eq!(run_caught(&plan, false).violation, None);
+    let faults = vec![
+        (ms(1500), Fault::Reset { proc: Proc::Proxy(0) }),
+        (ms(1504), Fault::PowerLossEverywhere { down: ms(234) }),
+    ];
+    assert_eq!(run_caught(&Plan { faults, ..plan }, false).violation, None);
+}

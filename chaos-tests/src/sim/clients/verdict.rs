@@ -12,6 +12,15 @@ impl Clients {
     /// committed, may be lost: nobody knows any more.
     pub(crate) fn excuse(&mut self, losses: &[Loss]) {
         for op in &mut self.ops {
+            // Its entry may be lost and the request executed anew; but what was heard stays heard.
+            if let Ask::Publish(channel, token) = op.ask
+                && channel.logged
+                && losses
+                    .iter()
+                    .any(|loss| op.invoked <= loss.recovered && op.returned >= loss.recovered)
+            {
+                self.listeners.note_outlived_loss(token);
+            }
             let Some(tag) = op.ask.tag() else { continue };
             let shard = self.shards.map(|shards| shard_of_tag(tag, shards));
             let is_lost = |loss: &Loss| {
