@@ -102,8 +102,10 @@ fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<ToExe
 
 /// `None`: the executor gave the checkpoint up.
 fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
-    checkpoint_files::make_room(&target.folder, target.recorded, target.expected_len)?;
+    let privileged_bytes =
+        checkpoint_files::make_room(&target.folder, target.recorded, target.expected_len)?;
     let mut writer = Writer::create(&target.folder, "taken")?;
+    writer.privileged_bytes = privileged_bytes;
     while let Ok(slice) = slices.recv() {
         target.earmark.set(target.expected_len.saturating_sub(writer.len_bytes()));
         match slice {

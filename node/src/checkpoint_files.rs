@@ -63,6 +63,8 @@ pub(crate) struct Writer {
     crc: crc32fast::Hasher,
     room: Option<Arc<Room>>,
     looked_at: u64,
+    /// Up to this length it may take what is kept for the log.
+    pub(crate) privileged_bytes: u64,
     finished: bool,
 }
 
@@ -80,6 +82,7 @@ impl Writer {
             crc: crc32fast::Hasher::new(),
             room: room::around(folder),
             looked_at: 0,
+            privileged_bytes: 0,
             finished: false,
         })
     }
@@ -92,7 +95,7 @@ impl Writer {
         self.len_bytes += bytes.len() as u64;
         self.crc.update(bytes);
         if let Some(room) = &self.room
-            && self.len_bytes >= self.looked_at + LOOK_EVERY_BYTES
+            && self.len_bytes >= self.privileged_bytes.max(self.looked_at + LOOK_EVERY_BYTES)
         {
             self.looked_at = self.len_bytes;
             room.look();
@@ -179,16 +182,21 @@ fn check_room(room: &Room, wanted: u64) -> io::Result<()> {
 }
 
 /// Before a checkpoint is written: an error if it would not fit, even without older ones. The estimate of its length may be
-/// too high, so it is tried if one like the last would.
-pub(crate) fn make_room(folder: &Path, recorded: LogIndex, expected_len: u64) -> io::Result<()> {
-    let Some(room) = room::around(folder) else { return Ok(()) };
+/// too high, so it is tried if one like the last would. Returns [`Writer::privileged_bytes`].
+pub(crate) fn make_room(folder: &Path, recorded: LogIndex, expected_len: u64) -> io::Result<u64> {
+    let Some(room) = room::around(folder) else { return Ok(0) };
     let last = list(folder)?.first().map_or(0, |file| file.len_bytes);
     room.look();
     if !room.can_spare(expected_len) {
         remove_old(folder, recorded, 0)?;
         room.look();
     }
-    check_room(&room, last.min(expected_len))
+    // One that frees more than it takes may have half of the log's room: else a large file could stay for good.
+    let privileged_bytes = (last / 2).min(room.left() / 2);
+    if expected_len >= privileged_bytes {
+        check_room(&room, last.min(expected_len))?;
+    }
+    Ok(privileged_bytes)
 }
 
 /// Removes what a process that died has left of checkpoints: files without a description, but for the one that the log records.

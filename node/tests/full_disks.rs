@@ -165,6 +165,38 @@ fn a_burst_of_writes_on_a_small_disk_does_not_end_all_writing() {
     drop(cluster);
 }
 
+/// Nothing is written while writes are refused, so no checkpoint was ever due again.
+#[test]
+fn a_checkpoint_of_data_that_are_gone_does_not_keep_a_disk_full() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    let Some(disks) = Disks::mount(&cluster) else { return };
+    cluster.start_node(1);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let value = vec![b'v'; 8 * VALUE_BYTES];
+    assert_eq!(client.write(&[b"SET", b"key", &value]), "+OK\r\n");
+    for number in 0..40 {
+        assert_eq!(client.write(&[b"COPY", b"key", number.to_string().as_bytes()]), ":1\r\n");
+    }
+    wait_until("a checkpoint", Duration::from_secs(30), || {
+        // Slowly: little is to be in the log behind it.
+        std::thread::sleep(Duration::from_millis(300));
+        client.write(&[b"SET", b"key", &value]);
+        cluster.metric(1, "holdfast_checkpoints_total") > 0
+    });
+    assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");
+    let (left, _) = holdfast_platform::room::on_disk_of(&disks.0[0]).unwrap();
+    // Less stays than is kept for the log.
+    disks.put_ballast(0, left as usize / MIB - 6);
+    wait_until("its room to be free", Duration::from_secs(30), || {
+        holdfast_platform::room::on_disk_of(&disks.0[0]).unwrap().0 > 40 * MIB as u64
+    });
+    wait_until("writes to be taken", Duration::from_secs(10), || {
+        client.write(&[b"SET", b"small", b"1"]) == "+OK\r\n"
+    });
+    drop(cluster);
+}
+
 #[test]
 fn a_primary_goes_where_there_is_room() {
     let Some((disks, cluster)) = start() else { return };

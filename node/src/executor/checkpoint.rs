@@ -32,6 +32,8 @@ const REPLAY_MAX: Duration = Duration::from_secs(10);
 const DATA_BYTES_PER_S: u64 = 50 << 20;
 /// The log of one replica takes no more than this part of the disk until a checkpoint is due.
 const LOG_DISK_PART: u64 = 16;
+/// On a disk that is short of room it is due when the data have lost a quarter, and this much at least.
+const SHRUNK_BYTES_MIN: u64 = 1 << 20;
 /// After a first failure: the one before may just not have been recorded yet, so that none could go to make room.
 const FIRST_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// After a further one.
@@ -146,6 +148,17 @@ impl CheckpointJob {
         self.let_room_go();
     }
 
+    /// The last one was loaded, and takes so much memory.
+    pub(super) fn loaded(&mut self, used_memory: u64) {
+        self.last_bytes = (used_memory, used_memory);
+    }
+
+    /// Whether a new one would free room. Nothing else would make it due while writes are refused.
+    fn has_shrunk(&self, used_memory: u64) -> bool {
+        let (last_memory, _) = self.last_bytes;
+        last_memory.saturating_sub(used_memory) >= SHRUNK_BYTES_MIN.max(last_memory / 4)
+    }
+
     /// None is needed any more.
     fn let_room_go(&mut self) {
         self.unsaved_log_bytes = 0;
@@ -200,6 +213,7 @@ impl CheckpointJob {
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
+            || (room.is_short() && self.has_shrunk(used_memory))
         {
             return true;
         }
@@ -340,6 +354,17 @@ mod tests {
         assert!(!is_short(&job, 6000, 3000), "the file is shorter than the memory");
         assert!(is_short(&job, 6001, 3000));
         assert!(!is_short(&job, 100, 1500), "the data have expired");
+    }
+
+    #[test]
+    fn on_a_full_disk_one_is_due_when_the_data_have_shrunk() {
+        let room = Arc::new(Room::imagined(1 << 30, 1 << 20));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        job.loaded(100 << 20);
+        assert!(!job.is_due(0, &room));
+        room.note_left(0);
+        assert!(job.is_due(75 << 20, &room));
+        assert!(!job.is_due(76 << 20, &room));
     }
 
     #[test]

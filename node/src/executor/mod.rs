@@ -172,6 +172,7 @@ impl Executor {
         executor.take_settings(&spec);
         executor.reconfigure_engine();
         executor.publish();
+        executor.checkpoint.loaded(executor.shared.used_memory.load(Ordering::Relaxed));
         executor
     }
 
@@ -541,6 +542,7 @@ impl Executor {
         self.watch();
         self.checkpoint.restored(index);
         self.publish();
+        self.checkpoint.loaded(self.shared.used_memory.load(Ordering::Relaxed));
         self.node.consensus.send(ToConsensus::Applied { shard, index });
     }
 
