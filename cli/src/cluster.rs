@@ -146,14 +146,19 @@ pub(crate) fn redirect(uri: &Uri, via: &str, tls: Option<&mut ClientTls>) -> any
     Ok(Uri { host: via.host, port: via.port, ..uri.clone() })
 }
 
-async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Result<Connection> {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    let mut uri = Uri {
+/// `uri` for the cluster's own user, whom neither the rules of users nor a plan's limits hold back.
+pub(crate) fn as_internal_user(uri: &str, file: &ClusterFile) -> anyhow::Result<Uri> {
+    Ok(Uri {
         user: Some(internal::USER.to_owned()),
         password: Some(internal::token(&decode_hex(&file.secret)?)),
         database: 0,
         ..Uri::parse(uri)?
-    };
+    })
+}
+
+async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Result<Connection> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let mut uri = as_internal_user(uri, file)?;
     let mut tls = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
     if let Some(via) = via {
         uri = redirect(&uri, via, tls.as_mut())?;

@@ -1,8 +1,8 @@
 //! Brings keys into a running cluster over client connections, many at a time. A batch that was cut off is sent
 //! again whole: RESTORE … REPLACE may be repeated.
 
-use crate::client::{ClientTls, Connection, Uri};
-use crate::cluster::{ClusterArgs, redirect};
+use crate::client::{CallError, ClientTls, Connection, Uri};
+use crate::cluster::{ClusterArgs, as_internal_user, redirect};
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::FileKey;
@@ -36,9 +36,20 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    /// As the user `default`: for commands that come from elsewhere.
     pub(crate) async fn of(cluster: &ClusterArgs) -> anyhow::Result<Self> {
-        let uris = present_uris(cluster).await;
-        let uris: Vec<Uri> = uris?.iter().map(|uri| Uri::parse(uri)).collect::<Result<_, _>>()?;
+        let uris = present_uris(cluster).await?;
+        Self::at(cluster, uris.iter().map(|uri| Uri::parse(uri)).collect::<Result<_, _>>()?)
+    }
+
+    /// As the cluster's own user: no setting stops it halfway.
+    pub(crate) fn unrestricted(cluster: &ClusterArgs) -> anyhow::Result<Self> {
+        let file = cluster.file()?;
+        let uris = file.uris.iter().map(|uri| as_internal_user(uri, &file));
+        Self::at(cluster, uris.collect::<Result<_, _>>()?)
+    }
+
+    fn at(cluster: &ClusterArgs, uris: Vec<Uri>) -> anyhow::Result<Self> {
         ensure!(!uris.is_empty(), "the cluster file names no proxy");
         let mut tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
         if cluster.via.is_empty() {
@@ -65,10 +76,19 @@ impl Target {
     /// The answer to a command that may be executed twice: it is sent again, over a new connection, while the
     /// cluster or a proxy is away.
     pub(crate) async fn call<A: AsRef<[u8]>>(&self, words: &[A]) -> anyhow::Result<Value> {
-        let name = String::from_utf8_lossy(words[0].as_ref()).into_owned();
+        let name = lossy(words[0].as_ref());
+        self.insist(&name, async |connection| connection.call(words).await).await
+    }
+
+    /// The same for whatever `ask` does with a connection.
+    async fn insist(
+        &self,
+        name: &str,
+        ask: impl AsyncFn(&mut Connection) -> Result<Value, CallError>,
+    ) -> anyhow::Result<Value> {
         let (begun, mut number) = (Instant::now(), 0);
         loop {
-            let answer = async { Ok(self.connect(number).await?.call(words).await?) };
+            let answer = async { Ok(ask(&mut self.connect(number).await?).await?) };
             let passing = match answer.await {
                 Ok(Value::Error(text)) if passes(&text) => anyhow!("{}", lossy(&text)),
                 Ok(Value::Error(text)) => bail!("{name}: {}", lossy(&text)),
@@ -94,8 +114,30 @@ impl Target {
         value.with_context(|| format!("INFO has no {name}"))
     }
 
-    /// Keys of all databases.
+    /// Keys of all databases; it waits until every shard has answered.
     pub(crate) async fn key_count(&self) -> anyhow::Result<u64> {
+        let count = async |connection: &mut Connection| {
+            let mut keys = 0;
+            for database in 0u32.. {
+                let selected = connection.call(&["SELECT", &database.to_string()]).await?;
+                if database > 0 && matches!(selected, Value::Error(_)) {
+                    break;
+                }
+                match connection.call(&["DBSIZE"]).await? {
+                    Value::Integer(more) => keys += more,
+                    other => return Ok(other),
+                }
+            }
+            Ok(Value::Integer(keys))
+        };
+        let Value::Integer(keys) = self.insist("DBSIZE", count).await? else {
+            bail!("DBSIZE answers no number");
+        };
+        Ok(self.keys_in_info().await?.max(keys.unsigned_abs()))
+    }
+
+    /// It leaves out shards that have no primary, but not databases that this user cannot select.
+    async fn keys_in_info(&self) -> anyhow::Result<u64> {
         let info = self.call(&["INFO", "keyspace"]).await?;
         let text = lossy(info.as_bytes().unwrap_or_default());
         let keys = text.lines().filter_map(|line| line.split_once("keys=")?.1.split(',').next());

@@ -546,3 +546,45 @@ async fn no_setting_makes_a_restore_stop_halfway() {
         assert_eq!(call(&mut client, &["DBSIZE"]).await, keys);
     }
 }
+
+#[tokio::test]
+async fn neither_a_plan_nor_the_rules_of_users_stop_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SELECT", "3"]).await;
+    call(&mut client, &["SET", "key", "then"]).await;
+    let backup = json(&cluster.folder, &["backup", "create"]).await;
+    call(&mut client, &["SET", "key", "now"]).await;
+    json_or_nothing(&cluster.folder, &["parameters", "set", "max-databases=1"]).await;
+    call(&mut client, &["ACL", "SETUSER", "default", "-flushall", "-restore"]).await;
+    let status = json(&cluster.folder, &["status"]).await;
+    let [id, cluster_id] = [&backup["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
+    json(&cluster.folder, &["restore", "--replace", cluster_id, id]).await;
+    assert_eq!(texts(&call(&mut client, &["GET", "key"]).await), ["then"]);
+}
+
+/// `INFO` leaves such a shard out.
+#[tokio::test]
+async fn a_shard_without_a_primary_is_not_taken_for_an_empty_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SELECT", "3"]).await;
+    call(&mut client, &["SET", "key", "then"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    call(&mut client, &["SET", "key", "now"]).await;
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while texts(&call(&mut client, &["INFO", "keyspace"]).await)[0].contains("keys=") {
+        assert!(Instant::now() < deadline);
+    }
+    let resuming = async {
+        // Nothing shows that the restore is counting. If it has not begun yet, the test only proves less.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        cluster.signal("node-1", Signal::CONT).unwrap();
+    };
+    let (error, ()) = tokio::join!(refused(&cluster.folder, &["restore"]), resuming);
+    assert!(error.contains("has 1 keys already"), "{error}");
+    assert_eq!(texts(&call(&mut client, &["GET", "key"]).await), ["now"]);
+}

@@ -8,14 +8,13 @@ use crate::cluster::ClusterArgs;
 use crate::fill;
 use crate::load::{self, Existing, Target};
 use crate::output::say;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_proto::glob;
 use holdfast_proto::parameters::ClusterSettings;
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -59,7 +58,7 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,
         "proto-max-bulk-len would refuse large values: for the restore, `holdfast parameters set proto-max-bulk-len=512mb`"
     );
-    let target = Arc::new(Target::of(cluster).await?);
+    let target = Arc::new(Target::unrestricted(cluster)?);
     if let Some(backup) = state.backup() {
         ensure!(
             backup.databases <= spec.databases,
@@ -152,11 +151,8 @@ impl Filling<'_> {
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
     async fn replace(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
-        let path = PathBuf::from(format!("holdfast-restore-{}.rdb", state.at_ms));
-        ensure!(!path.exists(), "{} exists already", path.display());
-        let file = Temporary(path);
-        download::to_file(source, state, &file.0).await?;
-        fill::check_room(&self.target, file.0.metadata()?.len()).await?;
+        let file = download::to_nameless_file(source, state).await?;
+        fill::check_room(&self.target, file.metadata()?.len()).await?;
         let former = create::make(self.cluster).await.context("back up what is there now")?;
         eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
         if self.scripting {
@@ -165,7 +161,7 @@ impl Filling<'_> {
         self.target.call(&["FLUSHALL"]).await?;
         fill::begin_anew(&self.target, &state.identity()).await?;
         let loaded =
-            fill::without_eviction(&self.target, self.load(source, state, Some(&file.0))).await;
+            fill::without_eviction(&self.target, self.load(source, state, Some(file))).await;
         let loaded = loaded.with_context(|| {
             format!("the cluster is filled in part only; backup {} has what it had", former.id)
         })?;
@@ -177,12 +173,12 @@ impl Filling<'_> {
         &self,
         source: &Source,
         state: &State,
-        file: Option<&PathBuf>,
+        file: Option<File>,
     ) -> anyhow::Result<Loaded> {
         let keeps = self.args.only.is_some() && !self.args.overwrite;
         let existing = if keeps { Existing::Stay } else { Existing::Go };
         let (mut loader, workers) = load::start(&self.target, existing);
-        let (source, state, file) = (source.clone(), state.clone(), file.cloned());
+        let (source, state) = (source.clone(), state.clone());
         let (only, later_ms) = (self.args.only.clone(), self.later_ms);
         let reading = tokio::task::spawn_blocking(move || {
             let (mut libraries, mut keys) = (BTreeSet::new(), 0);
@@ -206,8 +202,8 @@ impl Filling<'_> {
                 None => {
                     state.read(&source, "restoring", take)?;
                 }
-                Some(path) => {
-                    let mut reader = FileReader::open(File::open(path)?)?;
+                Some(file) => {
+                    let mut reader = FileReader::open(file)?;
                     while let Some(item) = reader.next_item()? {
                         take(item)?;
                     }
@@ -220,20 +216,16 @@ impl Filling<'_> {
         let mut refusals = Vec::new();
         for code in libraries.iter().filter(|_| self.args.only.is_none()) {
             let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
-            if let Err(error) = self.target.call(&words).await {
+            // The proxies would take it from the cluster's own user.
+            let loaded = match self.scripting {
+                true => self.target.call(&words).await,
+                false => Err(anyhow!("scripting is switched off")),
+            };
+            if let Err(error) = loaded {
                 let text = String::from_utf8_lossy(code);
                 refusals.push(format!("{}: {error:#}", text.lines().next().unwrap_or_default()));
             }
         }
         Ok(Loaded { keys, refusals })
-    }
-}
-
-/// A file that nobody needs afterwards.
-struct Temporary(PathBuf);
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
     }
 }

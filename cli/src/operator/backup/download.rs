@@ -9,6 +9,7 @@ use holdfast_engine::rdb::{FileItem, FileWriter};
 use indicatif::{HumanBytes, HumanCount};
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 
 pub(super) async fn run(
@@ -35,11 +36,13 @@ pub(super) async fn run(
 }
 
 /// Writes everything that is in a state, or no file. Returns how many keys it has.
-pub(crate) async fn to_file(source: &Source, state: &State, path: &Path) -> anyhow::Result<u64> {
+async fn to_file(source: &Source, state: &State, path: &Path) -> anyhow::Result<u64> {
     let (source, state, path) = (source.clone(), state.clone(), path.to_owned());
     let written = move || {
         let partial = path.with_extension("rdb.partial");
-        let written = write(&source, &state, &partial)
+        let written = File::create(&partial)
+            .map_err(Into::into)
+            .and_then(|file| write(&source, &state, file))
             .and_then(|keys| std::fs::rename(&partial, &path).map(|()| keys).map_err(Into::into));
         if written.is_err() {
             let _ = std::fs::remove_file(&partial);
@@ -47,6 +50,18 @@ pub(crate) async fn to_file(source: &Source, state: &State, path: &Path) -> anyh
         written.with_context(|| format!("write {}", path.display()))
     };
     tokio::task::spawn_blocking(written).await?
+}
+
+/// The same into a file without a name in the working folder: nothing stays of it, however this process ends.
+pub(crate) async fn to_nameless_file(source: &Source, state: &State) -> anyhow::Result<File> {
+    let (source, state) = (source.clone(), state.clone());
+    let written = move || {
+        let mut file = tempfile::tempfile_in(".")?;
+        write(&source, &state, file.try_clone()?)?;
+        file.rewind()?;
+        anyhow::Ok(file)
+    };
+    tokio::task::spawn_blocking(written).await?.context("write it to the working folder")
 }
 
 /// A backup's own name, or that of a moment.
@@ -57,8 +72,8 @@ fn file_name(state: &State) -> String {
     }
 }
 
-fn write(source: &Source, state: &State, path: &Path) -> anyhow::Result<u64> {
-    let mut writer = FileWriter::new(File::create(path)?, state.at_ms);
+fn write(source: &Source, state: &State, file: File) -> anyhow::Result<u64> {
+    let mut writer = FileWriter::new(file, state.at_ms);
     // Every shard has all of them.
     let mut libraries = BTreeSet::new();
     let keys = state.read(source, "writing", |item| {
