@@ -3,21 +3,25 @@
 //! The key [`MARK`] says with what. So something that was cut off can be begun again, and nobody takes half of it
 //! for the whole.
 
-use crate::load::Target;
+use crate::cluster::ClusterArgs;
+use crate::load::{OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{bail, ensure};
 use holdfast_proto::resp::reply::Value;
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 const MARK: &str = "holdfast:restoring";
 
 /// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
 /// begun it, since clients may have written to it for days.
 pub(crate) async fn run<T>(
+    cluster: &ClusterArgs,
     target: &Target,
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let was_empty = begin(target, what).await?;
-    match without_eviction(target, load).await {
+    match without_losses(cluster, target, load).await {
         Ok(loaded) => end(target).await.map(|()| loaded),
         Err(error) if !was_empty => Err(error.context("the cluster is filled in part only")),
         Err(error) => Err(error.context(match target.call(&["FLUSHALL"]).await {
@@ -27,16 +31,46 @@ pub(crate) async fn run<T>(
     }
 }
 
-/// A cluster that may evict takes any amount without an error.
-pub(crate) async fn without_eviction<T>(
+/// Fails if keys that were taken may be gone: a cluster that may evict takes any amount without an error, and a
+/// loss of power takes the last writes.
+pub(crate) async fn without_losses<T>(
+    cluster: &ClusterArgs,
     target: &Target,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let before = target.figure("evicted_keys").await?;
+    let former = setbacks(cluster).await?;
     let loaded = load.await?;
+    // A shard that has just lost power answers only after its recovery.
+    target.call(&["DBSIZE"]).await?;
+    if let Some((shard, ..)) = setbacks(cluster).await?.difference(&former).next() {
+        bail!(
+            "shard {shard} may have lost writes meanwhile (`holdfast events`): give the same command again"
+        );
+    }
     let evicted = target.figure("evicted_keys").await?.saturating_sub(before);
     ensure!(evicted == 0, "there is no room for it within maxmemory: {evicted} keys were evicted");
     Ok(loaded)
+}
+
+/// Names the last time that each shard went on without all that it had: by its id, the number of its last recovery,
+/// and the replica that it was founded anew with.
+async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<BTreeSet<(u32, u64, u64)>> {
+    let (access, begun) = (cluster.access()?, Instant::now());
+    let topology = loop {
+        match access.topology().await {
+            Ok(topology) => break topology,
+            Err(error) if begun.elapsed() >= OUTAGE_MAX => return Err(error),
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    };
+    let mut found = BTreeSet::new();
+    for shard in &topology.shards {
+        found.extend(shard.recovery.iter().map(|recovery| (shard.id, recovery.number, 0)));
+        let refounded = shard.replicas.iter().filter(|replica| replica.origin.is_some());
+        found.extend(refounded.map(|replica| (shard.id, 0, replica.raft_id)));
+    }
+    Ok(found)
 }
 
 /// Refuses what is surely too large: data take more in memory than these bytes in a file.

@@ -21,11 +21,11 @@ const BATCH_KEYS: usize = 1000;
 pub(crate) const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const PIECE_BYTES: usize = 8 * 1024 * 1024;
 /// A cluster that does not serve for so long is given up.
-const OUTAGE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// A proxy holds requests for up to 10 s while a shard has no primary. Once so much has passed since a connection
 /// was lost, nothing that went over it is executed any more, and clients may write.
 const FENCE: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How errors begin that pass. The same key may be stored twice.
 pub(crate) const PASSING: [&[u8]; 3] = [b"CLUSTERDOWN", b"OUTCOMEUNKNOWN", b"TRYAGAIN"];
 

@@ -124,3 +124,27 @@ async fn without_persistence_a_power_cut_leaves_an_empty_cluster_that_serves() {
     assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(0));
     write(&cluster, "new", Duration::from_millis(100)).await;
 }
+
+#[tokio::test]
+async fn a_restore_does_not_succeed_across_a_power_cut() {
+    let folder = tempfile::tempdir().unwrap();
+    let options =
+        ClusterOptions { persistence: "aof-everysec".to_owned(), ..clusters::options(1, 1) };
+    let cluster = boot(folder.path(), &options, "0").await;
+    let mut client = cluster.connect().await.unwrap();
+    for number in 0..300 {
+        call(&mut client, &["SET", &number.to_string(), &"x".repeat(200_000)]).await;
+    }
+    let files = cluster.folder.clone();
+    clusters::json(&files, &["backup", "create"]).await;
+    call(&mut client, &["FLUSHALL"]).await;
+    let cutting = async {
+        // The mark, and a first key.
+        while matches!(call(&mut client, &["DBSIZE"]).await, Value::Integer(0 | 1)) {}
+        cluster.kill_all();
+        boot(folder.path(), &options, "1").await
+    };
+    let (error, _cluster) = tokio::join!(clusters::refused(&files, &["restore"]), cutting);
+    assert!(error.contains("may have lost writes"), "{error}");
+    assert_eq!(clusters::json(&files, &["restore"]).await["keys"], 300);
+}

@@ -116,8 +116,13 @@ async fn load_files(
     let target = Arc::new(Target::of(cluster).await?);
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let begun = Instant::now();
-    fill::run(&target, &format!("files {}", names.join(" ")), file::load(files, &target, 0))
-        .await?;
+    fill::run(
+        cluster,
+        &target,
+        &format!("files {}", names.join(" ")),
+        file::load(files, &target, 0),
+    )
+    .await?;
     let seconds = begun.elapsed().as_secs_f64();
     if cluster.json {
         let value = serde_json::json!({

@@ -146,7 +146,8 @@ impl Filling<'_> {
         if let Some(backup) = state.backup().filter(|_| state.is_backup()) {
             fill::check_room(&self.target, backup.bytes()).await?;
         }
-        fill::run(&self.target, &state.identity(), self.load(source, state, None)).await
+        fill::run(self.cluster, &self.target, &state.identity(), self.load(source, state, None))
+            .await
     }
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
@@ -161,7 +162,8 @@ impl Filling<'_> {
         self.target.call(&["FLUSHALL"]).await?;
         fill::begin_anew(&self.target, &state.identity()).await?;
         let loaded =
-            fill::without_eviction(&self.target, self.load(source, state, Some(file))).await;
+            fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
+                .await;
         let loaded = loaded.with_context(|| {
             format!("the cluster is filled in part only; backup {} has what it had", former.id)
         })?;
