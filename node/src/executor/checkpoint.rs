@@ -171,7 +171,7 @@ impl CheckpointJob {
         last_len.min(used_memory) + used_memory.saturating_sub(last_memory)
     }
 
-    /// One has failed. If the log is long, writes must not take what becomes free, or the next one would not fit either.
+    /// One has failed, or ended the process. If the log is long, writes must not take what becomes free, or the next one would not fit either.
     fn keep_room(&self, used_memory: u64, room: &Room) {
         let is_long = self.unsaved_log_bytes + self.log_bytes >= log_bytes_max(used_memory, room);
         self.earmark.set(if is_long { self.expected_len(used_memory) } else { 0 });
@@ -203,6 +203,14 @@ impl CheckpointJob {
     /// How long an executor without work may sleep while a checkpoint is under way.
     pub(super) fn wait(&self) -> Option<Duration> {
         matches!(self.state, State::Running { .. }).then_some(SLICE_PAUSE)
+    }
+
+    /// Whether to begin one. While it has to wait the log grows, and must not take its room.
+    fn look(&self, used_memory: u64, room: &Room) -> bool {
+        if self.retry_at.is_some() {
+            self.keep_room(used_memory, room);
+        }
+        self.is_due(used_memory, room)
     }
 
     fn is_due(&self, used_memory: u64, room: &Room) -> bool {
@@ -239,7 +247,7 @@ impl Executor {
             State::Idle if is_in_doubt || self.aside.is_ahead(self.applied) => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
-                if self.checkpoint.is_due(used_memory, &self.node.room) {
+                if self.checkpoint.look(used_memory, &self.node.room) {
                     self.begin_checkpoint();
                 }
             }
@@ -354,6 +362,16 @@ mod tests {
         assert!(!is_short(&job, 6000, 3000), "the file is shorter than the memory");
         assert!(is_short(&job, 6001, 3000));
         assert!(!is_short(&job, 100, 1500), "the data have expired");
+    }
+
+    #[test]
+    fn one_that_waits_after_a_death_keeps_its_room() {
+        let room = Arc::new(Room::imagined(16_000, 1000));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 1, Arc::clone(&room));
+        job.count(1, 1000);
+        assert!(!job.look(3000, &room));
+        room.note_left(3999);
+        assert!(room.is_short());
     }
 
     #[test]
