@@ -39,7 +39,8 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
                 let began = tokio::time::Instant::now();
                 let end = serve(&shell, link, stream).await;
                 tracing::info!(%addr, reason = %end, "link closed");
-                if end.kind() == io::ErrorKind::TimedOut {
+                use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+                if matches!(end.kind(), TimedOut | HostUnreachable | NetworkUnreachable) {
                     shell.core.borrow_mut().link_timed_out(link, clock::now());
                 }
                 if began.elapsed() > RETRY_MAX {

@@ -326,6 +326,23 @@ fn a_read_is_not_blamed_for_a_primary_that_was_cut_off() {
 }
 
 #[test]
+fn a_read_that_silences_every_primary_is_given_up_in_the_end() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "GET a");
+    for round in 0..6 {
+        assert_eq!(world.told(client), "");
+        let (link, next) = (round % 3, (round + 1) % 3);
+        assert!(texts(&world.received(link)).contains(&"GET a".to_owned()));
+        world.core.link_timed_out(link.into(), world.now());
+        world.disconnect(link);
+        world.primary_is(next, 1, round as u64 + 2);
+        world.connect(link);
+    }
+    assert_eq!(world.told(client), format!("-{ENDS_PRIMARIES}\r\n"));
+}
+
+#[test]
 fn a_dead_shard_does_not_delay_the_others() {
     let mut world = World::new(2);
     let (dead, live) = (key_of_shard(1, 2), key_of_shard(2, 2));

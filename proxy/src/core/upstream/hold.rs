@@ -20,6 +20,10 @@ const PROBE_INTERVAL_US: u64 = 300_000;
 /// A read that so many primaries had when they were lost is answered with an error. One may be chance, and a
 /// read that kills would go through all replicas.
 const PRIMARIES_PER_READ: u8 = 2;
+/// What counts against a read when its primary's link broke, and when it fell silent. That is nearly always a cut, but may be
+/// a read that freezes a machine or keeps a node from reading.
+const BLAME_BROKEN: u8 = 3;
+const BLAME_SILENT: u8 = 1;
 
 /// A command without effect: takes the place of a given-up write in its lane.
 pub(super) const FILLER: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -70,17 +74,18 @@ impl Upstream {
         self.links[link_index].lost();
         for shard in self.router.shards.indices() {
             if self.router.shards[shard].primary.node == Some(node) {
-                self.note_lost_reads(shard);
+                self.note_lost_reads(shard, BLAME_BROKEN);
                 self.hold(shard);
             }
         }
     }
 
-    /// The same, but it is no read's fault: the machine of a process that ends or hangs still answers.
+    /// The same, but it is hardly a read's fault: the machine of a process that ends or hangs still answers.
     pub(crate) fn link_timed_out(&mut self, link_index: LinkIndex) {
         let node = self.links[link_index].node;
         for shard in self.router.shards.indices() {
             if self.router.shards[shard].primary.node == Some(node) {
+                self.note_lost_reads(shard, BLAME_SILENT);
                 self.hold(shard);
             }
         }
@@ -221,7 +226,7 @@ impl Upstream {
     }
 
     /// The link to a shard's primary broke: takes note of the reads that were there.
-    fn note_lost_reads(&mut self, shard_index: ShardIndex) {
+    fn note_lost_reads(&mut self, shard_index: ShardIndex, blame: u8) {
         let shard = &mut self.router.shards[shard_index];
         shard.lost_term = shard.primary.term;
         let mut index = shard.list.head;
@@ -229,7 +234,9 @@ impl Upstream {
             let request = self.requests.get_mut(index);
             // A long script runs beside the log at first, so the log does not know it either.
             let alone = matches!(request.kind, Kind::Read(_)) || request.long;
-            request.lost |= alone && request.progress == Progress::Sent;
+            if alone && request.progress == Progress::Sent {
+                request.lost = request.lost.max(blame);
+            }
             index = self.requests.next_in_shard(index);
         }
     }
@@ -238,12 +245,15 @@ impl Upstream {
     /// then it is known whether only the link had broken.
     pub(super) fn is_deadly(&mut self, index: RequestIndex) -> bool {
         let request = self.requests.get_mut(index);
-        if !std::mem::take(&mut request.lost) {
+        let blame = std::mem::take(&mut request.lost);
+        if blame == 0 {
             return false;
         }
         let shard = &self.router.shards[request.shard];
-        request.outlived += u8::from(shard.primary.term > shard.lost_term);
-        request.outlived >= PRIMARIES_PER_READ
+        if shard.primary.term > shard.lost_term {
+            request.outlived = request.outlived.saturating_add(blame);
+        }
+        request.outlived >= PRIMARIES_PER_READ * BLAME_BROKEN
     }
 
     /// Ends a request with an error made here. A write that was sent stays in its lane as a

@@ -229,7 +229,7 @@ impl Upstream {
             shard: shard_index,
             attempts: 0,
             long: false,
-            lost: false,
+            lost: 0,
             outlived: 0,
             seq: 0,
             worker: self.lanes.worker,

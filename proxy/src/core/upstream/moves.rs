@@ -50,7 +50,7 @@ impl Upstream {
                     // What the former owner says of it is late from now on.
                     self.requests.renew_tag(index);
                     let request = self.requests.get_mut(index);
-                    (request.progress, request.lost) = (Progress::Waiting, false);
+                    (request.progress, request.lost) = (Progress::Waiting, 0);
                     self.move_to_shard(index, owner);
                 }
                 let request = self.requests.get_mut(index);

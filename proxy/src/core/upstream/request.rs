@@ -115,9 +115,9 @@ pub(crate) struct Request {
     pub(crate) attempts: u32,
     /// Its script was put off because it runs long.
     pub(crate) long: bool,
-    /// Its primary's link broke while it was there.
-    pub(crate) lost: bool,
-    /// Of a read or a long script: how many primaries were replaced after that.
+    /// Its primary's link broke while it was there: how much that counts against it; 0: it did not.
+    pub(crate) lost: u8,
+    /// Of a read or a long script: the sum of these, for the primaries that were replaced after that.
     pub(crate) outlived: u8,
     /// Position in its lane; given when it is sent for the first time. 0 for reads.
     pub(crate) seq: u64,
