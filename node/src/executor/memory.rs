@@ -65,7 +65,7 @@ impl MemoryLimit {
         self.max.unwrap_or(0) as u64
     }
 
-    /// An Evict record was applied.
+    /// An Evict record was applied, or may be lost with the leadership.
     pub(super) fn applied(&mut self) {
         self.proposed = None;
     }

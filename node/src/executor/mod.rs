@@ -512,6 +512,7 @@ impl Executor {
             self.refuse_trials();
             self.refuse_move_steps();
             self.duties = Duties::default();
+            self.memory.applied();
         }
     }
 
