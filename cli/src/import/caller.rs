@@ -87,6 +87,11 @@ impl Caller {
         Ok(Info::new(&self.call(0, &["INFO", "keyspace"]).await?).keyspace("keys").collect())
     }
 
+    /// Keys of all databases, once every shard has answered.
+    pub(super) async fn key_count(&self) -> anyhow::Result<u64> {
+        self.target.key_count().await
+    }
+
     /// What the server's clock shows.
     pub(super) async fn time_ms(&mut self) -> anyhow::Result<u64> {
         let time = self.call(0, &["TIME"]).await?;

@@ -148,7 +148,7 @@ async fn take_over(
 ) -> anyhow::Result<Vec<State>> {
     match states.iter().map(|state| state.heard_ms).max() {
         None => ensure!(
-            caller.keyspace().await?.is_empty(),
+            caller.key_count().await? == 0,
             "the cluster has keys already; it must be empty"
         ),
         Some(heard_ms)
