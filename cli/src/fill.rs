@@ -43,7 +43,12 @@ pub(crate) async fn without_losses<T>(
     let loaded = load.await?;
     // A shard that has just lost power answers only after its recovery.
     target.call(&["DBSIZE"]).await?;
-    if let Some((shard, ..)) = setbacks(cluster).await?.difference(&former).next() {
+    let present = setbacks(cluster).await.unwrap_or_else(|error| {
+        // That is no reason to remove what was loaded.
+        eprintln!("holdfast: whether a shard has lost writes meanwhile is not known: {error:#}");
+        BTreeSet::new()
+    });
+    if let Some((shard, ..)) = present.difference(&former).next() {
         bail!(
             "shard {shard} may have lost writes meanwhile (`holdfast events`): give the same command again"
         );

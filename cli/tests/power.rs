@@ -138,9 +138,12 @@ async fn a_restore_does_not_succeed_across_a_power_cut() {
     let files = cluster.folder.clone();
     clusters::json(&files, &["backup", "create"]).await;
     call(&mut client, &["FLUSHALL"]).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
     let cutting = async {
         // The mark, and a first key.
-        while matches!(call(&mut client, &["DBSIZE"]).await, Value::Integer(0 | 1)) {}
+        while matches!(call(&mut client, &["DBSIZE"]).await, Value::Integer(0 | 1)) {
+            assert!(Instant::now() < deadline, "the restore stores nothing");
+        }
         cluster.kill_all();
         boot(folder.path(), &options, "1").await
     };
