@@ -53,6 +53,11 @@ pub(crate) trait CheckpointDisk: Send + Sync {
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
 
+    /// The length of the checkpoint at `index`, if that is known.
+    fn len_bytes(&self, _folder: &Path, _index: LogIndex) -> Option<u64> {
+        None
+    }
+
     /// The mark of a replica that goes on after `applied`.
     fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark;
 }
@@ -79,6 +84,11 @@ impl CheckpointDisk for Files {
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         load_checkpoint(folder, shard, index, config)
+    }
+
+    fn len_bytes(&self, folder: &Path, index: LogIndex) -> Option<u64> {
+        let file = std::fs::metadata(checkpoint_files::rdb_path(folder, index));
+        file.ok().map(|file| file.len())
     }
 
     fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {

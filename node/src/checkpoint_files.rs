@@ -63,7 +63,7 @@ pub(crate) struct Writer {
     crc: crc32fast::Hasher,
     room: Option<Arc<Room>>,
     looked_at: u64,
-    /// Up to this length it may take what is kept for the log.
+    /// Up to this length it may take a part of what is kept for the log.
     pub(crate) privileged_bytes: u64,
     finished: bool,
 }
@@ -95,11 +95,11 @@ impl Writer {
         self.len_bytes += bytes.len() as u64;
         self.crc.update(bytes);
         if let Some(room) = &self.room
-            && self.len_bytes >= self.privileged_bytes.max(self.looked_at + LOOK_EVERY_BYTES)
+            && self.len_bytes >= self.looked_at + LOOK_EVERY_BYTES
         {
             self.looked_at = self.len_bytes;
             room.look();
-            check_room(room, 0)?;
+            check_room(room, 0, self.len_bytes <= self.privileged_bytes)?;
         }
         self.file.try_write(bytes)
     }
@@ -174,8 +174,9 @@ pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
     }
 }
 
-fn check_room(room: &Room, wanted: u64) -> io::Result<()> {
-    if room.left_for_checkpoints() > wanted {
+fn check_room(room: &Room, wanted: u64, privileged: bool) -> io::Result<()> {
+    let left = if privileged { room.left_for_making_room() } else { room.left_for_checkpoints() };
+    if left > wanted {
         return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for it"))
@@ -191,11 +192,9 @@ pub(crate) fn make_room(folder: &Path, recorded: LogIndex, expected_len: u64) ->
         remove_old(folder, recorded, 0)?;
         room.look();
     }
-    // One that frees more than it takes may have half of the log's room: else a large file could stay for good.
-    let privileged_bytes = (last / 2).min(room.left() / 2);
-    if expected_len >= privileged_bytes {
-        check_room(&room, last.min(expected_len))?;
-    }
+    // One that frees more than it takes may have some of the log's room: else a large file could stay for good.
+    let privileged_bytes = if expected_len < last / 2 { last / 2 } else { 0 };
+    check_room(&room, last.min(expected_len), privileged_bytes > 0)?;
     Ok(privileged_bytes)
 }
 

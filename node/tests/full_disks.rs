@@ -178,10 +178,11 @@ fn a_checkpoint_of_data_that_are_gone_does_not_keep_a_disk_full() {
     for number in 0..40 {
         assert_eq!(client.write(&[b"COPY", b"key", number.to_string().as_bytes()]), ":1\r\n");
     }
+    // Log enough for one checkpoint, and not for two.
+    for _ in 0..DISK_MIB / 16 {
+        assert_eq!(client.write(&[b"SET", b"key", &value]), "+OK\r\n");
+    }
     wait_until("a checkpoint", Duration::from_secs(30), || {
-        // Slowly: little is to be in the log behind it.
-        std::thread::sleep(Duration::from_millis(300));
-        client.write(&[b"SET", b"key", &value]);
         cluster.metric(1, "holdfast_checkpoints_total") > 0
     });
     assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");

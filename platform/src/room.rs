@@ -167,6 +167,11 @@ impl Room {
         self.left().saturating_sub(self.short_below / 2)
     }
 
+    /// What a checkpoint may take that replaces a much longer one: it leaves an eighth.
+    pub fn left_for_making_room(&self) -> u64 {
+        self.left().saturating_sub(self.short_below / 8)
+    }
+
     /// `bytes`, or that part of the disk if it is less.
     pub fn at_most(&self, bytes: u64, part: u64) -> u64 {
         // Some file systems do not say how large they are.

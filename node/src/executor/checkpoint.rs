@@ -148,11 +148,6 @@ impl CheckpointJob {
         self.let_room_go();
     }
 
-    /// The last one was loaded, and takes so much memory.
-    pub(super) fn loaded(&mut self, used_memory: u64) {
-        self.last_bytes = (used_memory, used_memory);
-    }
-
     /// Whether a new one would free room. Nothing else would make it due while writes are refused.
     fn has_shrunk(&self, used_memory: u64) -> bool {
         let (last_memory, _) = self.last_bytes;
@@ -165,10 +160,12 @@ impl CheckpointJob {
         self.earmark.set(0);
     }
 
-    /// The length of one of so much memory: what has come since the last one counts in full.
+    /// The length of one of so much memory: what has come since the last one counts in full, what has gone in proportion.
     fn expected_len(&self, used_memory: u64) -> u64 {
         let (last_memory, last_len) = self.last_bytes;
-        last_len.min(used_memory) + used_memory.saturating_sub(last_memory)
+        let kept = u128::from(used_memory.min(last_memory));
+        let kept_len = (u128::from(last_len) * kept / u128::from(last_memory.max(1))) as u64;
+        kept_len.min(used_memory) + used_memory.saturating_sub(last_memory)
     }
 
     /// One has failed, or ended the process. If the log is long, writes must not take what becomes free, or the next one would not fit either.
@@ -235,6 +232,14 @@ fn log_bytes_max(used_memory: u64, room: &Room) -> u64 {
 }
 
 impl Executor {
+    /// The state is that of the last checkpoint, and its memory is published.
+    pub(super) fn note_loaded(&mut self) {
+        let job = &mut self.checkpoint;
+        let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
+        let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
+        job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
+    }
+
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
         let is_in_doubt = self.is_in_doubt();
@@ -378,7 +383,8 @@ mod tests {
     fn on_a_full_disk_one_is_due_when_the_data_have_shrunk() {
         let room = Arc::new(Room::imagined(1 << 30, 1 << 20));
         let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
-        job.loaded(100 << 20);
+        job.last_bytes = (100 << 20, 20 << 20);
+        assert_eq!(job.expected_len(25 << 20), 5 << 20);
         assert!(!job.is_due(0, &room));
         room.note_left(0);
         assert!(job.is_due(75 << 20, &room));

@@ -172,7 +172,7 @@ impl Executor {
         executor.take_settings(&spec);
         executor.reconfigure_engine();
         executor.publish();
-        executor.checkpoint.loaded(executor.shared.used_memory.load(Ordering::Relaxed));
+        executor.note_loaded();
         executor
     }
 
@@ -543,7 +543,7 @@ impl Executor {
         self.watch();
         self.checkpoint.restored(index);
         self.publish();
-        self.checkpoint.loaded(self.shared.used_memory.load(Ordering::Relaxed));
+        self.note_loaded();
         self.node.consensus.send(ToConsensus::Applied { shard, index });
     }
 
