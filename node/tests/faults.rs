@@ -108,6 +108,10 @@ fn a_checkpoint_that_does_not_fit_is_given_up() {
     assert!(asked.is_err(), "{asked:?}");
     assert!(cluster.log(1).contains("a checkpoint was given up"), "{}", cluster.log(1));
     assert!(!cluster.dir(1).join("data/shard-1/taken.tmp").exists());
+    // Or the refusal could begin after the first write that is taken.
+    wait_until("writes to be refused", Duration::from_secs(10), || {
+        cluster.log(1).contains("writes are refused")
+    });
     cluster.faults(1, "");
     wait_until("room", Duration::from_secs(5), || client.write(&[b"SET", b"k", b"v"]) == "+OK\r\n");
     count(&mut client, 6, 6);
