@@ -66,6 +66,7 @@ async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<BTreeSet<(u32, u64, u
         match access.topology().await {
             Ok(topology) => break topology,
             Err(error) if begun.elapsed() >= OUTAGE_MAX => return Err(error),
+            // Nothing tells when the sentinels are back.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
     };
