@@ -24,6 +24,8 @@ use std::sync::LazyLock;
 /// Of one user, and of one change. Each rule is compared with those before it, by sentinels and proxies that others
 /// wait for.
 pub const RULES_MAX: usize = 1024;
+/// Name and rules of one user together, bytes.
+pub const USER_LEN_MAX: usize = 64 * 1024;
 
 /// How many rules a text has, those in selectors included.
 pub fn count_rules(rules: &str) -> usize {

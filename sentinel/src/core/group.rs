@@ -34,6 +34,10 @@ const ELECTION_TICKS: usize = 7;
 /// Reads are not served from leases here; the rounds that renew them would cost as much as all the
 /// rest.
 const LEASE_RENEWAL: Duration = Duration::from_secs(3600);
+/// The log is cut after so many bytes too: clients can make changes as long as they like.
+const SNAPSHOT_EVERY_BYTES: usize = 4 << 20;
+/// A longer change that would be rejected now does not go into the log to be rejected there.
+const LONG_ENTRY_BYTES: usize = 256 << 10;
 
 /// Options of one member.
 #[derive(Clone, Debug)]
@@ -159,6 +163,8 @@ pub struct Group<T> {
     snapshot_every: u64,
     state: Published,
     snapshot_index: LogIndex,
+    /// Of the entries that were applied since.
+    log_bytes: usize,
     /// A snapshot that raft was offered, until it has taken it.
     installing: Option<(LogIndex, Metadata)>,
     /// By the index of their entry, with its term.
@@ -197,6 +203,7 @@ impl<T> Group<T> {
             snapshot_every: config.snapshot_every,
             state: Published::default(),
             snapshot_index,
+            log_bytes: 0,
             installing: None,
             waiting: BTreeMap::new(),
             answers: Vec::new(),
@@ -293,8 +300,13 @@ impl<T> Group<T> {
     pub fn propose_for(&mut self, now: Now, author: String, command: Command, asker: T) {
         let record = LogRecord { time_ms: now.unix_ms, command: Some(command), author };
         let data = self.cipher.entry(&record, &self.state.metadata);
-        if self.is_leader() {
-            self.rehearse(&record, &data);
+        if self.is_leader()
+            && let Err(rejection) = self.rehearse(&record, &data)
+            && data.len() > LONG_ENTRY_BYTES
+        {
+            // Until it serves it may not have applied everything.
+            let error = if self.state.leads { rejection.into() } else { ProposeError::NotLeader };
+            return self.answers.push((asker, Err(error)));
         }
         match self.replica.propose(now.monotonic, data) {
             Ok((term, index)) => drop(self.waiting.insert(index, (term, asker))),
@@ -304,11 +316,10 @@ impl<T> Group<T> {
     }
 
     /// Tries a change on a copy. One that ends whoever applies it, by a bug, so ends this process alone: once it is
-    /// in the log it would end every sentinel, at each start.
-    fn rehearse(&self, record: &LogRecord, data: &[u8]) {
+    /// in the log it would end every sentinel, at each start. The outcome may be another one when it is its turn.
+    fn rehearse(&self, record: &LogRecord, data: &[u8]) -> Result<Outcome, Rejection> {
         faults::strike(data, || true);
-        // The outcome may be another one when it is its turn.
-        let _ = Metadata::clone(&self.state.metadata).apply(record);
+        Metadata::clone(&self.state.metadata).apply(record)
     }
 
     /// Ends leadership before the process ends, so that the others need no election timeout. False
@@ -406,7 +417,7 @@ impl<T> Group<T> {
             assert_eq!(index, meta.index, "another snapshot than the one that was offered");
             self.replica.set_snapshot_data(self.cipher.snapshot(&metadata));
             self.replace_state(index, metadata);
-            self.snapshot_index = index;
+            (self.snapshot_index, self.log_bytes) = (index, 0);
             self.replica.applied(now, index);
             changed = true;
         }
@@ -457,6 +468,7 @@ impl<T> Group<T> {
     /// An error: the entry was written by a newer version or under another secret, and ignoring it on one sentinel only would
     /// split them.
     fn apply(&mut self, entry: Committed) -> Result<(), ReadError> {
+        self.log_bytes += entry.data.len();
         let outcome = match entry.kind {
             EntryKind::Empty | EntryKind::Membership => None,
             EntryKind::Normal => {
@@ -495,9 +507,10 @@ impl<T> Group<T> {
     fn take_snapshot(&mut self, wanted: bool, out: &mut Vec<Effect<T>>) {
         let applied = LogIndex(self.state.applied_index);
         let due = applied.0 >= self.snapshot_index.0 + self.snapshot_every;
+        let wanted = wanted || self.log_bytes >= SNAPSHOT_EVERY_BYTES;
         if due || (wanted && applied > self.snapshot_index) {
             let state = self.cipher.snapshot(&self.state.metadata);
-            self.snapshot_index = applied;
+            (self.snapshot_index, self.log_bytes) = (applied, 0);
             self.replica.set_snapshot_data(state.clone());
             out.push(Effect::SaveSnapshot(applied, state));
             self.due.push(Due::Taken(applied));

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use holdfast_consensus::LogStore;
 use holdfast_consensus::log::memory::MemoryStore;
 
-use super::super::metadata::command::{Found, RecordEvent};
+use super::super::metadata::command::{ChangeUsers, Found, RecordEvent};
 use super::*;
 
 const SNAPSHOT_EVERY: u64 = 16;
@@ -202,6 +202,24 @@ fn found() -> Command {
 
 fn event(text: &str) -> Command {
     Command::RecordEvent(RecordEvent { text: text.to_owned(), ..Default::default() })
+}
+
+#[test]
+fn long_changes_do_not_fill_the_log() {
+    let mut cluster = Cluster::start();
+    cluster.propose_to_leader(found());
+    let applied = |cluster: &Cluster| cluster.groups[&1].published().applied_index;
+    let before = applied(&cluster);
+    let (name, rules) = ("joe".to_owned(), format!("~{}", "a".repeat(LONG_ENTRY_BYTES)));
+    let changes = vec![v1::UserChange { name, rules, ..Default::default() }];
+    let refused = cluster.propose(1, Command::ChangeUsers(ChangeUsers { changes }));
+    assert!(matches!(refused, Err(ProposeError::Rejected(_))));
+    assert_eq!(applied(&cluster), before);
+
+    cluster.propose_to_leader(event(&"a".repeat(SNAPSHOT_EVERY_BYTES)));
+    cluster.assert_equal_states();
+    assert!(applied(&cluster) < SNAPSHOT_EVERY);
+    assert!(cluster.disks.values().all(|disk| !disk.snapshots.is_empty()));
 }
 
 #[test]

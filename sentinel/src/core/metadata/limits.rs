@@ -1,5 +1,6 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
+pub(super) use holdfast_proto::acl::USER_LEN_MAX;
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
@@ -17,8 +18,6 @@ pub(super) const EVENT_LEN_MAX: usize = 1024;
 
 /// ACL users of a cluster; the whole topology goes to every proxy and node.
 pub(super) const USERS_MAX: usize = 10_000;
-/// Name and rules of one user together, bytes.
-pub(super) const USER_LEN_MAX: usize = 64 * 1024;
 /// Users and settings together, bytes: tens of thousands of usual users. With more, whoever starts could not
 /// get them over a slow network before it gives up.
 pub(super) const SPEC_LEN_MAX: usize = 8 << 20;

@@ -137,6 +137,9 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     if count_rules(&rules) > count_rules(&before) {
         check(count_rules(&rules))?;
     }
+    if name.len() + rules.len() > acl::USER_LEN_MAX {
+        return Err(format!("ERR A user's name and rules may have {} bytes", acl::USER_LEN_MAX));
+    }
     let expected = core.users.stored_rules(&name).to_owned();
     Ok(Some(UserChange { name, expected, rules }))
 }
