@@ -10,6 +10,7 @@
 //!
 //! If the leader goes before its decision is committed, all of them may execute the backlog and learn of the decision afterwards. So after
 //! long work none takes a checkpoint until it is *certain* of the entries: it could not begin again from there.
+//! The same after a restart, which forgets how long the work was.
 //!
 //! This is what the executor and the consensus loop of a replica tell each other about it.
 

@@ -318,6 +318,7 @@ pub(crate) fn open(
     let mut config = ReplicaConfig { cut_in: found.cut_in, ..replica_config(what, seed) };
     config.log_tail_bytes = node.room.at_most(config.log_tail_bytes, LOG_TAIL_DISK_PART);
     tune(&mut config);
+    let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let replica =
         Replica::new(config, found.stored, found.reader).map_err(|error| match error {
             holdfast_consensus::OpenError::Amnesia(reason) => OpenError::Amnesia(reason),
@@ -337,6 +338,7 @@ pub(crate) fn open(
         inbox: handle.executor.clone(),
         engine: found.engine,
         applied: found.applied,
+        log_end,
         folder: disk.folder(shard),
         spec: Arc::clone(&what.spec),
     });

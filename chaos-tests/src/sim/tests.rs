@@ -87,6 +87,12 @@ fn seeds_that_once_failed_run_clean() {
     }
 }
 
+/// All replicas restart between a backlog and the decision about it, and are told to take checkpoints.
+#[test]
+fn no_checkpoint_has_a_backlog_that_was_replayed_before_it_was_put_off() {
+    assert_eq!(run_caught(&PlanKind::Deadly.plan(29_002_777), false).violation, None);
+}
+
 /// Power fails just after a shard's first writes: the recovered shard knows none of the workers.
 #[test]
 fn a_write_that_a_loss_of_power_took_may_publish_again() {

@@ -35,9 +35,27 @@ pub(super) struct Effort {
     waited: Duration,
     /// The last entry that ended in long work.
     long: LogIndex,
+    /// The end of the log when the replica was opened. What those entries took in a former process is not known.
+    found: LogIndex,
 }
 
 impl Effort {
+    pub(super) fn new(found: LogIndex) -> Self {
+        Self { found, ..Self::default() }
+    }
+
+    /// A checkpoint cannot wait for a leader that serves: without it there may never be one.
+    pub(super) fn trust_what_was_found(&mut self) {
+        self.found = LogIndex(0);
+    }
+
+    /// The last entry that may belong to a backlog, of a state that has those after `saved` up to `applied`.
+    fn doubted(&self, saved: LogIndex, applied: LogIndex) -> LogIndex {
+        // A leader may have cut the rest of that log off.
+        let replayed = self.found.min(applied);
+        if replayed > saved { replayed.max(self.long) } else { self.long }
+    }
+
     pub(super) fn begin_turn(&mut self) {
         self.before_turn = Some(self.total);
         (self.spent, self.waited) = (Duration::ZERO, Duration::ZERO);
@@ -107,7 +125,10 @@ impl Executor {
 
     /// Whether the state may have what is put off by a decision that is not known here yet.
     pub(super) fn is_in_doubt(&mut self) -> bool {
-        let is_certain = self.shared.backlog.is_certain(self.effort.long);
+        let doubted = self.effort.doubted(self.checkpoint.last_index(), self.applied);
+        // The next leader's first entry may need the room that a checkpoint frees.
+        let is_certain = self.shared.backlog.is_certain(doubted)
+            || (self.node.room.is_short() && self.shared.backlog.is_certain(self.effort.long));
         self.take_decisions(Place { index: LogIndex(self.applied.0 + 1), record: 0 });
         !is_certain && self.engine.level() >= SetAside::BACKLOG_LEVEL
     }
@@ -173,6 +194,18 @@ mod tests {
         assert_eq!(first_held(|index| index - 1), None, "it hears of each entry a little later");
         assert_eq!(first_held(|index| index.min(10)), Some(13));
         assert!(first_held(|index| index / 2).is_some_and(|index| index < 10), "a slower leader");
+    }
+
+    #[test]
+    fn what_is_replayed_is_doubted_however_fast_it_is() {
+        let mut effort = Effort::new(LogIndex(20));
+        let doubted =
+            |effort: &Effort, saved, applied| effort.doubted(LogIndex(saved), LogIndex(applied)).0;
+        assert_eq!([10, 15, 30].map(|applied| doubted(&effort, 10, applied)), [0, 15, 20]);
+        assert_eq!(doubted(&effort, 20, 30), 0);
+        effort.long = LogIndex(12);
+        effort.trust_what_was_found();
+        assert_eq!(doubted(&effort, 10, 15), 12);
     }
 
     #[test]

@@ -81,6 +81,8 @@ pub(crate) struct Start {
     pub(crate) engine: Engine,
     /// The index of the state in `engine`.
     pub(crate) applied: LogIndex,
+    /// The last entry on the disk, committed or not.
+    pub(crate) log_end: LogIndex,
     pub(crate) folder: PathBuf,
     pub(crate) spec: Arc<v1::ClusterSpec>,
 }
@@ -128,7 +130,7 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(start: Start) -> Self {
-        let Start { node, shared, inbox, engine, applied, folder, spec } = start;
+        let Start { node, shared, inbox, engine, applied, log_end, folder, spec } = start;
         let mark = node.checkpoints.mark(&folder, shared.raft_id, applied);
         shared.publish_reached(mark.reached());
         shared.mark.get_or_init(|| mark.clone());
@@ -140,7 +142,7 @@ impl Executor {
                 Arc::clone(&node.room),
             ),
             aside: Self::open_mark(&mark, applied),
-            effort: Effort::default(),
+            effort: Effort::new(log_end),
             mark,
             kept: None,
             lost: false,
@@ -299,7 +301,10 @@ impl Executor {
             ToExecutor::LinkLost => self.suspend_waiters_of_absent(),
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
             ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),
-            ToExecutor::CheckpointDamaged(index) => self.checkpoint.damaged(index),
+            ToExecutor::CheckpointDamaged(index) => {
+                self.effort.trust_what_was_found();
+                self.checkpoint.damaged(index);
+            }
             ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
             ToExecutor::Restore(index) => self.restore(index),
             ToExecutor::Settings(spec) => self.take_settings(&spec),
