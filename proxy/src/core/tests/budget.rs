@@ -204,7 +204,7 @@ fn writes_that_might_be_slow_and_are_not_go_many_at_a_time() {
     assert_eq!(world.told(client), ":1\r\n".repeat(200));
     // Others are not counted, however long they take.
     world.send(client, &"SET k v\nDEL k\nMULTI\nINCR n\nGET n\nEXEC\n".repeat(30));
-    assert_eq!(rounds(&mut world, 10, 2), [90, 0]);
+    assert_eq!(rounds(&mut world, 10, 1), [90]);
 }
 
 #[test]

@@ -21,12 +21,16 @@ pub(crate) struct Lanes {
     /// The session: given by the sentinels, replaced when a shard says that it expired.
     pub(crate) worker: WorkerId,
     lanes: Vec<Lane>,
+    /// About what the shard keeps of each lane's answered writes, bytes, and the sum.
+    kept: Vec<u16>,
+    kept_total: usize,
 }
 
 impl Lanes {
     pub(crate) fn new(worker: WorkerId) -> Self {
         let lane = Lane { next_seq: 1, unanswered: List::EMPTY };
-        Self { worker, lanes: vec![lane; SLOT_COUNT as usize] }
+        let count = SLOT_COUNT as usize;
+        Self { worker, lanes: vec![lane; count], kept: vec![0; count], kept_total: 0 }
     }
 
     pub(crate) fn lane(&self, slot: Slot) -> &Lane {
@@ -42,6 +46,19 @@ impl Lanes {
         let lane = self.lane_mut(slot);
         let seq = lane.next_seq;
         lane.next_seq += 1;
+        if lane.unanswered.is_empty() {
+            // This write confirms all others.
+            self.kept_total -= usize::from(std::mem::take(&mut self.kept[slot.index()]));
+        }
         seq
+    }
+
+    /// The shard keeps so many more bytes until they are confirmed. Returns the lane's, and those of all lanes.
+    pub(crate) fn note_kept(&mut self, slot: Slot, bytes: usize) -> (usize, usize) {
+        let kept = &mut self.kept[slot.index()];
+        let before = *kept;
+        *kept = before.saturating_add(u16::try_from(bytes).unwrap_or(u16::MAX));
+        self.kept_total += usize::from(*kept - before);
+        (usize::from(*kept), self.kept_total)
     }
 }

@@ -1,4 +1,4 @@
-//! Long replies to writes. A shard keeps them for the case that the worker asks again, until the worker's next
+//! Long replies to writes, or many short ones. A shard keeps them for the case that the worker asks again, until the worker's next
 //! write in the slot confirms them. If none comes by itself, one without effect is sent.
 
 use super::hold::FILLER;
@@ -9,8 +9,13 @@ use bytes::Bytes;
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
-/// Shorter ones may stay.
+/// Less may stay in a lane.
 const LONG_BYTES: usize = 1024;
+/// The same if so much stays in all lanes of the worker.
+const CROWDED_LONG_BYTES: usize = 128;
+const CROWDED_BYTES: usize = 2 * 1024 * 1024;
+/// What a reply takes besides its text.
+const REPLY_OVERHEAD_BYTES: usize = 16;
 /// A slot without a write for this long gets one.
 const PERIOD_US: u64 = 100_000;
 /// Of the slots that are due, so many are served at a time.
@@ -29,7 +34,11 @@ impl Upstream {
     #[inline]
     pub(super) fn note_reply(&mut self, request: &Request, bytes: usize) {
         let write = matches!(request.kind, Kind::Write(_)) && request.worker == self.lanes.worker;
-        if bytes >= LONG_BYTES && write {
+        if !write {
+            return;
+        }
+        let (kept, total) = self.lanes.note_kept(request.slot, bytes + REPLY_OVERHEAD_BYTES);
+        if kept >= if total < CROWDED_BYTES { LONG_BYTES } else { CROWDED_LONG_BYTES } {
             let next_seq = self.lanes.lane(request.slot).next_seq;
             self.long_replies.slots.insert(request.slot, next_seq);
         }
