@@ -413,6 +413,23 @@ fn an_expired_session_is_renewed() {
 }
 
 #[test]
+fn a_write_that_ends_with_its_session_lets_nothing_overtake_an_earlier_one() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "INCR a\nINCR b\nGET a");
+    let sent = world.received(0);
+    world.answer(0, sent[0].tag(), AnswerStatus::SessionExpired, b"");
+    let now = world.now();
+    world.core.new_session(WorkerId(10), now);
+    world.pass(600, &[0]);
+    world.connect(0);
+    let again = world.received(0);
+    assert_eq!(texts(&again), ["INCR a", "GET a"]);
+    let Received::Read(read) = &again[1] else { panic!("a read") };
+    assert_eq!((read.depends_on_slot, read.depends_on_seq), (Slot::of_key(b"a"), 1));
+}
+
+#[test]
 fn a_blocked_command_is_asked_again_when_its_session_ends() {
     let mut world = World::new(1);
     let client = world.client();
@@ -593,6 +610,38 @@ fn a_long_reply_is_confirmed_without_another_write() {
     world.reply(0, &confirms, "+PONG\r\n");
     world.pass(300, &[0, 1, 2]);
     assert!(world.received(0).is_empty(), "once is enough");
+}
+
+#[test]
+fn many_short_replies_of_one_slot_are_confirmed_too() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let reply = format!("$600\r\n{}\r\n", "x".repeat(600));
+    for (commands, confirms) in [("SPOP a", 0), ("SPOP a", 0), ("SPOP a\nSPOP a", 1)] {
+        world.send(client, commands);
+        for request in world.received(0) {
+            world.reply(0, &request, &reply);
+        }
+        world.pass(300, &[0, 1, 2]);
+        assert_eq!(world.received(0).len(), confirms, "{commands}");
+    }
+}
+
+#[test]
+fn what_stays_unconfirmed_in_all_slots_together_is_bounded() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let reply = format!("$900\r\n{}\r\n", "x".repeat(900));
+    let mut slots = std::collections::BTreeSet::new();
+    for key in
+        (0..3000).map(|n| n.to_string()).filter(|key| slots.insert(Slot::of_key(key.as_bytes())))
+    {
+        world.send(client, &format!("SPOP {key}"));
+        let request = world.received_one(0);
+        world.reply(0, &request, &reply);
+    }
+    world.pass(300, &[0, 1, 2]);
+    assert!(!world.received(0).is_empty());
 }
 
 #[test]

@@ -270,8 +270,12 @@ impl Requests {
         self.resolve(self.unskipped(request.depends_on))
     }
 
-    fn unskipped(&self, handle: Handle) -> Handle {
-        self.skipped.get(&handle).copied().unwrap_or(handle)
+    fn unskipped(&self, mut handle: Handle) -> Handle {
+        // The one before a skipped write may end with its session later.
+        while let Some(before) = self.skipped.get(&handle) {
+            handle = *before;
+        }
+        handle
     }
 
     /// What the record of a write says of the one before it. In one lane the order needs no word.
@@ -291,9 +295,8 @@ impl Requests {
 
     /// Forgets skipped writes that nobody needs to look past any more.
     pub(crate) fn forget_skipped(&mut self) {
-        let mut skipped = std::mem::take(&mut self.skipped);
-        skipped.retain(|_, before| self.resolve(*before).is_some());
-        self.skipped = skipped;
+        let ends = self.skipped.keys().map(|skipped| (*skipped, self.unskipped(*skipped)));
+        self.skipped = ends.filter(|(_, before)| self.resolve(*before).is_some()).collect();
     }
 
     pub(crate) fn next_in_shard(&self, index: RequestIndex) -> RequestIndex {

@@ -113,6 +113,8 @@ impl Upstream {
             request.refused_unexecuted = false;
             return;
         }
+        // An earlier write of its client may be sent again, and what comes later must wait for that.
+        self.requests.skip(index);
         let request = self.take_out(index);
         self.counters.failed += 1;
         self.events.push(Event::GivenUp(Box::new(request), respond::OUTCOME_UNKNOWN));
