@@ -155,9 +155,14 @@ fn write_stats(page: &mut Page, stats: &Stats) {
     )
     .is(stats.requests_failed);
     write_commands(page, stats);
-    let mut errors = page.counter("redis_errors_total", "Error replies.");
+    // Scripts make up their errors, and a scrape fails on a series that comes twice.
+    let mut by_label = std::collections::BTreeMap::<String, u64>::new();
     for (error, count) in &stats.errors {
-        let error: String = error.chars().filter(|c| c.is_ascii_alphanumeric()).collect();
+        let label = error.chars().filter(|c| c.is_ascii_alphanumeric()).collect();
+        *by_label.entry(label).or_default() += count;
+    }
+    let mut errors = page.counter("redis_errors_total", "Error replies.");
+    for (error, count) in by_label {
         errors.of(format_args!("err=\"{error}\""), count);
     }
     write_latencies(page, stats);

@@ -36,6 +36,8 @@ type Sha = [u8; 20];
 /// Bodies of scripts that a worker remembers, bytes; the oldest are forgotten. Their shards still
 /// have them. A guess: far more than the scripts of an application take.
 const BODIES_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// What one takes besides its text.
+const BODY_OVERHEAD_BYTES: usize = 160;
 /// Pairs of shard and script that a worker remembers.
 const PLACES_MAX: usize = 64 * 1024;
 
@@ -64,15 +66,16 @@ struct Lookup {
 
 impl Scripts {
     fn remember(&mut self, sha: Sha, body: &[u8]) {
-        if body.len() > BODIES_BYTES_MAX || self.bodies.contains_key(&sha) {
+        let weight = |body: &[u8]| body.len() + BODY_OVERHEAD_BYTES;
+        if weight(body) > BODIES_BYTES_MAX || self.bodies.contains_key(&sha) {
             return;
         }
         self.bodies.insert(sha, Bytes::copy_from_slice(body));
         self.order.push_back(sha);
-        self.bytes += body.len();
+        self.bytes += weight(body);
         while self.bytes > BODIES_BYTES_MAX {
             let Some(oldest) = self.order.pop_front() else { return };
-            self.bytes -= self.bodies.remove(&oldest).map_or(0, |body| body.len());
+            self.bytes -= self.bodies.remove(&oldest).map_or(0, |body| weight(&body));
         }
     }
 
@@ -355,4 +358,20 @@ fn bulk(payload: &[u8]) -> Option<&[u8]> {
     let end = memchr::memchr(b'\r', rest)?;
     let len: usize = std::str::from_utf8(&rest[..end]).ok()?.parse().ok()?;
     rest.get(end + 2..end + 2 + len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tiny_scripts_count_with_what_it_takes_to_remember_them() {
+        let mut scripts = Scripts::default();
+        for number in 0..100_000_u32 {
+            let mut sha = Sha::default();
+            sha[..4].copy_from_slice(&number.to_le_bytes());
+            scripts.remember(sha, b"--");
+        }
+        assert!((40_000..60_000).contains(&scripts.bodies.len()));
+    }
 }
