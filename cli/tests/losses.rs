@@ -190,6 +190,30 @@ async fn the_sentinels_go_on_from_the_nodes_when_all_their_folders_are_lost() {
 }
 
 #[tokio::test]
+async fn a_group_of_sentinels_that_knows_no_shards_is_not_founded_anew() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    let names = [1, 2, 3].map(|id| format!("sentinel-{id}"));
+    lose_disks(&cluster, &names);
+    let begun = Instant::now();
+    while !cluster.access().topology().await.is_ok_and(|t| t.version > 0 && t.shards.is_empty()) {
+        assert!(begun.elapsed() < LIMIT);
+        tokio::time::sleep(POLL).await;
+    }
+    lose_disks(&cluster, &names[1..]);
+    loop {
+        let output = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
+        assert!(!output.status.success() && begun.elapsed() < LIMIT, "{output:?}");
+        if text(&output.stderr).contains("knows no shards") {
+            break;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    assert_eq!(call(&mut client, &["INCR", "key"]).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn sentinels_that_were_given_up_and_come_back_together_join_the_new_group() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

@@ -721,6 +721,12 @@ impl Api for Service {
         let own = self.sentinel.group.logged().await;
         let own = own.ok_or_else(|| Status::aborted("this sentinel has no topology at hand"))?;
         // Nodes follow a new group whatever it lacks, and overwrite what they knew.
+        if own.shards.is_empty() {
+            return Err(Status::aborted(
+                "this sentinel knows no shards: its group was founded on empty folders. Start the sentinels on their former \
+                 folders. If those are lost: start all on empty ones, restart a node, and give this command again",
+            ));
+        }
         let inquiry = Inquiry::make(&self.sentinel.orders, &own).await;
         inquiry.check_complete(&own, &request.lost).map_err(Status::aborted)?;
         let heard = inquiry.newest.map(Box::new);
