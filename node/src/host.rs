@@ -181,9 +181,9 @@ impl Host {
             Effect::Open(what) => self.load(*what),
             Effect::Close { shard, hand_over } => self.close(shard, hand_over),
             Effect::Forget { shard } => self.forget(shard),
-            Effect::ReportAmnesia { shard, raft_id, reason } => {
-                tracing::error!(%shard, %raft_id, reason, "replica may have lost entries");
-                self.report_amnesia(shard, raft_id, reason);
+            Effect::ReportAmnesia { shard, raft_id, reason, may_open } => {
+                tracing::error!(%shard, %raft_id, reason, may_open, "replica may have lost entries");
+                self.report_amnesia(shard, raft_id, reason, may_open);
             }
             Effect::Report { shard, kind, text } => {
                 tracing::error!(%shard, text);
@@ -286,11 +286,13 @@ impl Host {
         });
     }
 
-    fn report_amnesia(&self, shard: ShardId, raft_id: RaftId, reason: String) {
+    fn report_amnesia(&self, shard: ShardId, raft_id: RaftId, reason: String, may_open: bool) {
         let Some(sentinels) = self.sentinels.clone() else { return };
         let node = self.node.node.0;
         tokio::spawn(async move {
-            if let Err(error) = sentinels.report_amnesia(node, shard.0, raft_id.0, reason).await {
+            if let Err(error) =
+                sentinels.report_amnesia(node, shard.0, raft_id.0, reason, may_open).await
+            {
                 tracing::warn!(%shard, %error, "reporting the amnesia failed");
             }
         });

@@ -58,7 +58,7 @@ impl Loads {
             return Advice::Load;
         };
         if further == 0 {
-            // If nobody can replace it, the next process tries again.
+            // If nobody can replace it, it is tried again.
             self.set(FAILED, self.word(FAILED) + 1);
             return Advice::Replace;
         }

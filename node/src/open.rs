@@ -218,9 +218,7 @@ impl ReplicaDisk for DataDisk {
         let loads = Life::of_this_process().and_then(|life| Loads::of(&folder, life));
         match loads.map_or(Advice::Load, |loads| loads.advice(self.began.elapsed())) {
             Advice::Load => load_checkpoint(&folder, shard, index, config),
-            Advice::Replace => {
-                anyhow::bail!("{shard}: the checkpoint at {index} ends every process that loads it")
-            }
+            Advice::Replace => Err(Deadly { shard, index }.into()),
             Advice::LoadIn(left) => Err(Later { shard, seconds: left.as_secs() + 1 }.into()),
         }
     }
@@ -280,6 +278,14 @@ struct Found {
 struct Later {
     shard: ShardId,
     seconds: u64,
+}
+
+/// It may as well have been somebody's `kill`.
+#[derive(Debug, thiserror::Error)]
+#[error("{shard}: the checkpoint at {index} ends every process that loads it")]
+struct Deadly {
+    shard: ShardId,
+    index: LogIndex,
 }
 
 /// The settings of a shard's engine; the same on all its replicas and for good.
@@ -433,6 +439,9 @@ fn find(
         disk.load_checkpoint(shard, recorded, config).map_err(|error| {
             if error.is::<Later>() {
                 return OpenError::Other(error);
+            }
+            if error.is::<Deadly>() || may_pass(&error) {
+                return OpenError::Unloadable(format!("{error:#}"));
             }
             let newer = error.downcast_ref::<LoadError>().is_some_and(LoadError::is_newer);
             let reason = format!("{error:#}");

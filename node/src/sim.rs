@@ -496,7 +496,7 @@ impl SimNode {
                 }
                 Effect::Close { shard, hand_over } => self.begin_closing(shard, hand_over),
                 Effect::Forget { shard } => self.told.push_back(Event::Forget { shard }),
-                Effect::ReportAmnesia { shard, raft_id, reason } => {
+                Effect::ReportAmnesia { shard, raft_id, reason, .. } => {
                     self.told.push_back(Event::Amnesia { shard, raft_id, reason });
                 }
                 // One build must understand itself.

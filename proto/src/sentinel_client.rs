@@ -204,10 +204,11 @@ impl SentinelClient {
         shard: u32,
         raft_id: u64,
         reason: impl Into<String>,
+        may_open: bool,
     ) -> Result<v1::ReportAmnesiaReply, ClientError> {
         let secret = self.shared.secret.clone();
         let reason = reason.into();
-        let request = v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason };
+        let request = v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open };
         self.change(request, |mut stub, r| async move { stub.report_amnesia(r).await }).await
     }
 

@@ -140,7 +140,8 @@ impl World {
     pub(crate) fn report_amnesia(&mut self, at: usize, shard: u32, raft_id: u64, reason: String) {
         let node = at as u64 + 1;
         let secret = Default::default();
-        let report = v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason };
+        let report =
+            v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open: false };
         self.tell_sentinels(Proc::Node(at), || Rpc::ReportAmnesia(report.clone()));
     }
 
@@ -353,7 +354,8 @@ impl World {
         }
         let (node, raft_id, reason) = (id, replica.raft_id, "by order".to_owned());
         let secret = Default::default();
-        let report = v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason };
+        let report =
+            v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open: false };
         self.tell_sentinel(leader, Input::Amnesia(report));
         true
     }

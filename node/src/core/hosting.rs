@@ -71,6 +71,8 @@ pub(crate) enum Effect {
         shard: ShardId,
         raft_id: RaftId,
         reason: String,
+        /// If they cannot, it may still run some time.
+        may_open: bool,
     },
     /// For the cluster's event history.
     Report {
@@ -90,6 +92,10 @@ pub(crate) enum OpenError {
     /// It may have lost acknowledged entries; the sentinels replace it.
     #[error("{0}")]
     Amnesia(String),
+    /// Its checkpoint does not load, and may be sound all the same. The sentinels replace it if others serve; until then it is
+    /// tried again.
+    #[error("{0}")]
+    Unloadable(String),
     /// Only a newer build understands it.
     #[error("{0}")]
     Newer(String),
@@ -133,6 +139,8 @@ pub(crate) struct Hosting {
     node: NodeId,
     /// Replicas that may have lost what they acknowledged, and why they must not run.
     amnesiacs: BTreeMap<RaftId, String>,
+    /// Replicas whose checkpoints have not loaded yet, and why.
+    unloadable: BTreeMap<RaftId, String>,
     /// Replicas that only another build can run, and why.
     unreadable: BTreeMap<RaftId, String>,
     /// Replicas that did not open, which operators were told.
@@ -153,6 +161,7 @@ impl Hosting {
             stored,
             node,
             amnesiacs: BTreeMap::new(),
+            unloadable: BTreeMap::new(),
             unreadable: BTreeMap::new(),
             told: BTreeSet::new(),
             topology: Arc::default(),
@@ -235,6 +244,7 @@ impl Hosting {
             Ok(()) => {
                 self.stored.insert(shard, raft_id);
                 self.told.remove(&raft_id);
+                self.unloadable.remove(&raft_id);
                 return drop(self.places.insert(shard, Place::Runs(raft_id)));
             }
             Err(OpenError::Newer(reason)) => {
@@ -242,20 +252,27 @@ impl Hosting {
                 (None, reason)
             }
             Err(OpenError::Amnesia(reason)) => {
+                self.unloadable.remove(&raft_id);
                 self.amnesiacs.insert(raft_id, reason.clone());
                 (Some(now), reason)
             }
-            Err(OpenError::Other(error)) => {
+            Err(error @ (OpenError::Unloadable(_) | OpenError::Other(_))) => {
+                let (node, reason) = (self.node, error.to_string());
+                if matches!(error, OpenError::Unloadable(_)) {
+                    self.unloadable.insert(raft_id, reason.clone());
+                }
                 if self.told.insert(raft_id) {
-                    let node = self.node;
                     let text = format!(
-                        "the copy of shard {shard:#} on node {node:#} does not open, and is tried again: {error:#}"
+                        "the copy of shard {shard:#} on node {node:#} does not open, and is tried again: {reason}"
                     );
                     out.push(Effect::Report { shard, kind: "replica-does-not-open", text });
                 }
-                (Some(now + REOPEN_AFTER), format!("{error:#}"))
+                (Some(now + REOPEN_AFTER), reason)
             }
         };
+        if let Some(reason) = self.unloadable.get(&raft_id).cloned() {
+            out.push(Effect::ReportAmnesia { shard, raft_id, reason, may_open: true });
+        }
         self.places.insert(shard, Place::Waits { raft_id, again_at, reason });
     }
 
@@ -362,7 +379,7 @@ impl Hosting {
             return Some(Place::Waits { raft_id, again_at: None, reason });
         }
         let reason = self.amnesiacs.get(&raft_id)?.clone();
-        out.push(Effect::ReportAmnesia { shard, raft_id, reason: reason.clone() });
+        out.push(Effect::ReportAmnesia { shard, raft_id, reason: reason.clone(), may_open: false });
         Some(Place::Waits { raft_id, again_at: Some(now + REOPEN_AFTER), reason })
     }
 

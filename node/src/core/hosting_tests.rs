@@ -42,6 +42,7 @@ impl Node {
             Effect::Close { shard, hand_over: true } => format!("hand over and close {shard}"),
             Effect::Close { shard, .. } => format!("close {shard}"),
             Effect::Forget { shard } => format!("forget {shard}"),
+            Effect::ReportAmnesia { raft_id, may_open: true, .. } => format!("doubtful {raft_id}"),
             Effect::ReportAmnesia { raft_id, .. } => format!("lost {raft_id}"),
             Effect::Report { kind, .. } => kind.to_owned(),
             Effect::Restarted { result, .. } => format!("restarted: {result:?}"),
@@ -85,6 +86,20 @@ fn a_loss_is_reported_until_the_replica_is_replaced() {
     assert_eq!(node.hosting.next_wake(), Some(node.now));
     assert_eq!(node.step(Input::Wake), ["lost r11"]);
     assert_eq!(node.step(Input::Topology(topology(&[12]))), ["open r12 of s1"]);
+}
+
+#[test]
+fn a_checkpoint_that_does_not_load_is_reported_and_tried_again() {
+    let mut node = Node::new();
+    node.step(Input::Topology(topology(&[11])));
+    let unloadable = Err(OpenError::Unloadable("permission denied".to_owned()));
+    assert_eq!(node.opened(SHARD, unloadable), ["replica-does-not-open", "doubtful r11"]);
+    let later = Err(OpenError::Other(anyhow::anyhow!("not now")));
+    for (result, effects) in [(later, &["doubtful r11"][..]), (Ok(()), &[])] {
+        node.now += REOPEN_AFTER;
+        assert_eq!(node.step(Input::Wake), ["open r11 of s1"]);
+        assert_eq!(node.opened(SHARD, result), effects);
+    }
 }
 
 #[test]

@@ -47,6 +47,8 @@ const REPAIR_ROUND: Duration = Duration::from_millis(200);
 const REBUILD_PAUSE: Duration = Duration::from_secs(600);
 /// Entries of nodes that are gone are kept for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
+/// A replica counts as closed for so long after its node has said so, which it does every 5 s.
+const CLOSED_FOR: Duration = Duration::from_secs(15);
 /// A change that was asked for is not asked for again within this time: its entry is on the way.
 const CHANGE_REPEAT: Duration = Duration::from_secs(1);
 /// A refused hand-over is ordered again this long, as its target may catch up or be heard again: a
@@ -77,12 +79,21 @@ pub struct Leader {
     asked: Vec<(Command, Duration)>,
     /// Replicas that cannot be replaced without an operator, who has been told.
     hopeless: BTreeSet<RaftId>,
+    /// Replicas that their nodes do not run, and want replaced.
+    closed: BTreeMap<RaftId, Closed>,
     /// Shards of which a replica was rebuilt because its state was wrong, and when.
     rebuilt: BTreeMap<ShardId, Duration>,
     /// Nodes that are gone and host nothing, and since when.
     gone: BTreeMap<NodeId, Duration>,
     last_round: Duration,
     next_round: Duration,
+}
+
+/// What a node said last of a replica that does not run.
+struct Closed {
+    said: Duration,
+    /// Otherwise its data are lost.
+    may_open: bool,
 }
 
 /// A planned transfer under way.
@@ -114,6 +125,7 @@ impl Leader {
             repairs: BTreeMap::new(),
             asked: Vec::new(),
             hopeless: BTreeSet::new(),
+            closed: BTreeMap::new(),
             rebuilt: BTreeMap::new(),
             gone: BTreeMap::new(),
             last_round: now,
@@ -140,9 +152,9 @@ impl Leader {
         self.next_round = self.next_round.min(now);
     }
 
-    /// Replicas that have lost their data and cannot be replaced without an operator.
-    pub fn hopeless(&self) -> &BTreeSet<RaftId> {
-        &self.hopeless
+    /// Replicas that have lost their data and are not replaced.
+    pub fn lost(&self) -> BTreeSet<RaftId> {
+        self.closed.iter().filter(|(_, closed)| !closed.may_open).map(|(id, _)| *id).collect()
     }
 
     /// What is being done about the shards' copies.
@@ -361,6 +373,7 @@ impl Leader {
         }
         self.retire_proxies(now, config.proxy_silence_max, topology, out);
         self.forget_gone(now, topology, out);
+        self.forget_closed(now, view);
         for restore in
             topology.shards.iter().filter_map(|shard| super::refounding::restore(view, shard))
         {
@@ -429,8 +442,17 @@ impl Leader {
         }
     }
 
+    /// A node may be back on its right folder, or have loaded a checkpoint after all.
+    fn forget_closed(&mut self, now: Duration, view: &ClusterView) {
+        self.closed.retain(|raft_id, closed| {
+            let runs = |shard| running_voters(view, shard).any(|id| id == *raft_id);
+            now < closed.said + CLOSED_FOR && !view.topology.shards.iter().any(runs)
+        });
+    }
+
     /// Makes up for losses of power.
     fn recover(&mut self, now: Duration, view: &ClusterView, out: &mut Vec<Effect>) {
+        self.recoveries.set_closed(self.closed.keys().copied().collect());
         for step in self.recoveries.plan(now, view) {
             match step {
                 recovery::Step::Replace { shard, raft_id, node } => {
@@ -497,7 +519,8 @@ impl Leader {
             let is_odd =
                 |r: &&v1::ReplicaInfo| r.node != primary && difference.odd.contains(&r.raft_id());
             let Some(odd) = shard.replicas.iter().find(is_odd) else { continue };
-            if self.rebuilt.contains_key(&shard.id()) {
+            let waits = places(shard).count() > 2 && !is_served_without(view, shard, odd.raft_id());
+            if waits || self.rebuilt.contains_key(&shard.id()) {
                 continue;
             }
             self.rebuilt.insert(shard.id(), now);
@@ -527,7 +550,8 @@ impl Leader {
         let shard =
             view.shard(ShardId(report.shard)).filter(|shard| shard.replicas.iter().any(is_it));
         if let Some(shard) = shard.filter(|_| !bugs::active(Bug::AmnesiaIgnored)) {
-            let v1::ReportAmnesiaRequest { raft_id, node, reason, .. } = report;
+            let v1::ReportAmnesiaRequest { raft_id, node, reason, may_open, .. } = report;
+            self.closed.insert(RaftId(raft_id), Closed { said: now, may_open });
             self.replace(now, view, shard, RaftId(raft_id), NodeId(node), reason, out);
         }
     }
@@ -552,7 +576,19 @@ impl Leader {
         if let Some(alone) = alone::without(now, view, info, old_raft_id.0) {
             return self.propose(now, Command::GoOnAlone(alone), out);
         }
-        let command = match check_intact(info, old_raft_id.0) {
+        let waits = replica.is_some_and(|replica| replica.role() == v1::ReplicaRole::Voter)
+            && !is_served_without(view, info, old_raft_id);
+        let (mut known, lost) = (info.clone(), self.lost());
+        for other in known.replicas.iter_mut().filter(|r| waits && r.raft_id() != old_raft_id) {
+            let is_lost = view.is_gone(other.node()) || lost.contains(&other.raft_id());
+            if is_lost && other.role() == v1::ReplicaRole::Voter {
+                other.set_role(v1::ReplicaRole::Learner);
+                other.set_vote_from(v1::VoteFrom::Lost);
+            }
+        }
+        let command = match check_intact(&known, old_raft_id.0) {
+            // Nobody could teach its successor, and its data may turn up again: as the last ones.
+            Ok(()) if waits => return,
             Ok(()) => Command::ReplaceReplica(ReplaceReplica {
                 shard,
                 expected_epoch,
@@ -681,6 +717,22 @@ impl HandOver {
         }
         out.extend(self.ticket.map(|ticket| Effect::HandedOver { ticket, result }));
     }
+}
+
+/// Whether the shard serves, and most voters run besides this one. Only then is it known that the others have everything.
+fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
+    let voters = shard.replicas.iter().filter(|r| r.role() == v1::ReplicaRole::Voter).count();
+    let others = running_voters(view, shard).filter(|id| *id != raft_id).count();
+    view.serving(shard.id()).is_some() && 2 * others > voters
+}
+
+/// One that is still being opened has no membership.
+fn running_voters<'a>(
+    view: &'a ClusterView,
+    shard: &'a v1::ShardInfo,
+) -> impl Iterator<Item = RaftId> {
+    let open = view.live_voters(shard).filter(|(_, status)| status.membership.is_some());
+    open.map(|(replica, _)| replica.raft_id())
 }
 
 /// Whether a quorum has seen the process of a replica end.

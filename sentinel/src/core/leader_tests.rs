@@ -143,6 +143,31 @@ fn a_second_lost_replica_is_an_operators_business_and_he_is_told_once() {
 }
 
 #[test]
+fn a_voter_is_replaced_only_while_the_others_serve() {
+    let mut view = settled();
+    let mut leader = Leader::new(ms(1000));
+    let report = |leader: &mut Leader, view: &ClusterView, node: u64, may_open| {
+        let (shard, raft_id) = (SHARD, node + 10);
+        let report =
+            v1::ReportAmnesiaRequest { shard, raft_id, node, may_open, ..Default::default() };
+        let mut out = Vec::new();
+        leader.amnesia(ms(1000), view, report, &mut out);
+        out
+    };
+    verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+    assert_eq!(report(&mut leader, &view, 2, true), [], "the primary has not noticed yet");
+    assert!(leader.lost().is_empty());
+    verdict(&mut view, 3, Verdict::Up);
+    verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+    assert_eq!(report(&mut leader, &view, 2, false), []);
+    let effects = report(&mut leader, &view, 3, false);
+    assert!(matches!(effects[..], [Effect::Propose(Command::RecordEvent(_))]), "{effects:?}");
+    assert_eq!(leader.lost().len(), 2);
+    step(&mut leader, 17_000, &view);
+    assert!(leader.lost().is_empty(), "their nodes do not say so any more");
+}
+
+#[test]
 fn a_silent_proxy_is_retired() {
     let mut view = settled();
     let proxy = |id| v1::ProxyInfo { id, ..Default::default() };

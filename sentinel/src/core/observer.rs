@@ -176,9 +176,9 @@ impl Observer {
 
     /// What is left of a shard, for an operator; `None`: there is no such shard.
     pub fn remains(&self, shard: ShardId) -> Option<v1::RecoverShardReply> {
-        let hopeless = self.leader.as_ref().map(|(_, leader)| leader.hopeless().clone());
+        let lost = self.leader.as_ref().map(|(_, leader)| leader.lost());
         let info = self.view.shard(shard)?;
-        Some(refounding::examine(&self.view, info, &hopeless.unwrap_or_default()))
+        Some(refounding::examine(&self.view, info, &lost.unwrap_or_default()))
     }
 
     /// What is being done about the shards' copies; only the leader knows.

@@ -7,7 +7,7 @@
 //! [`PATIENCE`], a majority otherwise. Whoever comes later is replaced as soon as the shard serves.
 
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::v1;
@@ -38,9 +38,15 @@ pub enum Step {
 pub struct Recoveries {
     /// With the number of the recovery that the shard was in.
     since: BTreeMap<ShardId, (u64, Duration)>,
+    closed: BTreeSet<RaftId>,
 }
 
 impl Recoveries {
+    /// Replicas that their nodes do not run. They are replaced only when the shard serves, so no election may count on them.
+    pub fn set_closed(&mut self, closed: BTreeSet<RaftId>) {
+        self.closed = closed;
+    }
+
     /// The next step of every shard that needs one.
     pub fn plan(&mut self, now: Duration, view: &ClusterView) -> Vec<Step> {
         let shards = &view.topology.shards;
@@ -81,7 +87,7 @@ impl Recoveries {
         }
         let waited = now.saturating_sub(since.1);
         if !serving {
-            return group.recover(waited >= PATIENCE);
+            return group.recover(waited >= PATIENCE, &self.closed);
         }
         let raft_id = idle.filter(|_| waited >= SETTLED)?.raft_id;
         let node = shard.replicas.iter().find(|replica| replica.raft_id == raft_id)?.node;
@@ -207,13 +213,14 @@ impl<'a> Group<'a> {
         members
     }
 
-    fn recover(&self, patient: bool) -> Option<Step> {
+    fn recover(&self, patient: bool, closed: &BTreeSet<RaftId>) -> Option<Step> {
         let fit = || self.present().filter(|status| self.is_fit(status.raft_id()));
         let best = fit().filter(|status| votes(status)).max_by_key(|status| end(status))?;
         let members = &self.without_given_up(best.membership.clone()?);
         let is_there = |raft_id: RaftId| fit().any(|status| status.raft_id() == raft_id);
-        let elect = is_majority(members, |raft_id| self.may_vote(raft_id))
-            && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
+        let elect =
+            is_majority(members, |raft_id| self.may_vote(raft_id) && !closed.contains(&raft_id))
+                && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
         let awaited = |id: &u64| self.exists(RaftId(*id)) && self.status(RaftId(*id)).is_none();
         let complete = !members.voters.iter().any(awaited);
         if elect || !is_majority(members, is_there) || !(complete || patient) {
@@ -334,6 +341,16 @@ mod tests {
         let staying = status_mut(&mut view, 2);
         (staying.held, staying.membership.as_mut().unwrap().voters) = (false, vec![11, 12]);
         assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 48)]);
+    }
+
+    #[test]
+    fn no_election_counts_on_a_replica_that_its_node_does_not_run() {
+        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+        view.nodes.get_mut(&NodeId(1)).unwrap().replicas.clear();
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(ms(10_000), &view), [], "it may be being opened");
+        recoveries.set_closed([RaftId(11)].into());
+        assert_eq!(recoveries.plan(ms(10_000), &view), [recover(&[12, 13], 48)]);
     }
 
     #[test]

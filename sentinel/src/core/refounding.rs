@@ -35,7 +35,7 @@ pub fn examine(
     // A learner took the place of one that is gone, and never had its vote.
     let voter = |replica: &&v1::ReplicaInfo| replica.role() == ReplicaRole::Voter;
     let left: Vec<NodeId> =
-        shard.replicas.iter().filter(|r| voter(r) && !gone(r)).map(|r| r.node()).collect();
+        shard.replicas.iter().filter(|r| !is_unmade(r) && !gone(r)).map(|r| r.node()).collect();
     // A copy that was to leave may still count.
     let members = copies.first().and_then(|best| {
         view.status(NodeId(best.node), shard.id(), RaftId(best.raft_id))?.membership.as_ref()
@@ -51,11 +51,7 @@ pub fn examine(
         || voters().count() >= quorum(shard)
             && members.is_none_or(|members| is_majority(members, is_left));
     // A learner that is away, or still being opened, may have everything.
-    let is_open = |r: &v1::ReplicaInfo| {
-        let status = view.status(r.node(), shard.id(), r.raft_id());
-        view.is_live(r.node()) && status.is_some_and(|status| status.membership.is_some())
-    };
-    let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(r);
+    let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(view, shard, r);
     let is_lost = copies.is_empty() && shard.replicas.iter().all(is_empty);
     // Such as the one of two that went on alone, and is only stopped.
     let best_learns = copies.first().is_some_and(|best| {
@@ -92,6 +88,11 @@ pub fn examine(
         undecided_index,
         restore_epoch: if restores { shard.epoch + 1 } else { 0 },
     }
+}
+
+fn is_open(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
+    let status = view.status(replica.node(), shard.id(), replica.raft_id());
+    view.is_live(replica.node()) && status.is_some_and(|status| status.membership.is_some())
 }
 
 /// The log entry that only an operator can decide about; 0: there is none.
@@ -149,9 +150,12 @@ pub fn from_backups(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Refound
         return None;
     }
     let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
-    let learners = shard.replicas.iter().filter(|r| is_unmade(r)).map(v1::ReplicaInfo::node);
-    let heirs =
-        learners.filter(|id| view.is_live(*id)).chain(sites::choose(view, shard, None).ok());
+    let own = |unmade| {
+        let replicas = shard.replicas.iter().filter(move |r| is_unmade(r) == unmade);
+        replicas.map(v1::ReplicaInfo::node).filter(|id| view.is_live(*id))
+    };
+    // Last a node that lives, and whose copy is damaged.
+    let heirs = own(true).chain(sites::choose(view, shard, None).ok()).chain(own(false));
     let heir = heirs
         .filter_map(node)
         .find(|node| node.stores_backups && !node.heartbeat_addr.is_empty())?;
@@ -189,6 +193,16 @@ fn refusal(
             .filter(|node| !view.is_live(**node))
             .map(|node| node.0.to_string())
             .collect();
+        let is_closed = |r: &&v1::ReplicaInfo| left.contains(&r.node()) && !is_open(view, shard, r);
+        let closed: Vec<String> =
+            shard.replicas.iter().filter(is_closed).map(|r| r.node.to_string()).collect();
+        if down.is_empty() && !closed.is_empty() {
+            return format!(
+                "a majority of shard {id} is there, but its copy on node {} is not open yet. If it does not load, \
+                 `holdfast events` says why, and it is tried again; on an empty folder its node gives it up",
+                closed.join(" and ")
+            );
+        }
         if down.is_empty() {
             return format!("a majority of shard {id} is there: it will serve by itself");
         }
@@ -282,6 +296,31 @@ mod tests {
         assert_eq!((both_gone.refusal.as_str(), &both_gone.gone[..]), ("", &[1, 2][..]));
         let reported = look(&broken(&[1]), &[12]);
         assert_eq!((reported.refusal.as_str(), &reported.gone[..]), ("", &[1, 2][..]));
+    }
+
+    #[test]
+    fn a_damaged_only_copy_is_restored_on_its_own_node() {
+        let mut view = three_nodes();
+        let topology = topology_mut(&mut view);
+        topology.level = 2;
+        topology.shards[0].replicas = vec![topology.shards[0].replicas[1]];
+        topology.nodes[1].stores_backups = true;
+        view.nodes.values_mut().for_each(|node| node.replicas.clear());
+        verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+        assert_eq!(look(&view, &[]).restore_epoch, 0);
+        assert_ne!(look(&view, &[12]).restore_epoch, 0);
+        assert_eq!(from_backups(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 2);
+    }
+
+    #[test]
+    fn a_copy_that_leaves_and_is_down_is_named() {
+        let mut view = three_nodes();
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[0].set_role(ReplicaRole::Leaving);
+        verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+        let refusal = look(&view, &[]).refusal;
+        assert!(refusal.contains("start node 1"), "{refusal}");
     }
 
     #[test]
