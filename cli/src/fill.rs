@@ -38,6 +38,17 @@ pub(crate) async fn without_losses<T>(
     target: &Target,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
+    let (loaded, evicted) = without_setbacks(cluster, target, load).await?;
+    ensure!(evicted == 0, "there is no room for it within maxmemory: {evicted} keys were evicted");
+    Ok(loaded)
+}
+
+/// The same for a cluster that is in use, where evictions may be as usual: they are only counted.
+pub(crate) async fn without_setbacks<T>(
+    cluster: &ClusterArgs,
+    target: &Target,
+    load: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<(T, u64)> {
     let before = target.figure("evicted_keys").await?;
     let former = setbacks(cluster).await?;
     let loaded = load.await?;
@@ -46,21 +57,33 @@ pub(crate) async fn without_losses<T>(
     let present = setbacks(cluster).await.unwrap_or_else(|error| {
         // That is no reason to remove what was loaded.
         eprintln!("holdfast: whether a shard has lost writes meanwhile is not known: {error:#}");
-        BTreeSet::new()
+        Setbacks::default()
     });
-    if let Some((shard, ..)) = present.difference(&former).next() {
-        bail!(
-            "shard {shard} may have lost writes meanwhile (`holdfast events`): give the same command again"
-        );
-    }
-    let evicted = target.figure("evicted_keys").await?.saturating_sub(before);
-    ensure!(evicted == 0, "there is no room for it within maxmemory: {evicted} keys were evicted");
-    Ok(loaded)
+    present.check_against(&former)?;
+    Ok((loaded, target.figure("evicted_keys").await?.saturating_sub(before)))
 }
 
-/// Names the last time that each shard went on without all that it had: by its id, the number of its last recovery,
+/// Names the last time that each shard went on without all that it had, in a word each: its id, the number of its last recovery,
 /// and the replica that it was founded anew with.
-async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<BTreeSet<(u32, u64, u64)>> {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Setbacks(pub(crate) String);
+
+impl Setbacks {
+    /// Fails if there is a new one.
+    pub(crate) fn check_against(&self, former: &Self) -> anyhow::Result<()> {
+        let former: BTreeSet<&str> = former.0.split_whitespace().collect();
+        let new = self.0.split_whitespace().find(|word| !former.contains(word));
+        match new.and_then(|word| word.split(':').next()) {
+            None => Ok(()),
+            Some(shard) => bail!(
+                "shard {shard} may have lost writes meanwhile (`holdfast events`): give the same command again"
+            ),
+        }
+    }
+}
+
+/// As the sentinels have them now.
+pub(crate) async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<Setbacks> {
     let (access, begun) = (cluster.access()?, Instant::now());
     let topology = loop {
         match access.topology().await {
@@ -70,13 +93,14 @@ async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<BTreeSet<(u32, u64, u
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
     };
-    let mut found = BTreeSet::new();
+    let mut found = Vec::new();
     for shard in &topology.shards {
-        found.extend(shard.recovery.iter().map(|recovery| (shard.id, recovery.number, 0)));
+        let id = shard.id;
+        found.extend(shard.recovery.iter().map(|recovery| format!("{id}:{}", recovery.number)));
         let refounded = shard.replicas.iter().filter(|replica| replica.origin.is_some());
-        found.extend(refounded.map(|replica| (shard.id, 0, replica.raft_id)));
+        found.extend(refounded.map(|replica| format!("{id}:r{}", replica.raft_id)));
     }
-    Ok(found)
+    Ok(Setbacks(found.join(" ")))
 }
 
 /// Refuses what is surely too large: data take more in memory than these bytes in a file.

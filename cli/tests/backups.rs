@@ -511,6 +511,9 @@ async fn what_cannot_be_restored_whole_is_not_restored() {
         assert!(error.contains("maxmemory") && error.contains("emptied again"), "{error}");
         assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["0"]);
     }
+    let some = run(&cluster.folder, &["restore", "--before", &entry, "--only", "*"]).await;
+    let said = String::from_utf8_lossy(&some.stderr);
+    assert!(some.status.success() && said.contains("were evicted meanwhile"), "{said}");
 
     let id = hex::encode(cluster.access().topology().await.unwrap().cluster_id);
     let folder = cluster.kill_all();

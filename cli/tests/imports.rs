@@ -215,6 +215,37 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
 }
 
 #[tokio::test]
+async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    calls(&mut source, &format!("SET session 1 PXAT {FAR}; INCR count")).await;
+    let (files, mut options) = (folder.path().join("cluster"), options(1, 1));
+    options.persistence = "aof-everysec".to_owned();
+    let cluster = Cluster::start_after_boot(&files, &options, "0").await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    // So the import's own state is on the disk.
+    json(&cluster.folder, &["backup", "create"]).await;
+    cluster.kill_all();
+    let cluster = Cluster::start_after_boot(&files, &options, "1").await.unwrap();
+    let error = refused(&cluster.folder, &["import", "finish"]).await;
+    assert!(error.contains("may have lost writes"), "{error}");
+
+    drop(import);
+    calls(&mut source, "INCR count").await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    drop((import, redis));
+    let finished = json(&cluster.folder, &["import", "finish", "--without-source"]).await;
+    assert!(finished["note"].as_str().unwrap().contains("last writes"), "{finished}");
+    let mut target = cluster.connect().await.unwrap();
+    assert_eq!(texts(&call(&mut target, &["PEXPIRETIME", "session"]).await), [FAR]);
+    assert_eq!(texts(&call(&mut target, &["GET", "count"]).await), ["2"]);
+    assert_eq!(texts(&call(&mut target, &["DBSIZE"]).await), ["2"]);
+}
+
+#[tokio::test]
 async fn a_server_without_psync_is_copied_key_by_key() {
     let folder = tempfile::tempdir().unwrap();
     let without = ["--rename-command", "PSYNC", ""];

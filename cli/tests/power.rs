@@ -127,6 +127,15 @@ async fn without_persistence_a_power_cut_leaves_an_empty_cluster_that_serves() {
 
 #[tokio::test]
 async fn a_restore_does_not_succeed_across_a_power_cut() {
+    restore_across_a_power_cut(&["restore"]).await;
+}
+
+#[tokio::test]
+async fn nor_does_one_of_some_keys() {
+    restore_across_a_power_cut(&["restore", "--only", "*"]).await;
+}
+
+async fn restore_across_a_power_cut(restore: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let options =
         ClusterOptions { persistence: "aof-everysec".to_owned(), ..clusters::options(1, 1) };
@@ -147,7 +156,7 @@ async fn a_restore_does_not_succeed_across_a_power_cut() {
         cluster.kill_all();
         boot(folder.path(), &options, "1").await
     };
-    let (error, _cluster) = tokio::join!(clusters::refused(&files, &["restore"]), cutting);
+    let (error, _cluster) = tokio::join!(clusters::refused(&files, restore), cutting);
     assert!(error.contains("may have lost writes"), "{error}");
-    assert_eq!(clusters::json(&files, &["restore"]).await["keys"], 300);
+    assert_eq!(clusters::json(&files, restore).await["keys"], 300);
 }

@@ -3,14 +3,16 @@
 
 use super::caller::Caller;
 use super::copier::INEXACT;
-use super::follow::Follower;
+use super::follow::{Follower, left_behind};
 use super::marks::{OWN, StreamId};
 use super::primaries::Info;
 use super::state::{self, Phase, State};
 use super::{ImportArgs, expiry, scan};
 use crate::client::Connection;
+use crate::cluster::ClusterArgs;
+use crate::fill;
 use crate::load::call;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use std::time::{Duration, Instant};
 
@@ -24,9 +26,10 @@ pub(super) async fn cut_over(
     caller: &mut Caller,
     followers: &mut [Follower],
     args: &ImportArgs,
+    cluster: &ClusterArgs,
 ) -> anyhow::Result<bool> {
     let mut paused = Vec::new();
-    let verdict = attempt(caller, followers, args, &mut paused).await;
+    let verdict = attempt(caller, followers, args, cluster, &mut paused).await;
     let state = followers[0].state();
     if let Ok(Verdict::Complete(note)) = verdict {
         (state.phase, state.note) = (Phase::Finishing, note);
@@ -54,6 +57,7 @@ async fn attempt(
     caller: &mut Caller,
     followers: &mut [Follower],
     args: &ImportArgs,
+    cluster: &ClusterArgs,
     paused: &mut Vec<Connection>,
 ) -> anyhow::Result<Verdict> {
     let (begun, mut infos) = (Instant::now(), Vec::new());
@@ -62,7 +66,7 @@ async fn attempt(
             Ok(info) => infos.push(info),
             Err(error) => {
                 return Ok(Verdict::GoOn(format!(
-                    "the source's writes cannot be paused: {error:#}"
+                    "the source's writes cannot be paused: {error:#}. If it is gone for good: --without-source"
                 )));
             }
         }
@@ -76,6 +80,14 @@ async fn attempt(
         infos.iter().flat_map(|info| info.keyspace(figure)).map(|(_, count)| count).sum::<u64>()
     };
     let (there, here) = (total("keys"), count(caller, followers.len()).await?);
+    // After the count: a shard that has just lost power answers only after its recovery.
+    let setbacks = match fill::setbacks(cluster).await {
+        Ok(setbacks) => setbacks,
+        Err(error) => return Ok(Verdict::GoOn(format!("{error:#}"))),
+    };
+    for follower in &mut *followers {
+        setbacks.check_against(&follower.state().setbacks).context("the import must begin anew")?;
+    }
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
     if there != here && !args.scan && !args.options.skip_unsupported {
@@ -142,6 +154,37 @@ async fn count(caller: &mut Caller, streams: usize) -> anyhow::Result<u64> {
         }
     }
     Ok(all.saturating_sub(own))
+}
+
+/// Ends an import with what is here.
+pub(super) async fn without_source(
+    caller: &mut Caller,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
+    let states = State::read_all(caller).await?;
+    let mut states = left_behind(caller, states).await.context("stop `holdfast import` first")?;
+    let setbacks = fill::setbacks(cluster).await?;
+    let is_exact = |state: &State| {
+        state.phase == Phase::Following && setbacks.check_against(&state.setbacks).is_ok()
+    };
+    let note = match states.iter().all(is_exact) {
+        true => "without the source: its last writes may be missing",
+        false => "without the source, and not whole: keys may be missing or differ",
+    };
+    ensure!(!states.is_empty(), "there is no live import into this cluster");
+    for state in &mut states {
+        // A process that was only suspended ends when it wakes.
+        state.owner.clear();
+        state.write(caller).await?;
+    }
+    let state = &mut states[0];
+    if ![Phase::Finishing, Phase::Finished].contains(&state.phase) {
+        // Nobody can say whether fields expire, only whether they can.
+        let question = ["HPEXPIRETIME", OWN, "FIELDS", "1", "finish"];
+        state.field_expiry = !caller.call_all(0, &[question]).await?[0].is_error();
+        (state.phase, state.note) = (Phase::Finishing, note.to_owned());
+    }
+    complete(caller, state).await
 }
 
 /// What is left when everything is here. Clients may write already, so this may be repeated, but nothing before it.

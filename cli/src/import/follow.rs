@@ -9,6 +9,7 @@ use super::sender::FENCE;
 use super::state::{self, Phase, State};
 use super::{ImportArgs, events, finish};
 use crate::cluster::ClusterArgs;
+use crate::fill::{self, Setbacks};
 use crate::load::Target;
 use crate::operator::present_spec;
 use anyhow::{Context, ensure};
@@ -58,7 +59,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     for (at, source) in sources.iter().enumerate() {
         check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
     }
-    let states = take_over(&mut caller, states, &sources).await?;
+    let states = take_over(&mut caller, states, &sources, fill::setbacks(cluster).await?).await?;
     let spec = present_spec(cluster).await?;
     let rules = spec.settings.get(SETTING).map_or("", String::as_str);
     // Holds only what is still to be done, which would come again from the source.
@@ -82,18 +83,19 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         let live = Live::begin(plan, state, bars.add(ProgressBar::new_spinner())).await?;
         followers.push(Follower::Replica(Box::new(live)));
     }
-    conduct(&mut caller, followers, args).await
+    conduct(&mut caller, followers, args, cluster).await
 }
 
 async fn conduct(
     caller: &mut Caller,
     mut followers: Vec<Follower>,
     args: &ImportArgs,
+    cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
     let followed = async {
         loop {
             try_join_all(followers.iter_mut().map(Follower::follow)).await?;
-            if finish::cut_over(caller, &mut followers, args).await? {
+            if finish::cut_over(caller, &mut followers, args, cluster).await? {
                 return anyhow::Ok(());
             }
         }
@@ -105,7 +107,8 @@ async fn conduct(
     for follower in &mut followers {
         let state = follower.state();
         (state.phase, state.note) = (Phase::Broken, format!("{error:#}"));
-        state.write(caller).await?;
+        // If the import is not this process's any more, clients may be using the cluster.
+        let _ = state.renew(caller).await;
     }
     Err(error)
 }
@@ -140,37 +143,43 @@ fn slots(source: &Source) -> String {
     ranges.collect::<Vec<_>>().join(",")
 }
 
+/// The states as the last process has left them; an error if it is still at work.
+pub(super) async fn left_behind(
+    caller: &mut Caller,
+    states: Vec<State>,
+) -> anyhow::Result<Vec<State>> {
+    let heard_ms = states.iter().map(|state| state.heard_ms).max().unwrap_or_default();
+    let asked_ms = caller.time_ms().await?;
+    if asked_ms.saturating_sub(heard_ms) >= FENCE.as_millis() as u64 {
+        return Ok(states);
+    }
+    // Another process does it, or did it until a moment ago, and requests of its are still held.
+    tokio::time::sleep(FENCE).await;
+    let states = State::read_all(caller).await?;
+    let is_silent = !states.is_empty() && states.iter().all(|state| state.heard_ms <= asked_ms);
+    ensure!(is_silent, "another process does this import already");
+    Ok(states)
+}
+
 /// The states to go on from, as this process's own.
 async fn take_over(
     caller: &mut Caller,
-    mut states: Vec<State>,
+    states: Vec<State>,
     sources: &[Source],
+    setbacks: Setbacks,
 ) -> anyhow::Result<Vec<State>> {
-    match states.iter().map(|state| state.heard_ms).max() {
-        None => ensure!(
-            caller.key_count().await? == 0,
-            "the cluster has keys already; it must be empty"
-        ),
-        Some(heard_ms)
-            if caller.time_ms().await?.saturating_sub(heard_ms) < FENCE.as_millis() as u64 =>
-        {
-            // Another process does it, or did it until a moment ago, and requests of its are still held.
-            let asked_ms = caller.time_ms().await?;
-            tokio::time::sleep(FENCE).await;
-            states = State::read_all(caller).await?;
-            let is_silent =
-                !states.is_empty() && states.iter().all(|state| state.heard_ms <= asked_ms);
-            ensure!(is_silent, "another process does this import already");
-        }
-        Some(_) => {}
-    }
+    ensure!(
+        !states.is_empty() || caller.key_count().await? == 0,
+        "the cluster has keys already; it must be empty"
+    );
+    let mut states = left_behind(caller, states).await?;
     // Whoever asked an earlier process for it does not expect a pause of the source now.
     state::forget_finish(caller).await?;
     states.resize_with(sources.len(), State::default);
     let owner = hex::encode(holdfast_platform::random::bytes::<8>());
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
-        if state.known().is_none() {
-            state.phase = Phase::Filling;
+        if state.known().is_none() || setbacks.check_against(&state.setbacks).is_err() {
+            (state.phase, state.setbacks) = (Phase::Filling, setbacks.clone());
         }
         (state.stream, state.source, state.slots) =
             (StreamId(number), source.name(), slots(source));

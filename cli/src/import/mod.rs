@@ -79,7 +79,11 @@ enum ImportCommand {
     /// Show how far a live import is.
     Status,
     /// Pause the source's writes, wait for the last of them, and end the import.
-    Finish,
+    Finish {
+        /// The source is gone for good: end with what has come. Stop the running `holdfast import` first.
+        #[arg(long)]
+        without_source: bool,
+    },
 }
 
 pub(crate) async fn run(args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
@@ -88,7 +92,7 @@ pub(crate) async fn run(args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Res
     }
     match &args.command {
         Some(ImportCommand::Status) => status(cluster).await,
-        Some(ImportCommand::Finish) => finish(cluster).await,
+        Some(ImportCommand::Finish { without_source }) => finish(cluster, *without_source).await,
         None => match args.sources.as_slice() {
             [uri] if uri.contains("://") => follow::run(uri, args, cluster).await,
             files => {
@@ -194,9 +198,10 @@ async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
+async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<()> {
     let (mut caller, state) = state_of(cluster).await?;
     match state.phase {
+        _ if without_source => finish::without_source(&mut caller, cluster).await?,
         Phase::Following => state::want_finish(&mut caller).await?,
         Phase::Finishing | Phase::Finished => {}
         Phase::Filling => bail!("the snapshot is still being loaded"),
@@ -217,7 +222,9 @@ async fn finish(cluster: &ClusterArgs) -> anyhow::Result<()> {
             Phase::Broken => bail!("the import is broken: {}", state.note),
             Phase::Following if silent_ms > GONE_AFTER_MS => {
                 state::forget_finish(&mut caller).await?;
-                bail!("nobody does the import: run the same `holdfast import` again")
+                bail!(
+                    "nobody does the import: run the same `holdfast import` again; if the source is gone for good: --without-source"
+                )
             }
             Phase::Following if !is_wanted => {
                 bail!("{}", state.note)

@@ -4,6 +4,7 @@ use super::caller::Caller;
 use super::marks::{OWN, StreamId};
 use super::queues::Place;
 use super::source::Known;
+use crate::fill::Setbacks;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 
@@ -57,6 +58,8 @@ pub(super) struct State {
     /// What the source has sent beyond `place`, bytes, and for how long that has been so.
     pub(super) behind_bytes: u64,
     pub(super) behind_ms: u64,
+    /// The cluster's, before the snapshot went in.
+    pub(super) setbacks: Setbacks,
     /// What is wrong, or what came of it.
     pub(super) note: String,
 }
@@ -104,11 +107,12 @@ impl State {
             heard_ms: number("heard_ms"),
             behind_bytes: number("behind_bytes"),
             behind_ms: number("behind_ms"),
+            setbacks: Setbacks(text("setbacks")),
             note: text("note"),
         }))
     }
 
-    fn fields(&self) -> [(&'static str, String); 13] {
+    fn fields(&self) -> [(&'static str, String); 14] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
@@ -122,6 +126,7 @@ impl State {
             ("heard_ms", self.heard_ms.to_string()),
             ("behind_bytes", self.behind_bytes.to_string()),
             ("behind_ms", self.behind_ms.to_string()),
+            ("setbacks", self.setbacks.0.clone()),
             ("note", self.note.clone()),
         ]
     }
@@ -178,6 +183,7 @@ mod tests {
             heard_ms: 6,
             behind_bytes: 7,
             behind_ms: 8,
+            setbacks: Setbacks("1:2 3:r4".to_owned()),
             note: "well".to_owned(),
         };
         let fields = state.fields().map(|(name, value)| (name.to_owned(), value));

@@ -138,7 +138,15 @@ struct Loaded {
 impl Filling<'_> {
     async fn run(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
         if self.args.only.is_some() {
-            return self.load(source, state, None).await;
+            let load = self.load(source, state, None);
+            let (loaded, evicted) =
+                fill::without_setbacks(self.cluster, &self.target, load).await?;
+            if evicted > 0 {
+                eprintln!(
+                    "holdfast: {evicted} keys were evicted meanwhile; restored ones may be among them"
+                );
+            }
+            return Ok(loaded);
         }
         if self.args.replace.is_some() {
             return self.replace(source, state).await;
