@@ -150,7 +150,10 @@ impl Oracle {
         let early = std::mem::take(&mut known.early);
         let missing = early.into_iter().find(|(under, _, index, term)| {
             // Who was in an earlier one may have missed this one.
-            *under == recovery && known.committed.get(index).is_none_or(|entry| entry.term != *term)
+            // The power may have failed when it was committed and nobody had applied it yet.
+            let kept = log.get(index).map(|own| own.term);
+            *under == recovery
+                && kept.or_else(|| Some(known.committed.get(index)?.term)) != Some(*term)
         });
         let batches =
             known.committed.values().rev().filter_map(|e| BatchHeader::decode(&e.data).ok());
