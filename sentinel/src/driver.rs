@@ -193,6 +193,8 @@ impl Driver {
                 must(self.disk.snapshots.save(index, &state), "save a snapshot");
             }
             Effect::DropSnapshotsBefore(index) => {
+                // The log was cut. Clients can write a small disk full before the next regular purge.
+                self.purge_at = Duration::ZERO;
                 if let Err(error) = self.disk.snapshots.drop_before(index) {
                     tracing::warn!(%error, "old snapshots stay");
                 }
