@@ -445,8 +445,8 @@ impl Leader {
     /// A node may be back on its right folder, or have loaded a checkpoint after all.
     fn forget_closed(&mut self, now: Duration, view: &ClusterView) {
         self.closed.retain(|raft_id, closed| {
-            let runs = |shard| running_voters(view, shard).any(|id| id == *raft_id);
-            now < closed.said + CLOSED_FOR && !view.topology.shards.iter().any(runs)
+            let is_back = |shard| runs(view, shard, *raft_id);
+            now < closed.said + CLOSED_FOR && !view.topology.shards.iter().any(is_back)
         });
     }
 
@@ -576,8 +576,8 @@ impl Leader {
         if let Some(alone) = alone::without(now, view, info, old_raft_id.0) {
             return self.propose(now, Command::GoOnAlone(alone), out);
         }
-        let waits = replica.is_some_and(|replica| replica.role() == v1::ReplicaRole::Voter)
-            && !is_served_without(view, info, old_raft_id);
+        // A learner too: it may be what is left of a voter, or have its vote already.
+        let waits = !is_served_without(view, info, old_raft_id);
         let (mut known, lost) = (info.clone(), self.lost());
         for other in known.replicas.iter_mut().filter(|r| waits && r.raft_id() != old_raft_id) {
             let is_lost = view.is_gone(other.node()) || lost.contains(&other.raft_id());
@@ -719,20 +719,22 @@ impl HandOver {
     }
 }
 
-/// Whether the shard serves, and most voters run besides this one. Only then is it known that the others have everything.
+/// Whether the shard serves, and a majority of its primary's group runs besides this replica. Only then is it known that the
+/// others have everything: a primary says that it serves for a second or two after it has lost them.
 fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
-    let voters = shard.replicas.iter().filter(|r| r.role() == v1::ReplicaRole::Voter).count();
-    let others = running_voters(view, shard).filter(|id| *id != raft_id).count();
-    view.serving(shard.id()).is_some() && 2 * others > voters
+    let Some(primary) = view.serving(shard.id()) else { return false };
+    let leader = shard.replicas.iter().find(|replica| replica.node() == primary.node);
+    let status = leader.and_then(|leader| view.status(primary.node, shard.id(), leader.raft_id()));
+    status.and_then(|status| status.membership.as_ref()).is_some_and(|members| {
+        recovery::is_majority(members, |id| id != raft_id && runs(view, shard, id))
+    })
 }
 
 /// One that is still being opened has no membership.
-fn running_voters<'a>(
-    view: &'a ClusterView,
-    shard: &'a v1::ShardInfo,
-) -> impl Iterator<Item = RaftId> {
-    let open = view.live_voters(shard).filter(|(_, status)| status.membership.is_some());
-    open.map(|(replica, _)| replica.raft_id())
+fn runs(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
+    let replica = shard.replicas.iter().find(|r| r.raft_id() == raft_id && view.is_live(r.node()));
+    let status = replica.and_then(|replica| view.status(replica.node(), shard.id(), raft_id));
+    status.is_some_and(|status| status.membership.is_some() && !status.held)
 }
 
 /// Whether a quorum has seen the process of a replica end.

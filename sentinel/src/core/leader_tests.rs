@@ -168,6 +168,25 @@ fn a_voter_is_replaced_only_while_the_others_serve() {
 }
 
 #[test]
+fn nor_is_a_learner_replaced_without_them_or_a_voter_that_half_of_a_change_needs() {
+    let is_replaced = |view: &ClusterView| {
+        let report =
+            v1::ReportAmnesiaRequest { shard: SHARD, raft_id: 12, node: 2, ..Default::default() };
+        let mut out = Vec::new();
+        Leader::new(ms(1000)).amnesia(ms(1000), view, report, &mut out);
+        !replaced(&out).is_empty()
+    };
+    let mut view = settled();
+    status_mut(&mut view, 1).membership.as_mut().unwrap().voters_outgoing = vec![11, 12, 14];
+    assert!(!is_replaced(&view));
+    let mut view = settled();
+    topology_mut(&mut view).shards[0].replicas[1].set_role(v1::ReplicaRole::Learner);
+    assert!(is_replaced(&view));
+    verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+    assert!(!is_replaced(&view));
+}
+
+#[test]
 fn a_silent_proxy_is_retired() {
     let mut view = settled();
     let proxy = |id| v1::ProxyInfo { id, ..Default::default() };
