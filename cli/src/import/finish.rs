@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_secs(60);
 /// What is under way takes milliseconds; a source that is not caught up by then goes on.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// `aof-everysec` has synced a write by then.
+const SYNCED_AFTER: Duration = Duration::from_secs(2);
 
 /// True if everything is here. Otherwise the source and the import go on, and the first state's note says why.
 pub(super) async fn cut_over(
@@ -184,13 +186,29 @@ pub(super) async fn without_source(
         state.field_expiry = !caller.call_all(0, &[question]).await?[0].is_error();
         (state.phase, state.note) = (Phase::Finishing, note.to_owned());
     }
-    complete(caller, state).await
+    complete(caller, state, cluster).await
 }
 
 /// What is left when everything is here. Clients may write already, so this may be repeated, but nothing before it.
-pub(super) async fn complete(caller: &mut Caller, state: &mut State) -> anyhow::Result<()> {
-    state.write(caller).await?;
-    expiry::settle(caller, state.field_expiry).await.context("give keys back when they expire")?;
+pub(super) async fn complete(
+    caller: &mut Caller,
+    state: &mut State,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
+    loop {
+        let before = fill::setbacks(cluster).await?;
+        state.write(caller).await?;
+        expiry::settle(caller, state.field_expiry)
+            .await
+            .context("give keys back when they expire")?;
+        // A loss of power would undo that, and nobody would do it again. Nothing tells when all shards have synced.
+        tokio::time::sleep(SYNCED_AFTER).await;
+        // A shard that has just lost power answers only after its recovery.
+        caller.call(0, &["DBSIZE"]).await?;
+        if fill::setbacks(cluster).await?.check_against(&before).is_ok() {
+            break;
+        }
+    }
     // All but the first state, which `import finish` reads.
     scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
     state.phase = Phase::Finished;

@@ -53,7 +53,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     let mut caller = Caller::new(Arc::clone(&target));
     let mut states = State::read_all(&mut caller).await?;
     if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
-        return finish::complete(&mut caller, state).await;
+        return finish::complete(&mut caller, state, cluster).await;
     }
     let sources = primaries::discover(uri, args.source_cacert.as_deref()).await?;
     for (at, source) in sources.iter().enumerate() {
@@ -101,7 +101,7 @@ async fn conduct(
         }
     };
     let Err(error) = followed.await else {
-        return finish::complete(caller, followers[0].state()).await;
+        return finish::complete(caller, followers[0].state(), cluster).await;
     };
     // What was done halfway cannot be gone on with.
     for follower in &mut followers {
