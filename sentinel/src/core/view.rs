@@ -51,6 +51,8 @@ pub struct NodeView {
     pub replicas: Vec<v1::ReplicaStatus>,
     /// By shard and Raft id, of the replicas that have not applied all that they know to be committed.
     backlogs: BTreeMap<(u32, u64), Backlog>,
+    /// By shard and Raft id: the terms in which it has reported that it serves, until its heartbeats are as new.
+    reported: BTreeMap<(u32, u64), u64>,
 }
 
 /// One committed entry at a time is watched until it is applied.
@@ -116,6 +118,25 @@ impl NodeView {
             level: 0,
             replicas: Vec::new(),
             backlogs: BTreeMap::new(),
+            reported: BTreeMap::new(),
+        }
+    }
+
+    /// A report takes another way than heartbeats, and may overtake one that was answered before the election.
+    fn keep_reports(&mut self, former: &Self) {
+        for status in &mut self.replicas {
+            let replica = (status.shard, status.raft_id);
+            let Some(&term) = former.reported.get(&replica) else { continue };
+            // No term: it is being opened again.
+            let is_older = (1..term).contains(&status.term);
+            // Or it has ceased to serve; then the next one says so too.
+            let may_be_older = status.term == term && status.role() != v1::RaftRole::Follower;
+            if is_older {
+                self.reported.insert(replica, term);
+            }
+            if is_older || may_be_older {
+                serve(status, term);
+            }
         }
     }
 
@@ -135,6 +156,13 @@ impl NodeView {
             self.backlogs.insert(replica, backlog);
         }
     }
+}
+
+fn serve(status: &mut v1::ReplicaStatus, term: u64) {
+    status.term = term;
+    status.role = v1::RaftRole::Leader.into();
+    status.leader_raft_id = status.raft_id;
+    status.serving = true;
 }
 
 impl ClusterView {
@@ -173,8 +201,12 @@ impl ClusterView {
             level: reply.level,
             replicas: reply.replicas,
             backlogs: BTreeMap::new(),
+            reported: BTreeMap::new(),
         };
         view.note_lag(former);
+        if let Some(former) = former.filter(|_| restarted.is_none()) {
+            view.keep_reports(former);
+        }
         self.nodes.insert(NodeId(reply.node), view);
         restarted
     }
@@ -184,10 +216,10 @@ impl ClusterView {
         let Some(node) = self.nodes.get_mut(&primary.node) else { return };
         let Some(status) = node.replicas.iter_mut().find(|r| r.shard() == shard) else { return };
         if status.term <= primary.term {
-            status.term = primary.term;
-            status.role = v1::RaftRole::Leader.into();
-            status.leader_raft_id = status.raft_id;
-            status.serving = true;
+            if status.term < primary.term || !status.serving {
+                node.reported.insert((status.shard, status.raft_id), primary.term);
+            }
+            serve(status, primary.term);
         }
     }
 
@@ -508,6 +540,27 @@ mod tests {
         assert!(view.answers(ms(1100), NodeId(1)), "a pause");
         verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
         assert!(!view.answers(ms(1100), NodeId(1)));
+    }
+
+    #[test]
+    fn a_heartbeat_from_before_the_election_does_not_take_a_report_back() {
+        use v1::RaftRole::{Follower, Leader};
+        let new = Primary { term: 6, node: NodeId(2) };
+        let serves_after = |answers: &[(u64, u64, v1::RaftRole)]| {
+            let mut view = three_nodes();
+            view.primary_reported(ShardId(SHARD), new);
+            for &(incarnation, term, role) in answers {
+                let mut reply = v1::HeartbeatReply { incarnation, ..reply(2) };
+                (reply.replicas[0].term, reply.replicas[0].role) = (term, role.into());
+                view.heartbeat(ms(1100), reply);
+            }
+            view.serving(ShardId(SHARD)) == Some(new)
+        };
+        assert!(serves_after(&[(100, 5, Follower), (100, 5, Follower), (100, 6, Leader)]));
+        assert!(!serves_after(&[(100, 6, Leader), (100, 6, Leader)]), "it has ceased to");
+        assert!(!serves_after(&[(100, 6, Follower)]) && !serves_after(&[(100, 7, Leader)]));
+        assert!(!serves_after(&[(100, 0, Follower)]), "it is being opened");
+        assert!(!serves_after(&[(101, 5, Follower)]), "another process");
     }
 
     #[test]
