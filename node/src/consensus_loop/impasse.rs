@@ -45,13 +45,16 @@ pub(crate) struct Heard {
     pub(crate) led: Vec<Term>,
     /// Its executor does not go on either.
     pub(crate) stands_still: bool,
+    /// Nor will it ever: see [`Standstill::lost`].
+    pub(crate) lost: bool,
 }
 
 impl Heard {
     pub(crate) fn of(message: &v1::RaftMessage) -> Self {
         let led = message.led.iter().copied().map(Term).collect();
         let record = message.at_record.wrapping_sub(1);
-        Self { reached: LogIndex(message.reached), record, led, stands_still: message.stands_still }
+        let (stands_still, lost) = (message.stands_still, message.state_lost);
+        Self { reached: LogIndex(message.reached), record, led, stands_still, lost }
     }
 
     /// Says it to a leader.
@@ -60,16 +63,19 @@ impl Heard {
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
         message.stands_still = self.stands_still;
+        message.state_lost = self.lost;
     }
 }
 
 impl From<&ShardShared> for Heard {
     fn from(shared: &ShardShared) -> Self {
         let led = shared.mark.get().map_or_else(Vec::new, |mark| mark.led().collect());
-        let stands_still = shared.standstill().is_some();
+        let standstill = shared.standstill();
+        let (stands_still, lost) = (standstill.is_some(), standstill.is_some_and(|it| it.lost));
         let reached = shared.reached();
         let busy = shared.mark.get().and_then(Mark::busy).filter(|place| place.index == reached);
-        Self { reached, record: busy.map_or(Place::ALL, |place| place.record), led, stands_still }
+        let record = busy.map_or(Place::ALL, |place| place.record);
+        Self { reached, record, led, stands_still, lost }
     }
 }
 
@@ -121,11 +127,12 @@ impl Impasse {
     ) -> Option<WayOut> {
         self.since.get_or_insert((now, false));
         if standstill.lost {
-            let goes_on = |member: &&PeerProgress| {
-                let heard = self.heard.get(&member.raft_id);
-                member.active && member.voter && heard.is_some_and(|heard| !heard.stands_still)
-            };
-            return members.iter().find(goes_on).map(|member| WayOut::HandOver(member.raft_id));
+            // One that stands still can decide about its record as a leader; this one never comes to it.
+            let present = members.iter().filter(|member| member.active && member.voter);
+            let heard = present.filter_map(|m| Some((m.raft_id, self.heard.get(&m.raft_id)?)));
+            let fit = heard.filter(|(id, heard)| *id != own && !heard.lost);
+            let best = fit.min_by_key(|(_, heard)| heard.stands_still);
+            return best.map(|(id, _)| WayOut::HandOver(id));
         }
         // An older leader's decision may still be on its way to the executor.
         if standstill.seen < own_entry || term != self.term {
@@ -243,6 +250,7 @@ mod tests {
             record: Place::ALL,
             led,
             stands_still: reached < PLACE.index.0,
+            lost: false,
         }
     }
 
@@ -362,6 +370,22 @@ mod tests {
         let lost = Standstill { lost: true, ..STANDSTILL };
         let out = impasse.way_out(Duration::ZERO, LEADER, lost, &members(3), || None);
         assert_eq!(out, Some(WayOut::HandOver(RaftId(3))));
+    }
+
+    #[test]
+    fn who_has_a_wrong_state_lets_one_lead_that_can_decide() {
+        let successor = |lost: &[u64]| {
+            let mut impasse = heard(&[]);
+            for id in 2..=3 {
+                let mut message = v1::RaftMessage::default();
+                Heard { lost: lost.contains(&id), ..said(6, &[]) }.tell(&mut message);
+                impasse.hear(Term(3), RaftId(id), Heard::of(&message));
+            }
+            let standstill = Standstill { lost: true, ..STANDSTILL };
+            impasse.way_out(Duration::ZERO, LEADER, standstill, &members(3), || None)
+        };
+        assert_eq!(successor(&[2]), Some(WayOut::HandOver(RaftId(3))));
+        assert_eq!(successor(&[2, 3]), None);
     }
 
     #[test]
