@@ -6,6 +6,7 @@
 
 use crate::mark::Life;
 use crate::page::Page;
+use holdfast_proto::ids::RaftId;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -18,6 +19,8 @@ const BUILD: usize = 0;
 const LOADING: usize = 1;
 /// How often in a row that ended the process.
 const FAILED: usize = 2;
+/// The Raft id of the replica that was to be replaced for that.
+const GIVEN_UP: usize = 3;
 
 /// Twice may be chance: somebody else ended the process.
 const FAILED_MAX: u64 = 2;
@@ -30,8 +33,11 @@ pub(crate) enum Advice {
     Load,
     /// The replica is to be made anew from another one's.
     Replace,
-    /// So long from now.
-    LoadIn(Duration),
+    /// So long from now. `given_up`: this replica was to be replaced, and still is.
+    LoadIn {
+        left: Duration,
+        given_up: bool,
+    },
 }
 
 pub(crate) struct Loads(Page);
@@ -52,20 +58,21 @@ impl Loads {
         Ok(loads)
     }
 
-    /// For a process that has run for `uptime`.
-    pub(crate) fn advice(&self, uptime: Duration) -> Advice {
+    /// For a replica in a process that has run for `uptime`.
+    pub(crate) fn advice(&self, raft_id: RaftId, uptime: Duration) -> Advice {
         let Some(further) = self.word(FAILED).checked_sub(FAILED_MAX + 1) else {
             return Advice::Load;
         };
         if further == 0 {
             // If nobody can replace it, it is tried again.
+            self.set(GIVEN_UP, raft_id.0);
             self.set(FAILED, self.word(FAILED) + 1);
             return Advice::Replace;
         }
         let pause = PAUSE * 4_u32.pow((further - 1).min(3) as u32);
         match pause.checked_sub(uptime) {
             None | Some(Duration::ZERO) => Advice::Load,
-            Some(left) => Advice::LoadIn(left),
+            Some(left) => Advice::LoadIn { left, given_up: self.word(GIVEN_UP) == raft_id.0 },
         }
     }
 
@@ -100,6 +107,7 @@ mod tests {
     use super::*;
 
     const LIFE: Life = Life { boot: 7, build: 5 };
+    const ID: RaftId = RaftId(3);
 
     #[test]
     fn a_checkpoint_that_ends_processes_is_replaced_and_then_tried_rarely() {
@@ -109,18 +117,20 @@ mod tests {
         let s = Duration::from_secs;
         for _ in 0..3 {
             let loads = started();
-            assert_eq!(loads.advice(s(0)), Advice::Load);
+            assert_eq!(loads.advice(ID, s(0)), Advice::Load);
             // The process ends here.
             loads.set(LOADING, 1);
         }
-        assert_eq!(started().advice(s(0)), Advice::Replace);
+        assert_eq!(started().advice(ID, s(0)), Advice::Replace);
         let loads = started();
-        assert_eq!(loads.advice(s(5)), Advice::LoadIn(s(55)));
-        assert_eq!(loads.advice(s(60)), Advice::Load);
+        assert_eq!(loads.advice(ID, s(5)), Advice::LoadIn { left: s(55), given_up: true });
+        let successor = Advice::LoadIn { left: s(55), given_up: false };
+        assert_eq!(loads.advice(RaftId(4), s(5)), successor);
+        assert_eq!(loads.advice(ID, s(60)), Advice::Load);
         loads.set(LOADING, 1);
-        assert_eq!(started().advice(s(0)), Advice::LoadIn(s(240)));
+        assert_eq!(started().advice(ID, s(0)), Advice::LoadIn { left: s(240), given_up: true });
         let other_build = Life { build: 6, ..LIFE };
-        assert_eq!(Loads::of(&folder, other_build).unwrap().advice(s(0)), Advice::Load);
+        assert_eq!(Loads::of(&folder, other_build).unwrap().advice(ID, s(0)), Advice::Load);
     }
 
     #[test]
@@ -130,9 +140,9 @@ mod tests {
         for _ in 0..5 {
             assert_eq!(loads().watch(|| Err::<(), _>("damaged")), Err("damaged"));
         }
-        assert_eq!(loads().advice(Duration::ZERO), Advice::Load);
+        assert_eq!(loads().advice(ID, Duration::ZERO), Advice::Load);
         loads().set(FAILED, 9);
         assert_eq!(loads().watch(|| Ok::<_, ()>(1)), Ok(1));
-        assert_eq!(loads().advice(Duration::ZERO), Advice::Load);
+        assert_eq!(loads().advice(ID, Duration::ZERO), Advice::Load);
     }
 }

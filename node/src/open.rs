@@ -59,6 +59,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     fn load_checkpoint(
         &self,
         shard: ShardId,
+        raft_id: RaftId,
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
@@ -147,11 +148,12 @@ impl DataDisk {
         let name = format!("keeping-{shard:#}");
         std::fs::create_dir_all(self.folder(shard))?;
         let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
-        anyhow::ensure!(tries.advice(Duration::ZERO) == Advice::Load, "its log ends processes");
+        let advice = tries.advice(stored.raft_id, Duration::ZERO);
+        anyhow::ensure!(advice == Advice::Load, "its log ends processes");
         let keep = move || {
             let engine = match stored.checkpoint.index {
                 index if index <= StoredState::GENESIS => Engine::new(config),
-                index => self.load_checkpoint(shard, index, config)?,
+                index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
             };
             Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine)
         };
@@ -211,15 +213,18 @@ impl ReplicaDisk for DataDisk {
     fn load_checkpoint(
         &self,
         shard: ShardId,
+        raft_id: RaftId,
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         let folder = self.folder(shard);
         let loads = Life::of_this_process().and_then(|life| Loads::of(&folder, life));
-        match loads.map_or(Advice::Load, |loads| loads.advice(self.began.elapsed())) {
+        match loads.map_or(Advice::Load, |loads| loads.advice(raft_id, self.began.elapsed())) {
             Advice::Load => load_checkpoint(&folder, shard, index, config),
             Advice::Replace => Err(Deadly { shard, index }.into()),
-            Advice::LoadIn(left) => Err(Later { shard, seconds: left.as_secs() + 1 }.into()),
+            Advice::LoadIn { left, given_up } => {
+                Err(Later { shard, seconds: left.as_secs() + 1, given_up }.into())
+            }
         }
     }
 
@@ -278,6 +283,8 @@ struct Found {
 struct Later {
     shard: ShardId,
     seconds: u64,
+    /// It was [`Deadly`] to this replica, which may have had to wait for its successor since.
+    given_up: bool,
 }
 
 /// It may as well have been somebody's `kill`.
@@ -436,11 +443,12 @@ fn find(
     let engine = if recorded <= StoredState::GENESIS {
         Engine::new(config)
     } else {
-        disk.load_checkpoint(shard, recorded, config).map_err(|error| {
-            if error.is::<Later>() {
+        disk.load_checkpoint(shard, raft_id, recorded, config).map_err(|error| {
+            let given_up = error.downcast_ref::<Later>().map(|later| later.given_up);
+            if given_up == Some(false) {
                 return OpenError::Other(error);
             }
-            if error.is::<Deadly>() || may_pass(&error) {
+            if given_up.is_some() || error.is::<Deadly>() || may_pass(&error) {
                 return OpenError::Unloadable(format!("{error:#}"));
             }
             let newer = error.downcast_ref::<LoadError>().is_some_and(LoadError::is_newer);
@@ -515,6 +523,7 @@ mod tests {
         fn load_checkpoint(
             &self,
             _: ShardId,
+            _: RaftId,
             _: LogIndex,
             _: EngineConfig,
         ) -> anyhow::Result<Engine> {

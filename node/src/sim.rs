@@ -234,6 +234,7 @@ impl ReplicaDisk for Disk {
     fn load_checkpoint(
         &self,
         shard: ShardId,
+        _: RaftId,
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
