@@ -49,6 +49,9 @@ const REBUILD_PAUSE: Duration = Duration::from_secs(600);
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 /// A replica counts as closed for so long after its node has said so, which it does every 5 s.
 const CLOSED_FOR: Duration = Duration::from_secs(15);
+/// For so long a recovery waits for a replica that may open after all, and may have writes that no other has. A checkpoint
+/// that has ended processes is tried again after a minute.
+const MAY_OPEN_FOR: Duration = Duration::from_secs(90);
 /// A change that was asked for is not asked for again within this time: its entry is on the way.
 const CHANGE_REPEAT: Duration = Duration::from_secs(1);
 /// A refused hand-over is ordered again this long, as its target may catch up or be heard again: a
@@ -91,6 +94,7 @@ pub struct Leader {
 
 /// What a node said last of a replica that does not run.
 struct Closed {
+    since: Duration,
     said: Duration,
     /// Otherwise its data are lost.
     may_open: bool,
@@ -452,7 +456,9 @@ impl Leader {
 
     /// Makes up for losses of power.
     fn recover(&mut self, now: Duration, view: &ClusterView, out: &mut Vec<Effect>) {
-        self.recoveries.set_closed(self.closed.keys().copied().collect());
+        let is_awaited = |closed: &Closed| closed.may_open && now < closed.since + MAY_OPEN_FOR;
+        let closed = self.closed.iter().filter(|(_, closed)| !is_awaited(closed));
+        self.recoveries.set_closed(closed.map(|(raft_id, _)| *raft_id).collect());
         for step in self.recoveries.plan(now, view) {
             match step {
                 recovery::Step::Replace { shard, raft_id, node } => {
@@ -551,7 +557,8 @@ impl Leader {
             view.shard(ShardId(report.shard)).filter(|shard| shard.replicas.iter().any(is_it));
         if let Some(shard) = shard.filter(|_| !bugs::active(Bug::AmnesiaIgnored)) {
             let v1::ReportAmnesiaRequest { raft_id, node, reason, may_open, .. } = report;
-            self.closed.insert(RaftId(raft_id), Closed { said: now, may_open });
+            let since = self.closed.get(&RaftId(raft_id)).map_or(now, |closed| closed.since);
+            self.closed.insert(RaftId(raft_id), Closed { since, said: now, may_open });
             self.replace(now, view, shard, RaftId(raft_id), NodeId(node), reason, out);
         }
     }

@@ -168,6 +168,24 @@ fn a_voter_is_replaced_only_while_the_others_serve() {
 }
 
 #[test]
+fn a_recovery_waits_for_a_copy_that_may_open() {
+    let recovers_at_s = |may_open| {
+        let (mut view, mut leader) = (settled(), Leader::new(ms(1000)));
+        view.nodes.get_mut(&NodeId(1)).unwrap().replicas.clear();
+        status_mut(&mut view, 2).held = true;
+        (1..200).step_by(5).find(|s| {
+            let (shard, raft_id, node) = (SHARD, 11, 1);
+            let report =
+                v1::ReportAmnesiaRequest { shard, raft_id, node, may_open, ..Default::default() };
+            leader.amnesia(ms(s * 1000), &view, report, &mut Vec::new());
+            let recovers = |e: &Effect| matches!(e, Effect::Propose(Command::RecoverShard(_)));
+            step(&mut leader, s * 1000, &view).iter().any(recovers)
+        })
+    };
+    assert_eq!((recovers_at_s(false), recovers_at_s(true)), (Some(11), Some(91)));
+}
+
+#[test]
 fn nor_is_a_learner_replaced_without_them_or_a_voter_that_half_of_a_change_needs() {
     let is_replaced = |view: &ClusterView| {
         let report =
