@@ -246,6 +246,34 @@ async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source(
 }
 
 #[tokio::test]
+async fn after_a_power_cut_at_the_cut_over_nobody_is_invited_and_nothing_is_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    calls(&mut source, "INCR count").await;
+    let (files, mut options) = (folder.path().join("cluster"), options(1, 1));
+    options.persistence = "aof-everysec".to_owned();
+    let cluster = Cluster::start_after_boot(&files, &options, "0").await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    drop(import);
+    // As a process leaves it that has ended long ago, while it waited for the disks.
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "HSET holdfast:import phase finishing heard_ms 1; SET own 1").await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    cluster.kill_all();
+    let cluster = Cluster::start_after_boot(&files, &options, "1").await.unwrap();
+    let error = refused(&cluster.folder, &["import", "finish"]).await;
+    assert!(error.contains("nobody does the import"), "{error}");
+
+    assert!(Import::start(&cluster, &[&redis.uri]).0.wait().unwrap().success());
+    let finished = json(&cluster.folder, &["import", "finish"]).await;
+    assert!(finished["note"].as_str().unwrap().contains("lost power"), "{finished}");
+    let mut target = cluster.connect().await.unwrap();
+    assert_eq!(texts(&call(&mut target, &["MGET", "count", "own"]).await), ["1", "1"]);
+}
+
+#[tokio::test]
 async fn a_server_without_psync_is_copied_key_by_key() {
     let folder = tempfile::tempdir().unwrap();
     let without = ["--rename-command", "PSYNC", ""];

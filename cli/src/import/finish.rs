@@ -10,7 +10,7 @@ use super::state::{self, Phase, State};
 use super::{ImportArgs, expiry, scan};
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
-use crate::fill;
+use crate::fill::{self, Setbacks};
 use crate::load::call;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
@@ -31,11 +31,14 @@ pub(super) async fn cut_over(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<bool> {
     let mut paused = Vec::new();
-    let verdict = attempt(caller, followers, args, cluster, &mut paused).await;
+    let mut verdict = attempt(caller, followers, args, cluster, &mut paused).await;
     let state = followers[0].state();
-    if let Ok(Verdict::Complete(note)) = verdict {
-        (state.phase, state.note) = (Phase::Finishing, note);
-        return Ok(true);
+    if let Ok(Verdict::Complete(note)) = &verdict {
+        (state.phase, state.note) = (Phase::Finishing, note.clone());
+        match make_final(caller, state, cluster).await {
+            Ok(()) => return Ok(true),
+            Err(error) => verdict = Err(error),
+        }
     }
     for server in &mut paused {
         // The pause ends by itself too.
@@ -47,6 +50,32 @@ pub(super) async fn cut_over(
     state.write(caller).await?;
     state::forget_finish(caller).await?;
     Ok(false)
+}
+
+/// Waits until the source's last writes and the new phase are on the disks. An import that a loss of power took back
+/// would begin anew, and remove what clients have written.
+async fn make_final(
+    caller: &mut Caller,
+    state: &mut State,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
+    state.renew(caller).await?;
+    let setbacks = setbacks_when_synced(caller, cluster).await?;
+    setbacks.check_against(&state.setbacks).context("the import must begin anew")?;
+    state.synced = true;
+    Ok(())
+}
+
+/// When all that is written now is either synced or lost.
+async fn setbacks_when_synced(
+    caller: &mut Caller,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<Setbacks> {
+    // Nothing tells when all shards have synced.
+    tokio::time::sleep(SYNCED_AFTER).await;
+    // A shard that has just lost power answers only after its recovery.
+    caller.call(0, &["DBSIZE"]).await?;
+    fill::setbacks(cluster).await
 }
 
 /// With a text for the operator.
@@ -95,7 +124,7 @@ async fn attempt(
     if there != here && !args.scan && !args.options.skip_unsupported {
         return Ok(Verdict::GoOn(format!("{counts}; `holdfast compare` names the difference")));
     }
-    let Some(left) = PAUSE.checked_sub(begun.elapsed()) else {
+    let Some(left) = PAUSE.checked_sub(begun.elapsed() + SYNCED_AFTER) else {
         return Ok(Verdict::GoOn("the source's pause has ended meanwhile".to_owned()));
     };
     // Redis's and Valkey's name.
@@ -184,7 +213,7 @@ pub(super) async fn without_source(
         // Nobody can say whether fields expire, only whether they can.
         let question = ["HPEXPIRETIME", OWN, "FIELDS", "1", "finish"];
         state.field_expiry = !caller.call_all(0, &[question]).await?[0].is_error();
-        (state.phase, state.note) = (Phase::Finishing, note.to_owned());
+        (state.phase, state.note, state.synced) = (Phase::Finishing, note.to_owned(), true);
     }
     complete(caller, state, cluster).await
 }
@@ -195,17 +224,24 @@ pub(super) async fn complete(
     state: &mut State,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
+    // Its process has ended at the cut-over. Clients may have been invited, so it cannot begin anew.
+    if !state.synced {
+        if setbacks_when_synced(caller, cluster).await?.check_against(&state.setbacks).is_err() {
+            state.note =
+                "a shard lost power at the cut-over, and the source's last writes may be missing: \
+                          `holdfast compare` names the difference"
+                    .to_owned();
+        }
+        state.synced = true;
+    }
     loop {
         let before = fill::setbacks(cluster).await?;
         state.write(caller).await?;
         expiry::settle(caller, state.field_expiry)
             .await
             .context("give keys back when they expire")?;
-        // A loss of power would undo that, and nobody would do it again. Nothing tells when all shards have synced.
-        tokio::time::sleep(SYNCED_AFTER).await;
-        // A shard that has just lost power answers only after its recovery.
-        caller.call(0, &["DBSIZE"]).await?;
-        if fill::setbacks(cluster).await?.check_against(&before).is_ok() {
+        // A loss of power would undo that, and nobody would do it again.
+        if setbacks_when_synced(caller, cluster).await?.check_against(&before).is_ok() {
             break;
         }
     }

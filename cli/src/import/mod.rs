@@ -213,7 +213,7 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
         let is_wanted = state::is_to_finish(&mut caller).await?;
         let state = whole_state(&mut caller).await?;
         let silent_ms = caller.time_ms().await?.saturating_sub(state.heard_ms);
-        if state.phase == Phase::Finishing && !told && !cluster.json {
+        if state.phase == Phase::Finishing && state.synced && !told && !cluster.json {
             say!("{}\nlet the clients use this cluster now", state.note);
             told = true;
         }
@@ -225,6 +225,9 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
                 bail!(
                     "nobody does the import: run the same `holdfast import` again; if the source is gone for good: --without-source"
                 )
+            }
+            Phase::Finishing if !state.synced && silent_ms > GONE_AFTER_MS => {
+                bail!("nobody does the import: run the same `holdfast import` again")
             }
             Phase::Following if !is_wanted => {
                 bail!("{}", state.note)

@@ -46,6 +46,8 @@ pub(super) struct State {
     pub(super) slots: String,
     /// Whether fields of hashes expire; known from [`Phase::Finishing`] on.
     pub(super) field_expiry: bool,
+    /// In [`Phase::Finishing`]: no loss of power takes the import back to an earlier phase, so clients may write.
+    pub(super) synced: bool,
     /// Host and port.
     pub(super) source: String,
     pub(super) phase: Phase,
@@ -99,6 +101,7 @@ impl State {
             stream: StreamId(number("stream") as usize),
             slots: text("slots"),
             field_expiry: text("field_expiry") == "true",
+            synced: text("synced") == "true",
             source: text("source"),
             phase: known.context("the state of the import is not understood")?.0,
             history: text("history"),
@@ -112,11 +115,12 @@ impl State {
         }))
     }
 
-    fn fields(&self) -> [(&'static str, String); 14] {
+    fn fields(&self) -> [(&'static str, String); 15] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
             ("field_expiry", self.field_expiry.to_string()),
+            ("synced", self.synced.to_string()),
             ("source", self.source.clone()),
             ("phase", self.phase.name().to_owned()),
             ("history", self.history.clone()),
@@ -172,6 +176,7 @@ mod tests {
     #[test]
     fn a_state_survives_its_key() {
         let state = State {
+            synced: true,
             stream: StreamId(2),
             slots: "0-9".to_owned(),
             field_expiry: true,
