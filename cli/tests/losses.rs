@@ -197,8 +197,15 @@ async fn a_group_of_sentinels_that_knows_no_shards_is_not_founded_anew() {
     let names = [1, 2, 3].map(|id| format!("sentinel-{id}"));
     lose_disks(&cluster, &names);
     let begun = Instant::now();
-    while !cluster.access().topology().await.is_ok_and(|t| t.version > 0 && t.shards.is_empty()) {
-        assert!(begun.elapsed() < LIMIT);
+    loop {
+        let status = cluster.status().await.unwrap_or_default();
+        // The one that stays must be part of it.
+        let whole = |s: &&SentinelStatus| s.votes && s.seen && s.waits_for.is_empty();
+        let is_founded = status.topology.is_some_and(|t| t.version > 0 && t.shards.is_empty());
+        if is_founded && status.sentinels.iter().filter(whole).count() == 3 {
+            break;
+        }
+        assert!(begun.elapsed() < LIMIT, "{:?}", status.sentinels);
         tokio::time::sleep(POLL).await;
     }
     lose_disks(&cluster, &names[1..]);
