@@ -8,7 +8,8 @@
 //! have answered a client either if it has not led since: a leader answers when an entry of its own term is committed, so
 //! the log names all terms that matter, and those who are there know in which they led.
 //!
-//! Where another replica has applied it, the record is harmless there: then that one is to lead.
+//! Where another replica has applied it, the record is harmless there: then that one is to lead, also if it stands
+//! still before a later entry.
 
 use crate::mark::{Mark, Place};
 use crate::shard_shared::{ShardShared, Standstill};
@@ -45,16 +46,22 @@ pub(crate) struct Heard {
     pub(crate) led: Vec<Term>,
     /// Its executor does not go on either.
     pub(crate) stands_still: bool,
-    /// Nor will it ever: see [`Standstill::lost`].
-    pub(crate) lost: bool,
+    /// The entry before which, if a decision about that would let it go on: not if it is [`Standstill::lost`].
+    pub(crate) stands_before: Option<LogIndex>,
 }
 
 impl Heard {
     pub(crate) fn of(message: &v1::RaftMessage) -> Self {
         let led = message.led.iter().copied().map(Term).collect();
         let record = message.at_record.wrapping_sub(1);
-        let (stands_still, lost) = (message.stands_still, message.state_lost);
-        Self { reached: LogIndex(message.reached), record, led, stands_still, lost }
+        let (reached, stands_still) = (LogIndex(message.reached), message.stands_still);
+        let stands_before = (message.stands_before > 0).then_some(LogIndex(message.stands_before));
+        Self { reached, record, led, stands_still, stands_before }
+    }
+
+    /// Whether it would not stop at this entry or before it, as a leader.
+    fn gets_past(&self, index: LogIndex) -> bool {
+        !self.stands_still || self.stands_before > Some(index)
     }
 
     /// Says it to a leader.
@@ -63,7 +70,7 @@ impl Heard {
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
         message.stands_still = self.stands_still;
-        message.state_lost = self.lost;
+        message.stands_before = self.stands_before.map_or(0, |index| index.0);
     }
 }
 
@@ -71,11 +78,11 @@ impl From<&ShardShared> for Heard {
     fn from(shared: &ShardShared) -> Self {
         let led = shared.mark.get().map_or_else(Vec::new, |mark| mark.led().collect());
         let standstill = shared.standstill();
-        let (stands_still, lost) = (standstill.is_some(), standstill.is_some_and(|it| it.lost));
+        let stands_before = standstill.filter(|it| !it.lost).map(|it| it.place.index);
         let reached = shared.reached();
         let busy = shared.mark.get().and_then(Mark::busy).filter(|place| place.index == reached);
         let record = busy.map_or(Place::ALL, |place| place.record);
-        Self { reached, record, led, stands_still, lost }
+        Self { reached, record, led, stands_still: standstill.is_some(), stands_before }
     }
 }
 
@@ -130,7 +137,7 @@ impl Impasse {
             // One that stands still can decide about its record as a leader; this one never comes to it.
             let present = members.iter().filter(|member| member.active && member.voter);
             let heard = present.filter_map(|m| Some((m.raft_id, self.heard.get(&m.raft_id)?)));
-            let fit = heard.filter(|(id, heard)| *id != own && !heard.lost);
+            let fit = heard.filter(|(id, heard)| *id != own && heard.gets_past(LogIndex(0)));
             let best = fit.min_by_key(|(_, heard)| heard.stands_still);
             return best.map(|(id, _)| WayOut::HandOver(id));
         }
@@ -141,7 +148,8 @@ impl Impasse {
         let place = standstill.place;
         let mut voters = members.iter().filter(|member| member.voter);
         let goes_on = |id: RaftId| {
-            let heard = self.heard.get(&id).filter(|heard| !heard.stands_still && id != own);
+            let heard =
+                self.heard.get(&id).filter(|heard| heard.gets_past(place.index) && id != own);
             heard.is_some_and(|heard| heard.reached >= place.index)
         };
         if let Some(other) = voters.clone().find(|member| member.active && goes_on(member.raft_id))
@@ -250,7 +258,7 @@ mod tests {
             record: Place::ALL,
             led,
             stands_still: reached < PLACE.index.0,
-            lost: false,
+            stands_before: None,
         }
     }
 
@@ -336,6 +344,18 @@ mod tests {
     }
 
     #[test]
+    fn who_has_applied_it_is_to_lead_though_it_stands_before_a_later_entry() {
+        let hand_over = Some(WayOut::HandOver(RaftId(3)));
+        for (before, expected) in [(Some(8), hand_over), (Some(7), None), (None, None)] {
+            let mut impasse = heard(&[(3, 2, 6)]);
+            let stands_before = before.map(LogIndex);
+            let other = Heard { stands_still: true, stands_before, ..said(7, &[1, 2]) };
+            impasse.hear(Term(3), RaftId(3), other);
+            assert_eq!((way_out(&mut impasse, 0), way_out(&mut impasse, 1_000)), (None, expected));
+        }
+    }
+
+    #[test]
     fn a_check_of_the_quorum_does_not_make_somebody_die() {
         let mut impasse = heard(&[(3, 2, 6), (3, 3, 7)]);
         let mut members = members(3);
@@ -378,7 +398,8 @@ mod tests {
             let mut impasse = heard(&[]);
             for id in 2..=3 {
                 let mut message = v1::RaftMessage::default();
-                Heard { lost: lost.contains(&id), ..said(6, &[]) }.tell(&mut message);
+                let stands_before = (!lost.contains(&id)).then_some(PLACE.index);
+                Heard { stands_before, ..said(6, &[]) }.tell(&mut message);
                 impasse.hear(Term(3), RaftId(id), Heard::of(&message));
             }
             let standstill = Standstill { lost: true, ..STANDSTILL };
