@@ -22,6 +22,9 @@ const COMPILE_BUDGET: u64 = 100_000_000;
 /// scripts: collecting its garbage would take longer.
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
+/// Or when compiling them took so many instructions. No record must take much longer on a replica that has none of
+/// them, or it ends the processes of followers after its primary has answered it.
+const KEPT_WORK_MAX: u64 = COMPILE_BUDGET + COMPILE_BUDGET / 2;
 
 /// Why code in the interpreter was stopped by code of ours. Goes through Lua as an error value.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -132,6 +135,8 @@ pub(crate) struct Vm {
     bind: Function,
     /// Where compiled scripts and libraries stand in `functions`.
     compiled: BTreeMap<Sha, usize>,
+    /// Instructions that compiling them took.
+    compiled_work: u64,
     /// The interpreter empties it when it counts what a script holds.
     functions: Table,
     /// Must not be used again.
@@ -189,6 +194,7 @@ impl Vm {
             xpcall: raw.get("xpcall")?,
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
+            compiled_work: 0,
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -207,6 +213,7 @@ impl Vm {
     pub(super) fn is_fit(&self) -> bool {
         !self.spoiled
             && self.compiled.len() < KEPT_SCRIPTS_MAX
+            && self.compiled_work < KEPT_WORK_MAX
             && self.lua.used_memory() < KEPT_MEMORY_MAX
     }
 
@@ -275,16 +282,17 @@ impl Vm {
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
         let meter = &self.shared.meter;
-        let (function, too_long) = meter.apart(COMPILE_BUDGET, || {
+        let (function, left) = meter.apart(COMPILE_BUDGET, || {
             let function = chunk.into_function().map_err(|error| syntax_text(&error));
-            (function, meter.left() == 0)
+            (function, meter.left())
         });
-        if too_long {
+        if left == 0 {
             return Err(format!("{}: it takes too long to compile", &name[1..]));
         }
         let function = function?;
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
         self.compiled.insert(*sha, place);
+        self.compiled_work += COMPILE_BUDGET - left;
         Ok(function)
     }
 
@@ -413,5 +421,22 @@ fn syntax_text(error: &Error) -> String {
             Raised::Stopped => Vec::new(),
         })
         .into_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interpreter_spares_no_record_seconds_of_compiling() {
+        let mut vm = Vm::new(0).unwrap();
+        let slow = format!("while true do {} end", "do break end ".repeat(10_000));
+        let kept = (0..10).take_while(|number| {
+            vm.compile(&[*number; 20], slow.as_bytes(), "@user_script").unwrap();
+            vm.is_fit()
+        });
+        assert!((1..10).contains(&kept.count()));
+        assert!(vm.memory() < KEPT_MEMORY_MAX);
     }
 }
