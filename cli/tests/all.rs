@@ -9,6 +9,7 @@ mod deadly;
 mod imports;
 mod internal_tls;
 mod losses;
+mod old_folders;
 mod outages;
 mod plans;
 mod power;

@@ -21,6 +21,8 @@ pub struct ReplicaConfig {
     /// Its machine lost power while this replica took part in this recovery, and with it, perhaps,
     /// entries that were acknowledged: it takes part in nothing before a later one.
     pub cut_in: Option<u64>,
+    /// What is stored is an earlier state of this replica. It is held, and no recovery makes up for that.
+    pub put_back: bool,
     /// The group was founded anew from this replica's data ([`crate::StoredState::refounded`]): entries up to
     /// this one are the former group's, whose changes of the membership have no effect.
     pub refounded_at: LogIndex,
@@ -86,6 +88,7 @@ impl ReplicaConfig {
             founding_voters: Vec::new(),
             recovery: Recovery::default(),
             cut_in: None,
+            put_back: false,
             refounded_at: LogIndex(0),
             tick: Duration::from_millis(50),
             heartbeat_ticks: 4,

@@ -36,9 +36,9 @@ use crate::replica::Replica;
 use crate::state::{Entry, Recovery};
 
 impl Replica {
-    /// Takes part in a recovery from now on. Does nothing if this replica is part of it already.
+    /// Takes part in a recovery from now on. Does nothing if this replica is part of it already, or was put back.
     pub fn recover(&mut self, _now: Duration, recovery: Recovery) {
-        if self.is_stopped() || recovery.number <= self.recovery.number {
+        if self.is_stopped() || self.cfg.put_back || recovery.number <= self.recovery.number {
             return;
         }
         // What raft still has to say is for those that it has talked to.

@@ -193,7 +193,7 @@ impl Replica {
             applied: checkpoint.index.0,
             memberships: VecDeque::from([(checkpoint.index.0, checkpoint.membership.clone())]),
             recovery: if fresh { cfg.recovery } else { stored.recovery },
-            held: cfg.cut_in.is_some_and(|cut_in| stored.recovery.number <= cut_in),
+            held: cfg.put_back || cfg.cut_in.is_some_and(|cut_in| stored.recovery.number <= cut_in),
             recoveries: VecDeque::from([(checkpoint.index.0, checkpoint.recovery)]),
             recovery_proposed: false,
             founding_campaign: None,
@@ -648,6 +648,7 @@ impl Replica {
             membership: Some(self.membership_at(self.applied)),
             recovery: self.recovery.number,
             held: self.held,
+            put_back: self.cfg.put_back,
             recovering: self.is_recovering(),
             ..Default::default()
         }

@@ -72,7 +72,7 @@ pub struct TransportConfig {
     pub peer_role: Role,
     /// This process: node id, or sentinel id.
     pub own: u64,
-    /// Start time in microseconds since the Unix epoch: grows with each start.
+    /// Tells this process from earlier ones.
     pub start: Start,
     /// Payload that may wait for one peer on its bulk connection; more is dropped.
     pub queue_bytes_max: usize,
@@ -132,6 +132,8 @@ struct Shared {
     peers: RwLock<BTreeMap<u64, Arc<Peer>>>,
     /// Newest connection of each (process, urgent).
     newest: Mutex<BTreeMap<(u64, bool), Name>>,
+    /// See [`TransportHandle::set_last_starts`].
+    last_starts: Mutex<BTreeMap<u64, u64>>,
     epoch: AtomicU64,
 }
 
@@ -197,6 +199,7 @@ impl Transport {
                 bulk: bulk.handle().clone(),
                 peers: RwLock::default(),
                 newest: Mutex::default(),
+                last_starts: Mutex::default(),
                 epoch: AtomicU64::new(0),
             }),
             urgent: runtime.handle().clone(),
@@ -277,6 +280,12 @@ impl TransportHandle {
                 runtime.spawn(dialer.run());
             }
         }
+    }
+
+    /// How often each peer is known to have started. One that connects with a lower count runs on an old copy of its
+    /// data, and is refused.
+    pub fn set_last_starts(&self, starts: BTreeMap<u64, u64>) {
+        *lock(&self.shared.last_starts) = starts;
     }
 
     /// Queues one message.
@@ -584,6 +593,10 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     let cfg = &shared.cfg;
     if hello.cluster_id != cfg.cluster_id || !same_secret(&hello.secret, &cfg.secret) {
         return Err(invalid("wrong cluster or secret"));
+    }
+    if lock(&shared.last_starts).get(&hello.from_node).is_some_and(|last| hello.incarnation < *last)
+    {
+        return Err(invalid("a later start of this peer is known"));
     }
     let place = (hello.from_node, hello.urgent);
     let start = Start { directory: hello.directory, number: hello.incarnation };

@@ -223,3 +223,14 @@ fn a_newer_connection_supersedes_the_older() {
     let indexes: Vec<_> = received.iter().map(|(_, _, m)| m.index).collect();
     assert_eq!(indexes, [1, 2, 5]);
 }
+
+#[test]
+fn a_peer_on_an_old_folder_is_not_heard() {
+    let (a, seen) = start(1);
+    a.handle().set_last_starts([(hello(1).from_node, 5)].into());
+    let mut old = dial(a.local_addr(), &PeerHello { incarnation: 4, ..hello(1) });
+    assert!(is_closed(&mut old));
+    let mut last = dial(a.local_addr(), &PeerHello { incarnation: 5, ..hello(1) });
+    write(&mut last, &frame(1));
+    wait("the last one works", || seen.count() == 1);
+}

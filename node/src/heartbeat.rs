@@ -5,6 +5,7 @@
 //! connection carries the cluster's secret.
 
 use crate::config::sync_policy;
+use crate::lock::lock;
 use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::BytesMut;
@@ -120,6 +121,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
     v1::HeartbeatReply {
         node: node.node.0,
         incarnation: node.incarnation,
+        folder: lock(&node.folder_age).clone(),
         sequence,
         impaired,
         used_memory: replicas.iter().map(|replica| replica.used_memory).sum(),

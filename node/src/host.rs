@@ -87,6 +87,8 @@ impl Host {
         // Ahead of the loops, which then find everybody that they send to.
         let peers = topology.nodes.iter().map(|node| (node.id, node.peer_addr.clone()));
         self.transport.set_peers(&peers.collect());
+        let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
+        self.transport.set_last_starts(starts.collect());
         spread(&self.node, &topology);
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         self.keep_topology(&topology).await;
@@ -224,7 +226,16 @@ impl Host {
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
         let thread = start_executor(&self.node, shard, executor, Arc::clone(&handle.turns))?;
         self.executors.insert(shard, thread);
-        if parts.replica.status().held {
+        let status = parts.replica.status();
+        if status.put_back {
+            let text = format!(
+                "the data folder of node {:#} is in an earlier state than it once was. Its copy of shard {shard:#} has no \
+                 vote, and is made anew if the others serve; if they cannot, see `holdfast recover {shard:#}`",
+                self.node.node
+            );
+            tracing::warn!(%shard, %raft_id, text);
+            self.report(shard, "folder-put-back", text);
+        } else if status.held {
             tracing::warn!(%shard, %raft_id, "replica opened, and held: this machine lost power");
         } else {
             tracing::info!(%shard, %raft_id, "replica opened");

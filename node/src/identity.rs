@@ -4,6 +4,7 @@
 //! lock             held while a process uses the directory
 //! identity.json    {cluster-id, node-id, instance}: written once the sentinels named this node
 //! starts           how often a process has started here
+//! age.json         by which an old copy of the directory is found out
 //! topology         the last topology heard of
 //! raft/            the log of all replicas
 //! shard-<id>/      replica.json and the checkpoints of one replica

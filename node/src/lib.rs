@@ -32,6 +32,7 @@
 // Allowed in `page` and `trim` alone.
 #![deny(unsafe_code)]
 
+mod age;
 mod allocator;
 mod archive;
 mod backlog;

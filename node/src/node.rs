@@ -1,5 +1,6 @@
 //! The life of a node: open the data directory, bind, register, start the threads, stop.
 
+use crate::age::{self, Age, Inquiry};
 use crate::backups::Backups;
 use crate::cluster_clock::ClusterClock;
 use crate::config::{Config, sync_policy};
@@ -148,7 +149,8 @@ impl Node {
             .enable_all()
             .build()
             .context("start the control runtime")?;
-        let start = data.count_start()?;
+        let mut age = Age::read(&data.path, &identity.instance, data.count_start()?)
+            .context("read the age of the data folder")?;
         mark::judge_folders(data.shard_dirs());
         let stop = Stop::new();
         let clock = ClusterClock::default();
@@ -161,10 +163,9 @@ impl Node {
             stop: &stop,
             clock: &clock,
         };
-        let own = NodeId(identity.node_id);
-        let joined = control.block_on(joining.join(identity, start.number, source));
-        let cluster =
-            joined.map_err(|error| stay_refused(error, &config.cluster_id.0, &data, own, start))?;
+        let joined = control.block_on(joining.join(identity, &mut age, source));
+        let start = age.start;
+        let mut cluster = joined.map_err(|error| stay_refused(error, &data, start))?;
         let consensus = Loops::new(config.loop_count());
         let mode = wait_for_mode(&control, &cluster)?;
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
@@ -175,6 +176,8 @@ impl Node {
             mtls,
             node: cluster.node,
             incarnation: start.number,
+            folder_age: Mutex::default(),
+            put_back_up_to: age.put_back_up_to(),
             clock,
             consensus,
             links: LinkTable::default(),
@@ -186,6 +189,9 @@ impl Node {
             room,
             stop,
         });
+        if let Some(inquiry) = cluster.inquiry.take() {
+            control.spawn(age::run(Arc::clone(&shared), age, inquiry));
+        }
         let backups = Arc::new(Backups::new(config.backup));
         let threads = Vec::new();
         let starter = Starter { start, shared, backups, data, control, bound, threads };
@@ -266,6 +272,8 @@ struct Cluster {
     node: NodeId,
     topology: watch::Receiver<Arc<v1::Topology>>,
     sentinels: Option<SentinelClient>,
+    /// About the data folder; sentinels that were away have yet to answer.
+    inquiry: Option<Inquiry>,
 }
 
 /// What a node needs to find its cluster.
@@ -283,12 +291,12 @@ impl Joining<'_> {
     async fn join(
         self,
         mut identity: Identity,
-        incarnation: u64,
+        age: &mut Age,
         source: Source,
     ) -> anyhow::Result<Cluster> {
         let Self { config, secret, mtls, bound, data, stop, clock } = self;
         if let Source::Fixed { node, topology } = source {
-            return Ok(Cluster { node, topology, sentinels: None });
+            return Ok(Cluster { node, topology, sentinels: None, inquiry: None });
         }
         let sentinels = SentinelClient::new(
             config.cluster_id.0.to_vec(),
@@ -296,19 +304,28 @@ impl Joining<'_> {
             config.sentinels.iter().cloned(),
         )
         .with_connector(grpc::connector(mtls, Role::Sentinel));
+        let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
+        let last_raft_id = known.as_ref().map_or(0, |known| known.last_raft_id);
+        let mut inquiry = Inquiry::begin(&sentinels, &identity.instance, last_raft_id);
+        // Who answers later is heard while the node runs.
+        let _ =
+            tokio::time::timeout(SENTINELS_TIMEOUT, async { while inquiry.hear().await {} }).await;
+        if age.compare(&inquiry.known, false).context("note the age of the data folder")? {
+            tracing::warn!("the sentinels remember a later state of this data folder");
+        }
+        let patience = if inquiry.has_answer { SENTINELS_TIMEOUT } else { Duration::ZERO };
         let info = v1::NodeInfo {
             id: identity.node_id,
             instance: identity.instance.clone(),
-            incarnation,
+            incarnation: age.start.number,
             level: holdfast_engine::LEVEL.into(),
             ..bound.info(config)?
         };
-        let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
         let reply = match known.filter(|_| identity.node_id != 0) {
             None => register(&sentinels, &info, None).await?,
             Some(known) => {
                 let registered = register(&sentinels, &info, Some(&known));
-                match tokio::time::timeout(SENTINELS_TIMEOUT, registered).await {
+                match tokio::time::timeout(patience, registered).await {
                     Ok(reply) => {
                         // The sentinels' folders may be old copies: they will ask for what this node knows.
                         let reply = reply?;
@@ -345,25 +362,22 @@ impl Joining<'_> {
         let topology = sentinels.watch_topology(reply.topology);
         let info = v1::NodeInfo { id: reply.id, ..info };
         tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone()));
-        Ok(Cluster { node: NodeId(reply.id), topology, sentinels: Some(sentinels) })
+        Ok(Cluster {
+            node: NodeId(reply.id),
+            topology,
+            sentinels: Some(sentinels),
+            inquiry: Some(inquiry),
+        })
     }
 }
 
-/// An old copy of a data folder is refused for its count of starts. It must not get in by starting again and again,
-/// unless nobody else has its data.
-fn stay_refused(
-    error: anyhow::Error,
-    cluster_id: &[u8; 16],
-    data: &DataDir,
-    own: NodeId,
-    start: Start,
-) -> anyhow::Error {
-    let known = topology_cache::load(&data.topology_file(), cluster_id);
-    let is_refused = matches!(error.downcast_ref(), Some(ClientError::Refused(_)));
-    if !is_refused || !known.is_some_and(|known| has_other_copies(&known, own)) {
+/// A copy of a data folder that is refused must not overtake its original by starting again and again.
+fn stay_refused(error: anyhow::Error, data: &DataDir, start: Start) -> anyhow::Error {
+    if !matches!(error.downcast_ref(), Some(ClientError::Refused(_))) {
         return error;
     }
     match starts::take_back(&data.path, start) {
+        Ok(()) if data.shard_dirs().next().is_none() => error,
         Ok(()) => error.context(
             "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve, the node gets new \
              copies with an empty one",
@@ -696,29 +710,16 @@ pub(crate) fn stored_replicas(
 mod tests {
     use super::*;
 
-    /// The numbers of three starts on a folder that the sentinels refuse, whose shard is on these nodes.
-    fn refused_starts(nodes: &[u64]) -> [u64; 3] {
+    #[test]
+    fn an_old_folder_does_not_get_in_by_starting_again() {
         let folder = tempfile::tempdir().unwrap();
         let data = DataDir::open(folder.path()).unwrap();
-        let role = v1::ReplicaRole::Voter.into();
-        let replica = |node: &u64| v1::ReplicaInfo { node: *node, role, ..Default::default() };
-        let replicas = nodes.iter().map(replica).collect();
-        let shards = vec![v1::ShardInfo { id: 1, replicas, ..Default::default() }];
-        let cluster_id = vec![1; 16].into();
-        let topology = v1::Topology { cluster_id, version: 1, shards, ..Default::default() };
-        topology_cache::save(&data.topology_file(), &topology).unwrap();
         data.count_start().unwrap();
-        [(); 3].map(|()| {
+        for _ in 0..3 {
             let start = data.count_start().unwrap();
+            assert_eq!(start.number, 2);
             let refusal = ClientError::Refused(tonic::Status::failed_precondition("stale"));
-            let _ = stay_refused(refusal.into(), &[1; 16], &data, NodeId(1), start);
-            start.number
-        })
-    }
-
-    #[test]
-    fn an_old_folder_does_not_get_in_by_starting_again_unless_nobody_else_has_its_data() {
-        assert_eq!(refused_starts(&[1, 2, 3]), [2, 2, 2]);
-        assert_eq!(refused_starts(&[1]), [2, 3, 4]);
+            let _ = stay_refused(refusal.into(), &data, start);
+        }
     }
 }

@@ -25,6 +25,7 @@ use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredStat
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
@@ -327,8 +328,9 @@ pub(crate) fn open(
     let engine_config = engine_config(&node.cluster_id, seeded_as, &what.spec);
     restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
-    let found = find(disk, shard, &what.replica, engine_config.clone())?;
-    let mut config = ReplicaConfig { cut_in: found.cut_in, ..replica_config(what, seed) };
+    let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
+    let found = find(disk, shard, &what.replica, put_back, engine_config.clone())?;
+    let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     config.log_tail_bytes = node.room.at_most(config.log_tail_bytes, LOG_TAIL_DISK_PART);
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
@@ -405,6 +407,7 @@ fn find(
     disk: &dyn ReplicaDisk,
     shard: ShardId,
     replica: &v1::ReplicaInfo,
+    put_back: bool,
     config: EngineConfig,
 ) -> Result<Found, OpenError> {
     let raft_id = RaftId(replica.raft_id);
@@ -428,6 +431,10 @@ fn find(
         tracing::warn!(%shard, former = %former.raft_id, now = %raft_id, "the shard goes on from this replica alone");
         disk.write_log(former.refounded(shard, raft_id, Term(origin.term)))?;
         (stored, reader) = disk.load_log(shard)?;
+    }
+    if put_back && stored.as_ref().is_none_or(|stored| stored.raft_id != raft_id) {
+        // It would begin anew, under an id that may have made promises.
+        return Err(OpenError::Amnesia("its data folder is from before it came".to_owned()));
     }
     if let Some(former) = stored.take_if(|stored| stored.raft_id != raft_id) {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "replica was replaced");
@@ -559,7 +566,7 @@ mod tests {
         disk.0.clone().write(&[write], true).unwrap();
         let found = |raft_id| {
             let replica = v1::ReplicaInfo { raft_id, ..Default::default() };
-            find(&disk, SHARD, &replica, EngineConfig::default())
+            find(&disk, SHARD, &replica, false, EngineConfig::default())
         };
         let refused = found(7).err().unwrap().to_string();
         assert!(refused.contains("replica r8 is here"), "{refused}");
@@ -567,5 +574,17 @@ mod tests {
         // Its successor takes the place.
         assert!(found(9).unwrap().stored.is_none());
         assert!(disk.load_log(SHARD).unwrap().0.is_none());
+    }
+
+    #[test]
+    fn a_replica_does_not_begin_anew_in_a_folder_from_before_it() {
+        let disk = Logs(MemoryStore::new());
+        let replica = v1::ReplicaInfo { raft_id: 9, ..Default::default() };
+        let found = || find(&disk, SHARD, &replica, true, EngineConfig::default());
+        assert!(matches!(found(), Err(OpenError::Amnesia(_))));
+        disk.write_log(LogWrite { shard: SHARD, raft_id: RaftId(8), ..LogWrite::default() })
+            .unwrap();
+        assert!(matches!(found(), Err(OpenError::Amnesia(_))));
+        assert!(disk.load_log(SHARD).unwrap().0.is_some());
     }
 }

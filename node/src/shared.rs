@@ -9,7 +9,8 @@ use crate::messages::ShardHandle;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
-use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,10 @@ pub(crate) struct NodeShared {
     pub(crate) node: NodeId,
     /// Counts the starts on this data directory.
     pub(crate) incarnation: u64,
+    /// For the sentinels to remember; see [`crate::age`].
+    pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
+    /// See [`crate::age::Age::put_back_up_to`].
+    pub(crate) put_back_up_to: RaftId,
     pub(crate) clock: ClusterClock,
     pub(crate) consensus: Loops,
     pub(crate) links: LinkTable,

@@ -280,6 +280,8 @@ pub struct SimStart {
     pub secret: [u8; 32],
     pub node: u64,
     pub incarnation: u64,
+    /// Replicas with this id or a lower one have been on a later state of the disk.
+    pub put_back_up_to: RaftId,
     pub seed: u64,
     /// Consensus loops.
     pub loops: usize,
@@ -400,6 +402,8 @@ impl SimNode {
             secret: start.secret,
             node: NodeId(start.node),
             incarnation: start.incarnation,
+            folder_age: Mutex::default(),
+            put_back_up_to: start.put_back_up_to,
             clock: ClusterClock::default(),
             consensus: Loops::new(start.loops),
             links: LinkTable::default(),

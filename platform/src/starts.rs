@@ -42,6 +42,12 @@ pub fn take_back(folder: &Path, start: Start) -> io::Result<()> {
     write(folder, Start { number: start.number - 1, ..start })
 }
 
+/// For a start in an old copy of a directory: it is counted as the one after `last`.
+pub fn skip(folder: &Path, start: Start, last: u64) -> io::Result<Start> {
+    let start = Start { number: last + 1, ..start };
+    write(folder, start).map(|()| start)
+}
+
 fn write(folder: &Path, start: Start) -> io::Result<()> {
     durable::replace(
         &folder.join(FILE),

@@ -104,11 +104,13 @@ pub enum Bug {
     CommitTwice = 71,
     /// A replica that has executed what is put off goes on with that.
     BacklogKept = 72,
+    /// A replica whose folder was put back takes part like any other.
+    OldFolderVotes = 73,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -156,6 +158,7 @@ impl Bug {
         Self::SnapshotNotValidated,
         Self::CommitTwice,
         Self::BacklogKept,
+        Self::OldFolderVotes,
     ];
 }
 

@@ -373,6 +373,21 @@ impl SentinelClient {
             .await
     }
 
+    /// What the sentinel at an address has heard of a node's data folder.
+    pub async fn remember_folder(
+        &self,
+        addr: &str,
+        instance: &str,
+    ) -> Result<v1::FolderMemory, ClientError> {
+        let (cluster_id, secret) = (self.shared.cluster_id.clone(), self.shared.secret.clone());
+        let request =
+            v1::RememberFolderRequest { cluster_id, secret, instance: instance.to_owned() };
+        self.ask_one(addr, ATTEMPT_TIMEOUT, |mut stub| async move {
+            stub.remember_folder(request).await
+        })
+        .await
+    }
+
     /// Has the sentinel at an address go on from its own data, or from what the nodes know.
     pub async fn refound_sentinels(
         &self,

@@ -4,6 +4,7 @@
 //! lock               held while a process uses the folder
 //! identity.json      whose folder this is, and its part in the group
 //! starts             how often a process has started here
+//! ages               of the nodes' folders, as last heard
 //! log/               the metadata log
 //! metadata-N.snapshot
 //! given-up/          log and snapshots that could not be gone on with; nothing reads them

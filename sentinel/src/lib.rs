@@ -10,6 +10,7 @@ pub mod config;
 pub mod core;
 pub mod reports;
 
+mod ages;
 mod archive;
 mod backups;
 mod certificates;

@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 pub(crate) fn callers_of(method: &str) -> &'static [Role] {
     match method {
         "WatchTopology" => &Role::ALL,
-        "RegisterNode" | "ReportPrimary" | "ReportAmnesia" => &[Node],
+        "RegisterNode" | "RememberFolder" | "ReportPrimary" | "ReportAmnesia" => &[Node],
         "RegisterProxy" | "ProxyHeartbeat" => &[Proxy],
         "ShareOpinion" => &[Sentinel],
         "ReportEvent" | "DrainNode" => &[Node, Sentinel, Operator],

@@ -20,6 +20,7 @@ use holdfast_proto::v1::sentinel_server::SentinelServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::ages::{self, Ages};
 use crate::config::Config;
 use crate::core::detector::HEARTBEAT_INTERVAL;
 use crate::core::group::Published;
@@ -102,7 +103,7 @@ async fn serve(
         driver.run(&inputs_received);
     })?;
 
-    let sight = Arc::new(Sight::new());
+    let sight = Arc::new(Sight::new(Ages::load(&config.data_dir)));
     let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
     let group = MetadataGroup::new(inputs.clone(), published_receiver);
     if let Some(dashboard) = &config.dashboard {
@@ -112,6 +113,7 @@ async fn serve(
     let dashboard = config.dashboard.as_ref().map(|dashboard| dashboard.listen);
     let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
     tokio::spawn(control::run(Arc::clone(&sentinel)));
+    tokio::spawn(ages::run(Arc::clone(&sentinel)));
     tokio::spawn(backups::run(Arc::clone(&sentinel)));
     tokio::spawn(crate::resharding::run(Arc::clone(&sentinel)));
     tokio::spawn(expiry::run(sentinel.group.clone()));

@@ -274,6 +274,17 @@ impl Api for Service {
         Ok(Response::new(v1::RegisterNodeReply { id, topology, time_us }))
     }
 
+    async fn remember_folder(
+        &self,
+        request: Request<v1::RememberFolderRequest>,
+    ) -> Answer<v1::FolderMemory> {
+        let request = request.into_inner();
+        self.check_cluster(&request.secret, &request.cluster_id)?;
+        let topology = self.sentinel.group.published().topology;
+        let known = self.sentinel.sight.ages.remember(&request.instance, &topology);
+        known.map(Response::new).ok_or_else(|| Status::unavailable("no topology is known yet"))
+    }
+
     async fn register_proxy(
         &self,
         request: Request<v1::RegisterProxyRequest>,

@@ -80,7 +80,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
         secret: secret.clone(),
     };
     let group = group_of_one();
-    let sight = Arc::new(Sight::new());
+    let sight = Arc::new(Sight::new(crate::ages::Ages::default()));
     let beats = Beats::new(HEARTBEAT_INTERVAL).unwrap();
     tokio::spawn(watch_nodes(Arc::clone(&sight), identity, group.watch(), beats));
     let sentinel = Arc::new(Sentinel::new(

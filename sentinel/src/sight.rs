@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::ages::Ages;
 use crate::certificates::Certificates;
 use crate::core::detector::{HEARTBEAT_INTERVAL, Input, REFUSAL_SPACING};
 use crate::core::group::Published;
@@ -48,6 +49,7 @@ pub(crate) struct Identity {
 
 /// Shared between the heartbeat thread and the control task.
 pub(crate) struct Sight {
+    pub(crate) ages: Ages,
     pub(crate) certificates: Certificates,
     heard: Mutex<Heard>,
     news: Notify,
@@ -56,8 +58,9 @@ pub(crate) struct Sight {
 }
 
 impl Sight {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(ages: Ages) -> Self {
         Self {
+            ages,
             certificates: Certificates::default(),
             heard: Mutex::default(),
             news: Notify::new(),
@@ -214,13 +217,16 @@ async fn converse(
                 if read? == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                while let Some(reply) = decode(&mut input)? {
+                while let Some(mut reply) = decode(&mut input)? {
                     if reply.node != node.0 {
                         let text = format!("node {} answers for node {node:#}", reply.node);
                         return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                     }
                     heard = Instant::now();
                     sight.certificates.note(Role::Node, node.0, reply.tls);
+                    if let Some(folder) = reply.folder.take() {
+                        sight.ages.note(folder);
+                    }
                     sight.note(|heard, now| heard.reply(now, reply));
                 }
             }

@@ -79,6 +79,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
         }
         Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
         Bug::BacklogKept => matches!(fault, Fault::Backlog { .. }),
+        Bug::OldFolderVotes => matches!(fault, Fault::Scene(Scene::LostTail { .. })),
         Bug::LanesLeftBehind => plan.only_moves_slots(),
         Bug::SnapshotNotValidated => plan.readers > 0,
         Bug::GapIgnored | Bug::OrderLostInMove => plan.think.as_millis() < 25,
@@ -122,6 +123,7 @@ const fn known(bug: Bug) -> Run {
         Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
         Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
         Bug::BacklogKept => Cluster(Deadly, 19),
+        Bug::OldFolderVotes => Cluster(Staged, 5),
         Bug::SleeperRetires => Cluster(Staged, 31),
         Bug::RefusedWithoutPlace => Cluster(Plain, 4),
         Bug::PromiseNotKept => Cluster(Staged, 32),

@@ -100,6 +100,12 @@ impl World {
                 self.hold_down(Proc::Node(node));
                 lasts = Some(Duration::from_millis(100));
             }
+            Fault::PutBack { node, back } => {
+                self.kill(Proc::Node(node));
+                self.machines[node].put_back(back);
+                self.hold_down(Proc::Node(node));
+                lasts = Some(Duration::from_millis(100));
+            }
             Fault::FlipCheckpoint { node, bit } => {
                 let files = self.machines[node].checkpoints.list();
                 if files.is_empty() {
@@ -176,6 +182,7 @@ impl World {
             }
             Fault::Stop { node, .. }
             | Fault::PowerLoss { node, .. }
+            | Fault::PutBack { node, .. }
             | Fault::FlipLog { node, .. } => self.release_down(Proc::Node(node)),
             Fault::PowerLossEverywhere { .. } => {
                 for node in 0..self.machines.len() {
@@ -244,7 +251,11 @@ impl World {
                 // One that campaigns before goes on with that, perhaps behind a stalled disk.
                 let role = machine.process.as_ref().and_then(|process| process.role(ShardId(1)));
                 let follows = role.is_some_and(|(_, _, role)| role == Role::Follower);
+                // So does one that was told to take over, and waits for its disk.
+                let is_ordered =
+                    machine.handed_over_at.is_some_and(|at| self.now < at + Duration::from_secs(1));
                 machine.rested = led
+                    && !is_ordered
                     && follows
                     && self.plan.shards == 1
                     && self.plan.ambush_percent.is_none()

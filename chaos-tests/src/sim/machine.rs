@@ -12,7 +12,7 @@ use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::testing::Rng;
 use holdfast_node::sim::{Part, Room, SimCheckpoints, SimNode};
 use holdfast_platform::faults;
-use holdfast_proto::ids::{LogIndex, ShardId};
+use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use holdfast_proto::v1;
 
 /// The wall clock at the beginning of every run: 2026-01-01, in microseconds.
@@ -105,6 +105,8 @@ pub(crate) struct Machine {
     pub(crate) sync_fails: bool,
     /// A message of some leader came then.
     pub(crate) heard_leader_at: Duration,
+    /// A leader last told it to take over then.
+    pub(crate) handed_over_at: Option<Duration>,
     /// The last pause ended then; `rested`: a leader had been heard just before it, and nobody has
     /// ordered a campaign since.
     pub(crate) resumed_at: Duration,
@@ -127,6 +129,8 @@ pub(crate) struct Machine {
     pub(crate) synced_at: Duration,
     /// Something happened to its disk that may cost a replica what it had promised.
     pub(crate) may_forget: bool,
+    /// Replicas with this id or a lower one have been on a later state of its disk.
+    pub(crate) put_back_up_to: RaftId,
     /// What its process was last told; kept in the data directory.
     pub(crate) topology: Arc<v1::Topology>,
 }
@@ -152,6 +156,7 @@ impl Machine {
             leftovers: 0,
             sync_fails: false,
             heard_leader_at: Duration::ZERO,
+            handed_over_at: None,
             resumed_at: Duration::ZERO,
             rested: false,
             spared: false,
@@ -163,6 +168,7 @@ impl Machine {
             boots: 0,
             synced_at: Duration::ZERO,
             may_forget: false,
+            put_back_up_to: RaftId(0),
             topology: Arc::default(),
         }
     }
@@ -270,6 +276,21 @@ impl Machine {
         self.checkpoints.forget_marks();
         self.boots += 1;
         self.may_forget |= !synced;
+    }
+
+    /// The logs are some entries shorter, and nothing on the disk tells. That the next process hears it from the
+    /// sentinels is taken for granted.
+    pub(crate) fn put_back(&mut self, back: u64) {
+        self.may_forget = true;
+        self.put_back_up_to = self.put_back_up_to.max(RaftId(self.topology.last_raft_id));
+        for shard in self.store.shards() {
+            if let Ok(Some(stored)) = self.store.load(shard) {
+                let from = stored.last.0.0.saturating_sub(back).max(stored.checkpoint.index.0 + 1);
+                self.store.lose_tail(shard, LogIndex(from));
+                self.with_side(|side| side.forget(shard));
+                self.put_back_up_to = self.put_back_up_to.max(stored.raft_id);
+            }
+        }
     }
 
     /// A record of a log is damaged, some entries from its end: reading stops there. It is one that

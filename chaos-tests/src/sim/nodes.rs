@@ -67,6 +67,7 @@ impl World {
             secret: SECRET,
             node: at as u64 + 1,
             incarnation: machine.incarnation,
+            put_back_up_to: machine.put_back_up_to,
             seed,
             loops: self.plan.loops,
             store: machine.store.clone(),
@@ -501,7 +502,9 @@ impl World {
         if [APPEND, HEARTBEAT].contains(&message.kind) {
             machine.heard_leader_at = self.now;
         }
-        machine.rested &= message.kind != TIMEOUT_NOW;
+        if message.kind == TIMEOUT_NOW {
+            (machine.rested, machine.handed_over_at) = (false, Some(self.now));
+        }
         if let Some(process) = &mut machine.process {
             process.deliver(shard, message);
         }

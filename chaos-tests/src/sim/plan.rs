@@ -130,6 +130,11 @@ pub enum Fault {
         node: usize,
         back: u64,
     },
+    /// A node's folder is put back to when its logs were so many entries shorter.
+    PutBack {
+        node: usize,
+        back: u64,
+    },
     /// A bit of a stored checkpoint is wrong.
     FlipCheckpoint {
         node: usize,
@@ -232,6 +237,7 @@ impl Fault {
             Self::DiskFull { .. } | Self::AllDisksFull { .. } => "disk full",
             Self::SyncError { .. } => "fsync error",
             Self::FlipLog { .. } => "bit flip in log",
+            Self::PutBack { .. } => "folder put back",
             Self::FlipCheckpoint { .. } => "bit flip in checkpoint",
             Self::SpoilMemory { .. } => "memory fails",
             Self::DeadlyRecord { .. } => "deadly record",
@@ -274,10 +280,18 @@ impl Fault {
         }
     }
 
+    /// One of the ways in which a node's logs lose so many entries.
+    pub(crate) fn lost_tail(node: usize, back: u64) -> Self {
+        if back % 3 == 2 { Self::PutBack { node, back } } else { Self::FlipLog { node, back } }
+    }
+
     /// May cost a replica its identity, so that it must be replaced.
     pub fn costs_a_replica(&self, synced: bool) -> bool {
         match self {
-            Self::FlipLog { .. } | Self::FlipCheckpoint { .. } | Self::Replace { .. } => true,
+            Self::FlipLog { .. }
+            | Self::PutBack { .. }
+            | Self::FlipCheckpoint { .. }
+            | Self::Replace { .. } => true,
             Self::PowerLoss { .. } | Self::SyncError { .. } => !synced,
             Self::Scene(scene) => scene.costs_a_replica(synced),
             _ => false,
@@ -746,7 +760,7 @@ impl Plan {
             12 if length.as_millis().is_multiple_of(3) => Fault::AllDisksFull { length },
             12 => Fault::DiskFull { node, length },
             13 => Fault::SyncError { node, down: length },
-            14 => Fault::FlipLog { node, back: rng.below(30) },
+            14 => Fault::lost_tail(node, rng.below(30)),
             15 => Fault::FlipCheckpoint { node, bit: rng.draw() },
             16 => {
                 // Two days and less.

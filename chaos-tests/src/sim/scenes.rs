@@ -200,7 +200,7 @@ impl World {
             Scene::LostTail { lag, back, length, .. } => {
                 self.soon(now, pair(l, g, lag));
                 let before = lag.saturating_sub(ms(1));
-                self.soon(before, Fault::FlipLog { node: one, back });
+                self.soon(before, Fault::lost_tail(one, back));
                 self.soon(before, Fault::Isolate { proc: l, cut: Cut::Full, length });
             }
             Scene::SplitElection { apart, down, .. } => {

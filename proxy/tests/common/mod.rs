@@ -252,6 +252,7 @@ impl Sentinel for FakeSentinel {
 
     refused! {
         register_node(RegisterNodeRequest) -> RegisterNodeReply;
+        remember_folder(RememberFolderRequest) -> FolderMemory;
         report_primary(ReportPrimaryRequest) -> ReportPrimaryReply;
         report_amnesia(ReportAmnesiaRequest) -> ReportAmnesiaReply;
         report_event(ReportEventRequest) -> ReportEventReply;

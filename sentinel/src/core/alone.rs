@@ -82,8 +82,12 @@ struct Missing {
 fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<Missing> {
     let voters = || shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
     let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id(), order });
+    let is_put_back = |replica: &v1::ReplicaInfo| {
+        view.status(replica.node(), shard.id(), replica.raft_id()).is_some_and(|it| it.put_back)
+    };
     // Nobody watches a node that is gone, so nobody finds it down.
-    let away = voters().find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()));
+    let away = voters()
+        .find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()) || is_put_back(r));
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
@@ -95,7 +99,8 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         let (left, status) = intact(now, view, shard, RaftId(lost.raft_id))?;
         let leads = status.role() == v1::RaftRole::Leader;
         let step = if leads || status.leader_raft_id == 0 {
-            Step::Record(command(shard, left.raft_id(), is_left_out(shard, lost.raft_id())))
+            let data_lost = is_left_out(shard, lost.raft_id()) || is_put_back(lost);
+            Step::Record(command(shard, left.raft_id(), data_lost))
         } else {
             // It refuses while a lease may hold, or while it hears that leader itself.
             let (term, leader_raft_id) = (status.term, status.leader_raft_id);
@@ -274,5 +279,15 @@ mod tests {
             assert_eq!(next(&mut alone, 9000, &mut view), []);
             assert_eq!(without(ms(9000), &view, &view.topology.shards[0], 12), None);
         }
+    }
+
+    #[test]
+    fn one_that_was_put_back_is_made_anew_whatever_its_log_has() {
+        let (mut alone, mut view) = (Alone::default(), two_copies());
+        let old = status_mut(&mut view, 2);
+        (old.held, old.put_back, old.last_index) = (true, true, 60);
+        next(&mut alone, 1000, &mut view);
+        let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: true };
+        assert_eq!(next(&mut alone, 1300, &mut view), [Step::Record(decided)]);
     }
 }

@@ -462,8 +462,10 @@ impl Leader {
         for step in self.recoveries.plan(now, view) {
             match step {
                 recovery::Step::Replace { shard, raft_id, node } => {
-                    let reason =
-                        "it lost power before everything was synced, or cannot apply the log";
+                    let reason = match view.status(node, shard, raft_id) {
+                        Some(status) if status.put_back => "its data folder was put back",
+                        _ => "it lost power before everything was synced, or cannot apply the log",
+                    };
                     let reason = reason.to_owned();
                     if let Some(shard) = view.shard(shard) {
                         self.replace(now, view, shard, raft_id, node, reason, out);

@@ -5,6 +5,8 @@
 //! others could apply. That one still votes, so it is replaced only when no other is. When the others cannot be a majority
 //! the shard recovers: from the best log among those that come back, all of them if they come within
 //! [`PATIENCE`], a majority otherwise. Whoever comes later is replaced as soon as the shard serves.
+//!
+//! A replica whose folder was put back is replaced likewise, but takes part in no recovery: what it lacks has no bound.
 
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,7 +172,8 @@ impl<'a> Group<'a> {
     fn may_vote(&self, raft_id: RaftId) -> bool {
         let takes_part = self.exists(raft_id) && !self.last.left_out.contains(&raft_id.0);
         // One that has not heard of the last recovery will, and is held no more then.
-        let votes = |status: &v1::ReplicaStatus| !status.held || self.is_late(status);
+        let votes =
+            |status: &v1::ReplicaStatus| !status.held || self.is_late(status) && !status.put_back;
         takes_part && self.status(raft_id).is_none_or(votes)
     }
 
@@ -199,6 +202,9 @@ impl<'a> Group<'a> {
     /// Whoever missed the last recovery may take part in the next one if nothing came of the last: its log
     /// could contradict that.
     fn is_fit(&self, raft_id: RaftId) -> bool {
+        if self.status(raft_id).is_some_and(|status| status.put_back) {
+            return false;
+        }
         let raft_id = &raft_id.0;
         let outdated = self.last.outdated.contains(raft_id);
         !self.last.left_out.contains(raft_id) || !(outdated || self.has_begun())
@@ -254,7 +260,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// A replica that missed a recovery which came to something: it can never vote again.
+/// A replica that missed a recovery which came to something, or was put back: it can never vote again.
 pub(super) fn is_outdated(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
     !Group::new(view, shard).is_fit(raft_id)
 }
@@ -578,5 +584,16 @@ mod tests {
         assert_eq!(recoveries.plan(ms(0), &view), []);
         let replace = Step::Replace { shard: ShardId(SHARD), raft_id: RaftId(11), node: NodeId(1) };
         assert_eq!(recoveries.plan(ms(3_000), &view), [replace]);
+    }
+
+    #[test]
+    fn a_replica_that_was_put_back_makes_no_majority() {
+        let mut view = cut(45, 48);
+        status_mut(&mut view, 2).put_back = true;
+        let mut recoveries = Recoveries::default();
+        assert_eq!(recoveries.plan(ms(0), &view), [recover(&[11, 13], 45)]);
+        verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+        status_mut(&mut view, 3).held = true;
+        assert_eq!(recoveries.plan(2 * PATIENCE, &view), []);
     }
 }

@@ -43,10 +43,10 @@ pub fn examine(
     let may_vote = |r: &&v1::ReplicaInfo| !gone(r) && !is_outdated(view, shard, r.raft_id());
     let is_left = |id| shard.replicas.iter().filter(may_vote).any(|r| r.raft_id() == id);
     let voters = || shard.replicas.iter().filter(may_vote).filter(voter);
-    // One that is only stopped has what an outdated one lacks.
+    // One that is only stopped, or still being opened, has what an outdated one lacks.
     let is_awaited =
         copies.first().is_some_and(|best| is_outdated(view, shard, RaftId(best.raft_id)))
-            && voters().any(|replica| !view.is_live(replica.node()));
+            && voters().any(|replica| !is_open(view, shard, replica));
     let may_elect = is_awaited
         || voters().count() >= quorum(shard)
             && members.is_none_or(|members| is_majority(members, is_left));
@@ -453,5 +453,23 @@ mod tests {
         assert_eq!((found.copies[0].node, found.copies[0].last_index), (3, 42));
         let command = command(&view, view.shard(ShardId(SHARD)).unwrap(), found.copies[0]);
         assert_eq!((command.term, command.from.unwrap().raft_id), (5, 13));
+    }
+
+    #[test]
+    fn copies_that_were_put_back_are_offered_only_when_no_other_may_come() {
+        let mut view = broken(&[]);
+        verdict(&mut view, 2, Verdict::Up);
+        for node in [2, 3] {
+            let status = status_mut(&mut view, node);
+            (status.held, status.put_back) = (true, true);
+        }
+        assert!(look(&view, &[]).refusal.contains("start node 1"));
+        verdict(&mut view, 1, Verdict::Up);
+        let opening = status_mut(&mut view, 1);
+        *opening =
+            v1::ReplicaStatus { shard: SHARD, raft_id: opening.raft_id, ..Default::default() };
+        assert!(look(&view, &[]).refusal.contains("node 1 is not open yet"));
+        let found = look(&view, &[11]);
+        assert_eq!((found.refusal.as_str(), found.copies[0].node), ("", 3));
     }
 }

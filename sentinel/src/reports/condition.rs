@@ -178,7 +178,12 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
     let replicas: Vec<&ReplicaStatus> =
         up.flat_map(|node| &node.replicas).filter(|replica| replica.shard == shard.id).collect();
     let Some(primary) = replicas.iter().find(|replica| replica.serving) else {
-        return report.add(Condition::Down, format!("shard {} has no primary", shard.id));
+        let id = shard.id;
+        let mut text = format!("shard {id} has no primary");
+        if replicas.iter().any(|replica| replica.put_back) {
+            text += &format!(", and a copy from an old data folder: see `holdfast recover {id}`");
+        }
+        return report.add(Condition::Down, text);
     };
     let is_copy = |replica: &&&ReplicaStatus| {
         let member = shard.replicas.iter().find(|member| member.raft_id == replica.raft_id);

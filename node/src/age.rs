@@ -1,0 +1,208 @@
+//! Finds out that a data folder was put back to an earlier state: from a copy, or a snapshot of its disk.
+//!
+//! Such a folder is whole, so nothing in it tells. But its replicas have forgotten what they acknowledged and how they
+//! voted, and two votes of three can then undo any number of writes. So a folder has an *age*, which grows while its logs do.
+//! The sentinels hear it once it is on the disk, and a node that starts asks them what they remember. If that is more than
+//! the folder has, all replicas that it may have had are *put back*: they take part in nothing. They are replaced while
+//! others serve; where they are all that is left, an operator may have their shards go on from them.
+
+use crate::lock::lock;
+use crate::shared::NodeShared;
+use holdfast_platform::starts::{self, Start};
+use holdfast_platform::{clock, durable};
+use holdfast_proto::ids::RaftId;
+use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
+use holdfast_proto::v1;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const FILE: &str = "age.json";
+/// Between two steps of the age. A copy that lacks only so much is not found out.
+const PERIOD: Duration = Duration::from_secs(2);
+/// Between two questions to a sentinel that does not listen yet.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Stored {
+    age: u64,
+    /// Replicas with this raft id or a lower one are put back.
+    put_back_up_to: u64,
+}
+
+/// Of one data folder.
+pub(crate) struct Age {
+    folder: PathBuf,
+    instance: String,
+    stored: Stored,
+    /// The start of this process, beyond all that the sentinels have told of.
+    pub(crate) start: Start,
+}
+
+impl Age {
+    /// A file that is missing or damaged counts as the earliest state.
+    pub(crate) fn read(folder: &Path, instance: &str, start: Start) -> io::Result<Self> {
+        let stored = match std::fs::read(folder.join(FILE)) {
+            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
+            Err(error) => return Err(error),
+        };
+        Ok(Self { folder: folder.to_owned(), instance: instance.to_owned(), stored, start })
+    }
+
+    /// Replicas with this id or a lower one may have been on a later state of the folder.
+    pub(crate) fn put_back_up_to(&self) -> RaftId {
+        RaftId(self.stored.put_back_up_to)
+    }
+
+    /// Whether the sentinels remember a later state of the folder; that is on the disk when this returns.
+    /// `has_run`: they may have heard of this very process.
+    pub(crate) fn compare(&mut self, known: &v1::FolderMemory, has_run: bool) -> io::Result<bool> {
+        let is_overtaken = known.incarnation >= self.start.number + u64::from(has_run);
+        if known.age <= self.stored.age && !is_overtaken {
+            return Ok(false);
+        }
+        self.store(Stored {
+            age: self.stored.age.max(known.age),
+            put_back_up_to: self.stored.put_back_up_to.max(known.last_raft_id),
+        })?;
+        if is_overtaken {
+            self.start = starts::skip(&self.folder, self.start, known.incarnation)?;
+        }
+        Ok(true)
+    }
+
+    fn store(&mut self, stored: Stored) -> io::Result<()> {
+        let bytes = serde_json::to_vec(&stored).expect("two numbers are plain JSON");
+        durable::replace(&self.folder.join(FILE), &bytes)?;
+        self.stored = stored;
+        Ok(())
+    }
+
+    fn grow(&mut self) -> io::Result<v1::FolderAge> {
+        self.store(Stored { age: self.stored.age + 1, ..self.stored })?;
+        Ok(v1::FolderAge { instance: self.instance.clone(), age: self.stored.age })
+    }
+}
+
+/// Asks each sentinel until it answers. They need no leader for that.
+pub(crate) struct Inquiry {
+    open: JoinSet<v1::FolderMemory>,
+    /// So many need not answer.
+    minority: usize,
+    /// The most that any has said.
+    pub(crate) known: v1::FolderMemory,
+    pub(crate) has_answer: bool,
+}
+
+impl Inquiry {
+    /// `last_raft_id` is that of the folder's own topology: a sentinel may lag.
+    pub(crate) fn begin(sentinels: &SentinelClient, instance: &str, last_raft_id: u64) -> Self {
+        let ask = |addr| ask(sentinels.clone(), addr, instance.to_owned());
+        let open: JoinSet<_> = sentinels.addrs().into_iter().map(ask).collect();
+        let known = v1::FolderMemory { last_raft_id, ..Default::default() };
+        Self { minority: open.len().saturating_sub(1) / 2, open, known, has_answer: false }
+    }
+
+    /// Waits for one more answer; false: a majority has answered already.
+    pub(crate) async fn hear(&mut self) -> bool {
+        if self.open.len() <= self.minority {
+            return false;
+        }
+        if let Some(Ok(said)) = self.open.join_next().await {
+            self.known.age = self.known.age.max(said.age);
+            self.known.incarnation = self.known.incarnation.max(said.incarnation);
+            self.known.last_raft_id = self.known.last_raft_id.max(said.last_raft_id);
+            self.has_answer = true;
+        }
+        true
+    }
+}
+
+async fn ask(sentinels: SentinelClient, addr: String, instance: String) -> v1::FolderMemory {
+    loop {
+        match sentinels.remember_folder(&addr, &instance).await {
+            Ok(known) => return known,
+            // An earlier build, or a wrong secret, about which the registration tells.
+            Err(ClientError::Refused(status)) if status.code() != tonic::Code::Unavailable => {
+                return v1::FolderMemory::default();
+            }
+            Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+        }
+    }
+}
+
+/// Runs beside the node. The age stands still until the inquiry has ended: it must not catch up unnoticed.
+pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquiry) {
+    while inquiry.hear().await {
+        match tokio::task::block_in_place(|| age.compare(&inquiry.known, true)) {
+            Ok(false) => {}
+            Ok(true) => {
+                return node.stop.fatal(
+                    "the sentinels remember a later state of this data folder. Start the node on the right one, or \
+                     on this one again: its copies are then made anew",
+                );
+            }
+            Err(error) => return node.stop.fatal(format!("write {FILE}: {error}")),
+        }
+    }
+    drop(inquiry);
+    let mut counted = None;
+    while node.stop.reason().is_none() {
+        let statuses = node.shards.all().into_iter().map(|handle| handle.shared.status());
+        let logs: Vec<_> = statuses.map(|it| (it.raft_id, it.term, it.last_index)).collect();
+        if counted.as_ref() != Some(&logs) && !node.room.is_short() {
+            let grown = tokio::task::spawn_blocking(move || (age.grow(), age)).await;
+            let Ok((grown, same)) = grown else { return };
+            age = same;
+            match grown {
+                Ok(grown) => (*lock(&node.folder_age), counted) = (Some(grown), Some(logs)),
+                Err(error) => tracing::warn!(%error, "{FILE} cannot be written"),
+            }
+        }
+        tokio::time::sleep(clock::until_next(PERIOD)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn start(folder: &Path) -> Age {
+        Age::read(folder, "a", starts::count(folder).unwrap()).unwrap()
+    }
+
+    fn known(age: u64, incarnation: u64) -> v1::FolderMemory {
+        v1::FolderMemory { age, incarnation, last_raft_id: 7 }
+    }
+
+    #[test]
+    fn a_folder_that_is_younger_than_it_was_is_found_out_once_and_for_good() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(start(folder.path()).grow().unwrap().age, 1);
+        let mut age = start(folder.path());
+        assert!(!age.compare(&known(1, 1), false).unwrap());
+        assert_eq!(age.put_back_up_to(), RaftId(0));
+        assert!(age.compare(&known(5, 1), false).unwrap());
+
+        let mut age = start(folder.path());
+        let later = v1::FolderMemory { last_raft_id: 9, ..known(5, 2) };
+        assert!(!age.compare(&later, false).unwrap());
+        assert_eq!(age.put_back_up_to(), RaftId(7), "the replicas that came since are whole");
+    }
+
+    #[test]
+    fn so_is_one_whose_start_has_been_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut age = start(folder.path());
+        assert!(!age.compare(&known(0, 1), true).unwrap(), "that is this process");
+        assert!(age.compare(&known(0, 1), false).unwrap());
+        assert_eq!(age.start.number, 2);
+        assert!(age.compare(&known(0, 8), true).unwrap());
+        assert_eq!(start(folder.path()).start.number, 10);
+    }
+}

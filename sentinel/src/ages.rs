@@ -1,0 +1,114 @@
+//! The ages of the nodes' data folders as this sentinel has heard them: by these a node finds out that its folder was
+//! put back (`node/src/age.rs`).
+//!
+//! They change every few seconds, so they are not in the metadata. To remember too little blames nobody; each sentinel
+//! keeps its own in a file that may be lost.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use holdfast_platform::clock;
+use holdfast_proto::v1;
+
+use crate::shared::Sentinel;
+
+const FILE: &str = "ages";
+const SAVE_EVERY: Duration = Duration::from_secs(2);
+
+type ByInstance = BTreeMap<String, u64>;
+
+/// The greatest age of each folder.
+#[derive(Default)]
+pub(crate) struct Ages(Mutex<ByInstance>);
+
+impl Ages {
+    /// What is damaged is forgotten.
+    pub(crate) fn load(folder: &Path) -> Self {
+        let bytes = fs::read(folder.join(FILE)).unwrap_or_default();
+        let parts = bytes.split_last_chunk();
+        let whole = parts.filter(|(text, sum)| crc32fast::hash(text).to_le_bytes() == **sum);
+        let ages = whole.and_then(|(text, _)| serde_json::from_slice(text).ok());
+        Self(Mutex::new(ages.unwrap_or_default()))
+    }
+
+    pub(crate) fn note(&self, heard: v1::FolderAge) {
+        let mut ages = self.lock();
+        let age = ages.entry(heard.instance).or_default();
+        *age = heard.age.max(*age);
+    }
+
+    /// `None`: this sentinel has yet to learn which replicas there are.
+    pub(crate) fn remember(
+        &self,
+        instance: &str,
+        topology: &v1::Topology,
+    ) -> Option<v1::FolderMemory> {
+        let age = self.lock().get(instance).copied().unwrap_or(0);
+        let node = topology.nodes.iter().find(|node| node.instance == instance);
+        let incarnation = node.map_or(0, |node| node.incarnation);
+        let known = v1::FolderMemory { age, incarnation, last_raft_id: topology.last_raft_id };
+        (age == 0 || topology.version > 0).then_some(known)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ByInstance> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn save(folder: &Path, ages: &ByInstance) -> io::Result<()> {
+    let mut bytes = serde_json::to_vec(ages)?;
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    let temporary = folder.join(FILE).with_extension("tmp");
+    fs::write(&temporary, bytes)?;
+    fs::rename(temporary, folder.join(FILE))
+}
+
+/// Runs as long as the process.
+pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let ages = &sentinel.sight.ages;
+    let mut saved = ages.lock().clone();
+    loop {
+        tokio::time::sleep(clock::until_next(SAVE_EVERY)).await;
+        if *ages.lock() == saved {
+            continue;
+        }
+        let topology = sentinel.group.published().topology;
+        ages.lock().retain(|instance, _| topology.nodes.iter().any(|n| n.instance == *instance));
+        let (folder, now) = (sentinel.config.data_dir.clone(), ages.lock().clone());
+        match tokio::task::spawn_blocking(move || save(&folder, &now).map(|()| now)).await {
+            Ok(Ok(now)) => saved = now,
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "the ages of the nodes' folders are not saved")
+            }
+            Err(_) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_greatest_age_is_kept_and_no_flipped_bit_raises_it() {
+        let (folder, ages) = (tempfile::tempdir().unwrap(), Ages::default());
+        for age in [4, 2] {
+            ages.note(v1::FolderAge { instance: "a".to_owned(), age });
+        }
+        assert_eq!(ages.remember("a", &v1::Topology::default()), None);
+        save(folder.path(), &ages.lock()).unwrap();
+        let topology = v1::Topology { version: 1, ..Default::default() };
+        let loaded = || Ages::load(folder.path()).remember("a", &topology).unwrap().age;
+        assert_eq!(loaded(), 4);
+        let whole = fs::read(folder.path().join(FILE)).unwrap();
+        for bit in 0..8 * whole.len() {
+            let mut bytes = whole.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            fs::write(folder.path().join(FILE), bytes).unwrap();
+            assert_eq!(loaded(), 0);
+        }
+    }
+}
