@@ -163,7 +163,7 @@ fn failure_reply(name: &str, failure: Failure) -> Vec<u8> {
 fn with_vm<R>(ctx: &mut Ctx<'_>, act: impl FnOnce(&mut Vm, &mut Ctx<'_>) -> R) -> R {
     let mut vm = ctx.keys.space().scripting.take_vm();
     let result = act(&mut vm, ctx);
-    ctx.keys.space().scripting.vm = Some(vm);
+    ctx.keys.space().scripting.put_vm_back(vm);
     result
 }
 

@@ -250,7 +250,7 @@ impl Scripting {
         let mut vm = self.take_vm();
         let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
-        self.vm = Some(vm);
+        self.put_vm_back(vm);
         self.libraries.insert(&name, code, registered?, replace)?;
         Ok(name)
     }
@@ -269,16 +269,18 @@ impl Scripting {
 
     /// The interpreter, a new one if the last is used up. To be put back.
     fn take_vm(&mut self) -> Box<vm::Vm> {
-        match self.vm.take() {
-            Some(vm) if vm.is_fit() => vm,
-            _ => Box::new(
-                vm::Vm::new(self.seed).expect("a new interpreter has what the sandbox needs"),
-            ),
-        }
+        self.vm.take().unwrap_or_else(|| {
+            Box::new(vm::Vm::new(self.seed).expect("a new interpreter has what the sandbox needs"))
+        })
     }
 
-    /// Approximate bytes.
+    /// What a script has left goes at once: the next one may never come.
+    fn put_vm_back(&mut self, vm: Box<vm::Vm>) {
+        self.vm = vm.tidy().then_some(vm);
+    }
+
+    /// Approximate bytes. Without the interpreter, as in Redis: no eviction would make it smaller.
     pub(crate) fn memory(&self) -> usize {
-        self.cache.memory() + self.libraries.memory() + self.vm.as_ref().map_or(0, |vm| vm.memory())
+        self.cache.memory() + self.libraries.memory()
     }
 }

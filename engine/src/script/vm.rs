@@ -18,8 +18,8 @@ pub(super) const MEMORY_MAX: usize = 128 * 1024 * 1024;
 /// Instructions that compiling a script may take. It is not charged to the script: whether it has to be
 /// compiled depends on the replica.
 const COMPILE_BUDGET: u64 = 100_000_000;
-/// The interpreter is made anew when it holds more than this after a script, or so many compiled
-/// scripts: collecting its garbage would take longer.
+/// The interpreter is made anew when it holds more than this beside compiled code after a script, or has compiled so
+/// many bytes, or so many scripts.
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
 /// Or when compiling them took so many instructions. No record must take much longer on a replica that has none of
@@ -137,6 +137,9 @@ pub(crate) struct Vm {
     compiled: BTreeMap<Sha, usize>,
     /// Instructions that compiling them took.
     compiled_work: u64,
+    /// Their length, and the memory that compiling them took.
+    compiled_len: usize,
+    compiled_memory: usize,
     /// The interpreter empties it when it counts what a script holds.
     functions: Table,
     /// Must not be used again.
@@ -195,6 +198,8 @@ impl Vm {
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
             compiled_work: 0,
+compiled_len: 0,
+compiled_memory: 0,
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -205,16 +210,17 @@ impl Vm {
         Ok(vm)
     }
 
-    pub(super) fn memory(&self) -> usize {
-        self.lua.used_memory()
-    }
-
-    /// Whether the next script may run in it.
-    pub(super) fn is_fit(&self) -> bool {
+    /// Readies it for the next script; false: that needs a new one.
+    ///
+    /// Neither garbage nor the size of compiled code decides that. Both differ between replicas, and one would compile
+    /// for each call what another one keeps.
+    pub(super) fn tidy(&self) -> bool {
+        let is_small = || self.lua.used_memory() < KEPT_MEMORY_MAX + self.compiled_memory;
         !self.spoiled
             && self.compiled.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
-            && self.lua.used_memory() < KEPT_MEMORY_MAX
+            && self.compiled_len < KEPT_MEMORY_MAX
+            && (is_small() || self.lua.gc_collect().is_ok() && is_small())
     }
 
     /// The functions that a library registers, or what is wrong with it.
@@ -281,7 +287,7 @@ impl Vm {
         let globals = if name == LIBRARY_SOURCE { &self.library } else { &self.globals };
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
-        let meter = &self.shared.meter;
+let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
         let (function, left) = meter.apart(COMPILE_BUDGET, || {
             let function = chunk.into_function().map_err(|error| syntax_text(&error));
             (function, meter.left())
@@ -293,6 +299,8 @@ impl Vm {
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
         self.compiled.insert(*sha, place);
         self.compiled_work += COMPILE_BUDGET - left;
+self.compiled_len += code.len();
+self.compiled_memory += self.lua.used_memory().saturating_sub(memory);
         Ok(function)
     }
 
@@ -434,9 +442,21 @@ mod tests {
         let slow = format!("while true do {} end", "do break end ".repeat(10_000));
         let kept = (0..10).take_while(|number| {
             vm.compile(&[*number; 20], slow.as_bytes(), "@user_script").unwrap();
-            vm.is_fit()
+            vm.tidy()
         });
         assert!((1..10).contains(&kept.count()));
-        assert!(vm.memory() < KEPT_MEMORY_MAX);
+        assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX);
+    }
+
+    #[test]
+    fn neither_garbage_nor_large_code_has_it_compile_again() {
+        let mut vm = Vm::new(0).unwrap();
+        let large = format!("return {{ {} }}", "function() end,".repeat(150_000));
+        vm.compile(&[0; 20], large.as_bytes(), "@user_script").unwrap();
+        assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy());
+        let long = vm.lua.create_string(vec![0; 3 * KEPT_MEMORY_MAX]).unwrap();
+        assert!(!vm.tidy());
+        drop(long);
+        assert!(vm.tidy());
     }
 }

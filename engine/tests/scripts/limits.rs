@@ -421,3 +421,12 @@ fn scripts_of_one_entry_take_turns_with_what_others_sent() {
     engine.read(TIME_MS, 0, false, ReadOp::Command, get, &mut out);
     assert_eq!(out, b"$1\r\n3\r\n");
 }
+
+#[test]
+fn what_a_script_has_left_in_the_interpreter_does_not_count_as_data() {
+    let mut engine = Engine::new(EngineConfig::default());
+    let before = engine.memory_used();
+    let script = "redis.call('INCR', 'n') return #string.rep('x', 4e6)";
+    assert_eq!(entry(&mut engine, 1, &[script]), [Reply]);
+    assert!(engine.memory_used() < before + 1_000_000);
+}
