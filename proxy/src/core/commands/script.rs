@@ -64,9 +64,13 @@ struct Lookup {
     over: bool,
 }
 
+/// What it takes to remember a script.
+fn weight(body: &[u8]) -> usize {
+ body.len() + BODY_OVERHEAD_BYTES
+}
+
 impl Scripts {
     fn remember(&mut self, sha: Sha, body: &[u8]) {
-        let weight = |body: &[u8]| body.len() + BODY_OVERHEAD_BYTES;
         if weight(body) > BODIES_BYTES_MAX || self.bodies.contains_key(&sha) {
             return;
         }
@@ -288,7 +292,7 @@ impl WorkerCore {
         }
         match body {
             // The shard answers, be it that it has no such script.
-            Some(body) if body.len() > BODIES_BYTES_MAX => self.scripts.note_place(shard, sha),
+            Some(body) if weight(body) > BODIES_BYTES_MAX => self.scripts.note_place(shard, sha),
             Some(body) => self.scripts.remember(sha, body),
             None if last => self.scripts.note_place(shard, sha),
             None => return,

@@ -305,7 +305,8 @@ fn a_long_script_that_may_end_primaries_is_not_sent_to_a_third() {
 
 #[test]
 fn a_script_that_is_too_long_to_keep_is_looked_for_once() {
-    let (mut world, body) = (World::new(1), "-".repeat(9 << 20));
+    // Too long only with what it takes besides its text.
+    let (mut world, body) = (World::new(1), "-".repeat((8 << 20) - 50));
     let name = holdfast_proto::sha1::to_hex(&holdfast_proto::sha1::digest(body.as_bytes()));
     let client = world.client();
     world.send(client, &format!("EVALSHA {name} 0"));
