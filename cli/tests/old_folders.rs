@@ -55,7 +55,7 @@ async fn outgrow(cluster: &Cluster, copy: &Path) -> i64 {
     let mut count = increment(cluster).await;
     for sentinel in cluster.names("sentinel") {
         let ages = cluster.folder.join(sentinel).join("ages");
-        while read_json(&ages)[instance].as_u64() <= Some(age) {
+        while read_json(&ages)["ages"][instance].as_u64() <= Some(age) {
             assert!(begun.elapsed() < LIMIT, "the folder does not age");
             count = increment(cluster).await;
             tokio::time::sleep(POLL).await;

@@ -63,17 +63,18 @@ impl Age {
     /// `has_run`: they may have heard of this very process.
     pub(crate) fn compare(&mut self, known: &v1::FolderMemory, has_run: bool) -> io::Result<bool> {
         let is_overtaken = known.incarnation >= self.start.number + u64::from(has_run);
-        if known.age <= self.stored.age && !is_overtaken {
-            return Ok(false);
+        // The other start may have been on a wrong folder that did nothing: where ages are known, they decide.
+        let is_put_back = known.age > self.stored.age || is_overtaken && known.age == 0;
+        if is_put_back {
+            self.store(Stored {
+                age: self.stored.age.max(known.age),
+                put_back_up_to: self.stored.put_back_up_to.max(known.last_raft_id),
+            })?;
         }
-        self.store(Stored {
-            age: self.stored.age.max(known.age),
-            put_back_up_to: self.stored.put_back_up_to.max(known.last_raft_id),
-        })?;
         if is_overtaken {
             self.start = starts::skip(&self.folder, self.start, known.incarnation)?;
         }
-        Ok(true)
+        Ok(is_put_back)
     }
 
     fn store(&mut self, stored: Stored) -> io::Result<()> {
@@ -108,18 +109,27 @@ impl Inquiry {
         Self { minority: open.len().saturating_sub(1) / 2, open, known, has_answer: false }
     }
 
-    /// Waits for one more answer; false: a majority has answered already.
-    pub(crate) async fn hear(&mut self) -> bool {
-        if self.open.len() <= self.minority {
-            return false;
+    /// Waits for a majority; for all if those have lost what they knew of a folder that has aged.
+    pub(crate) async fn hear_enough(&mut self, age: &Age) {
+        while !self.has_majority()
+            || self.known.age == 0 && age.stored.age > 0 && !self.open.is_empty()
+        {
+            self.hear().await;
         }
+    }
+
+    fn has_majority(&self) -> bool {
+        self.open.len() <= self.minority
+    }
+
+    /// Waits for one more answer.
+    async fn hear(&mut self) {
         if let Some(Ok(said)) = self.open.join_next().await {
             self.known.age = self.known.age.max(said.age);
             self.known.incarnation = self.known.incarnation.max(said.incarnation);
             self.known.last_raft_id = self.known.last_raft_id.max(said.last_raft_id);
             self.has_answer = true;
         }
-        true
     }
 }
 
@@ -138,7 +148,8 @@ async fn ask(sentinels: SentinelClient, addr: String, instance: String) -> v1::F
 
 /// Runs beside the node. The age stands still until the inquiry has ended: it must not catch up unnoticed.
 pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquiry) {
-    while inquiry.hear().await {
+    while !inquiry.has_majority() {
+        inquiry.hear().await;
         match tokio::task::block_in_place(|| age.compare(&inquiry.known, true)) {
             Ok(false) => {}
             Ok(true) => {
@@ -151,16 +162,18 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquir
         }
     }
     drop(inquiry);
-    let mut counted = None;
+    let mut counted = Vec::new();
     while node.stop.reason().is_none() {
         let statuses = node.shards.all().into_iter().map(|handle| handle.shared.status());
+        // A wrong folder does not overtake the right one by what is put back.
+        let statuses = statuses.filter(|it| it.raft_id() > age.put_back_up_to());
         let logs: Vec<_> = statuses.map(|it| (it.raft_id, it.term, it.last_index)).collect();
-        if counted.as_ref() != Some(&logs) && !node.room.is_short() {
+        if counted != logs && !node.room.is_short() {
             let grown = tokio::task::spawn_blocking(move || (age.grow(), age)).await;
             let Ok((grown, same)) = grown else { return };
             age = same;
             match grown {
-                Ok(grown) => (*lock(&node.folder_age), counted) = (Some(grown), Some(logs)),
+                Ok(grown) => (*lock(&node.folder_age), counted) = (Some(grown), logs),
                 Err(error) => tracing::warn!(%error, "{FILE} cannot be written"),
             }
         }
@@ -204,5 +217,14 @@ mod tests {
         assert_eq!(age.start.number, 2);
         assert!(age.compare(&known(0, 8), true).unwrap());
         assert_eq!(start(folder.path()).start.number, 10);
+    }
+
+    #[test]
+    fn a_folder_of_the_known_age_is_whole_whatever_has_started_in_between() {
+        let folder = tempfile::tempdir().unwrap();
+        start(folder.path()).grow().unwrap();
+        let mut age = start(folder.path());
+        assert!(!age.compare(&known(1, 5), false).unwrap());
+        assert_eq!((age.start.number, age.put_back_up_to()), (6, RaftId(0)));
     }
 }

@@ -308,8 +308,7 @@ impl Joining<'_> {
         let last_raft_id = known.as_ref().map_or(0, |known| known.last_raft_id);
         let mut inquiry = Inquiry::begin(&sentinels, &identity.instance, last_raft_id);
         // Who answers later is heard while the node runs.
-        let _ =
-            tokio::time::timeout(SENTINELS_TIMEOUT, async { while inquiry.hear().await {} }).await;
+        let _ = tokio::time::timeout(SENTINELS_TIMEOUT, inquiry.hear_enough(age)).await;
         if age.compare(&inquiry.known, false).context("note the age of the data folder")? {
             tracing::warn!("the sentinels remember a later state of this data folder");
         }

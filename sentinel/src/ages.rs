@@ -18,11 +18,18 @@ use crate::shared::Sentinel;
 const FILE: &str = "ages";
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
-type ByInstance = BTreeMap<String, u64>;
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Known {
+    /// By the folders' instances.
+    ages: BTreeMap<String, u64>,
+    /// Nodes ask before a sentinel that starts with them has a topology.
+    last_raft_id: u64,
+}
 
 /// The greatest age of each folder.
 #[derive(Default)]
-pub(crate) struct Ages(Mutex<ByInstance>);
+pub(crate) struct Ages(Mutex<Known>);
 
 impl Ages {
     /// What is damaged is forgotten.
@@ -35,30 +42,37 @@ impl Ages {
     }
 
     pub(crate) fn note(&self, heard: v1::FolderAge) {
-        let mut ages = self.lock();
-        let age = ages.entry(heard.instance).or_default();
+        let mut known = self.lock();
+        let age = known.ages.entry(heard.instance).or_default();
         *age = heard.age.max(*age);
     }
 
-    /// `None`: this sentinel has yet to learn which replicas there are.
-    pub(crate) fn remember(
-        &self,
-        instance: &str,
-        topology: &v1::Topology,
-    ) -> Option<v1::FolderMemory> {
-        let age = self.lock().get(instance).copied().unwrap_or(0);
+    pub(crate) fn remember(&self, instance: &str, topology: &v1::Topology) -> v1::FolderMemory {
+        let known = self.lock();
         let node = topology.nodes.iter().find(|node| node.instance == instance);
-        let incarnation = node.map_or(0, |node| node.incarnation);
-        let known = v1::FolderMemory { age, incarnation, last_raft_id: topology.last_raft_id };
-        (age == 0 || topology.version > 0).then_some(known)
+        v1::FolderMemory {
+            age: known.ages.get(instance).copied().unwrap_or(0),
+            incarnation: node.map_or(0, |node| node.incarnation),
+            last_raft_id: known.last_raft_id.max(topology.last_raft_id),
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ByInstance> {
+    /// Forgets the folders of nodes that are gone; what is to be saved.
+    fn follow(&self, topology: &v1::Topology) -> Known {
+        let mut known = self.lock();
+        if topology.version > 0 {
+            known.ages.retain(|instance, _| topology.nodes.iter().any(|n| n.instance == *instance));
+            known.last_raft_id = topology.last_raft_id;
+        }
+        known.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn save(folder: &Path, ages: &ByInstance) -> io::Result<()> {
+fn save(folder: &Path, ages: &Known) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(ages)?;
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     let temporary = folder.join(FILE).with_extension("tmp");
@@ -72,12 +86,11 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     let mut saved = ages.lock().clone();
     loop {
         tokio::time::sleep(clock::until_next(SAVE_EVERY)).await;
-        if *ages.lock() == saved {
+        let now = ages.follow(&sentinel.group.published().topology);
+        if now == saved {
             continue;
         }
-        let topology = sentinel.group.published().topology;
-        ages.lock().retain(|instance, _| topology.nodes.iter().any(|n| n.instance == *instance));
-        let (folder, now) = (sentinel.config.data_dir.clone(), ages.lock().clone());
+        let folder = sentinel.config.data_dir.clone();
         match tokio::task::spawn_blocking(move || save(&folder, &now).map(|()| now)).await {
             Ok(Ok(now)) => saved = now,
             Ok(Err(error)) => {
@@ -98,17 +111,17 @@ mod tests {
         for age in [4, 2] {
             ages.note(v1::FolderAge { instance: "a".to_owned(), age });
         }
-        assert_eq!(ages.remember("a", &v1::Topology::default()), None);
-        save(folder.path(), &ages.lock()).unwrap();
-        let topology = v1::Topology { version: 1, ..Default::default() };
-        let loaded = || Ages::load(folder.path()).remember("a", &topology).unwrap().age;
-        assert_eq!(loaded(), 4);
+        let nodes = vec![v1::NodeInfo { instance: "a".to_owned(), ..Default::default() }];
+        let topology = v1::Topology { version: 1, nodes, last_raft_id: 7, ..Default::default() };
+        save(folder.path(), &ages.follow(&topology)).unwrap();
+        let loaded = || Ages::load(folder.path()).remember("a", &v1::Topology::default());
+        assert_eq!((loaded().age, loaded().last_raft_id), (4, 7));
         let whole = fs::read(folder.path().join(FILE)).unwrap();
         for bit in 0..8 * whole.len() {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(folder.path().join(FILE), bytes).unwrap();
-            assert_eq!(loaded(), 0);
+            assert_eq!(loaded().age, 0);
         }
     }
 }

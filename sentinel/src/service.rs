@@ -281,8 +281,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         let topology = self.sentinel.group.published().topology;
-        let known = self.sentinel.sight.ages.remember(&request.instance, &topology);
-        known.map(Response::new).ok_or_else(|| Status::unavailable("no topology is known yet"))
+        Ok(Response::new(self.sentinel.sight.ages.remember(&request.instance, &topology)))
     }
 
     async fn register_proxy(

@@ -134,7 +134,10 @@ async fn set_aside(
 fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     let mut table = super::table(["copy on", "last entry", "last write (UTC)"]);
     for copy in &found.copies {
-        let name = names::name(topology, copy.node);
+        let mut name = names::name(topology, copy.node);
+        if found.put_back.contains(&copy.node) {
+            name += " (old folder)";
+        }
         table.add_row([name, copy.last_index.to_string(), time(copy.last_entry_ms)]);
     }
     say!("{table}");
@@ -143,7 +146,11 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
         say!("\ngone for good: the copies on {}", gone.join(", "));
     }
     if let Some(best) = found.copies.first().filter(|_| found.refusal.is_empty()) {
-        say!("{}", loss(shard, best, found.newest_index));
+        if found.put_back.contains(&best.node) {
+            say!("{PUT_BACK}");
+        } else {
+            say!("{}", loss(shard, best, found.newest_index));
+        }
         if may_have_missed_moves(shard, best, topology) {
             say!("{MISSED_MOVES}");
         }
@@ -169,6 +176,10 @@ fn loss(shard: u32, best: &ShardCopy, newest_index: u64) -> String {
     )
 }
 
+const PUT_BACK: &str = "The shard would go on from the first copy above. Its folder is in an earlier state than it once was: \
+    all that was written since would be lost. If the right folder exists, start the node on that one instead. `holdfast backup \
+    log` says whether the backups reach further; on empty folders the shard can go on from those.";
+
 const MISSED_MOVES: &str = "Slots have moved since about then. If this copy has missed that, keys of any age are lost: it lacks \
     those of the slots that the shard has got, and drops those of the slots that it has given away. `holdfast restore` has \
     them; to keep what the copy has, stop its node and copy its folder first.";
@@ -191,6 +202,7 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
             "last_term": copy.last_term,
             "last_index": copy.last_index,
             "last_write_ms": copy.last_entry_ms,
+            "put_back": found.put_back.contains(&copy.node),
         })
     });
     serde_json::json!({

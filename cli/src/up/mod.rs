@@ -178,6 +178,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
 }
 
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
+/// A cluster that does not serve by then may be waiting for an operator.
+const HINT_AFTER: Duration = Duration::from_secs(15);
 
 /// From the start of the processes until somebody asks to stop.
 async fn live(
@@ -191,6 +193,7 @@ async fn live(
     let mut status = status_line::StatusLine::new(!args.no_status);
     let started = Instant::now();
     let mut next_status = Instant::now();
+    let mut hint_at = Some(started + HINT_AFTER);
     let mut deaths = signal(SignalKind::child())?;
     loop {
         for process in processes.iter_mut() {
@@ -211,6 +214,10 @@ async fn live(
             let topology = access.topology().await.unwrap_or_default();
             let token = sign_in::token(&args.data_dir, &access).await;
             announce(args, layout, took, &topology, token.ok().as_deref());
+        }
+        if !ready && hint_at.take_if(|at| Instant::now() >= *at).is_some() {
+            let folder = args.data_dir.display();
+            status.say(&format!("not serving yet; `holdfast status --cluster {folder}` says why"));
         }
         if ready && Instant::now() >= next_status {
             next_status = Instant::now() + clock::until_next(STATUS_PERIOD);

@@ -198,8 +198,8 @@ impl Vm {
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
             compiled_work: 0,
-compiled_len: 0,
-compiled_memory: 0,
+            compiled_len: 0,
+            compiled_memory: 0,
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -287,7 +287,7 @@ compiled_memory: 0,
         let globals = if name == LIBRARY_SOURCE { &self.library } else { &self.globals };
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
-let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
+        let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
         let (function, left) = meter.apart(COMPILE_BUDGET, || {
             let function = chunk.into_function().map_err(|error| syntax_text(&error));
             (function, meter.left())
@@ -299,8 +299,8 @@ let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
         self.compiled.insert(*sha, place);
         self.compiled_work += COMPILE_BUDGET - left;
-self.compiled_len += code.len();
-self.compiled_memory += self.lua.used_memory().saturating_sub(memory);
+        self.compiled_len += code.len();
+        self.compiled_memory += self.lua.used_memory().saturating_sub(memory);
         Ok(function)
     }
 

@@ -449,7 +449,7 @@ impl Leader {
     /// A node may be back on its right folder, or have loaded a checkpoint after all.
     fn forget_closed(&mut self, now: Duration, view: &ClusterView) {
         self.closed.retain(|raft_id, closed| {
-            let is_back = |shard| runs(view, shard, *raft_id);
+            let is_back = |shard| runs(view, shard, *raft_id) || view.is_put_back(shard, *raft_id);
             now < closed.said + CLOSED_FOR && !view.topology.shards.iter().any(is_back)
         });
     }

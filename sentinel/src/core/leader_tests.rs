@@ -403,3 +403,17 @@ fn a_primary_that_is_lost_during_a_hand_over_is_a_failover() {
     effects.extend(answer(&mut leader, 6300, &order[0], None));
     assert_eq!(failovers(&effects), [(6, false)]);
 }
+
+#[test]
+fn a_copy_that_opens_on_another_old_folder_is_not_lost() {
+    let (mut view, mut leader) = (settled(), Leader::new(ms(1000)));
+    verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
+    let report =
+        v1::ReportAmnesiaRequest { shard: SHARD, raft_id: 12, node: 2, ..Default::default() };
+    leader.amnesia(ms(1000), &view, report, &mut Vec::new());
+    assert_eq!(leader.lost().len(), 1);
+    let status = status_mut(&mut view, 2);
+    (status.held, status.put_back) = (true, true);
+    step(&mut leader, 3000, &view);
+    assert!(leader.lost().is_empty());
+}

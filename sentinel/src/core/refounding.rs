@@ -32,6 +32,13 @@ pub fn examine(
     let mut copies: Vec<v1::ShardCopy> =
         present.filter_map(|replica| copy(view, shard.id(), replica)).collect();
     copies.sort_by_key(|copy| Reverse((copy.last_term, copy.last_index)));
+    // Old folders that ran before they were found out may have later terms, and nothing in them.
+    let is_put_back = |copy: &v1::ShardCopy| view.is_put_back(shard, RaftId(copy.raft_id));
+    let intact = copies.iter().position(|copy| !is_put_back(copy));
+    if let Some(at) = intact.filter(|at| copies[*at].last_index >= copies[0].last_index) {
+        copies[..=at].rotate_right(1);
+    }
+    let put_back = copies.iter().filter(|copy| is_put_back(copy)).map(|copy| copy.node).collect();
     // A learner took the place of one that is gone, and never had its vote.
     let voter = |replica: &&v1::ReplicaInfo| replica.role() == ReplicaRole::Voter;
     let left: Vec<NodeId> =
@@ -81,6 +88,7 @@ pub fn examine(
     }
     v1::RecoverShardReply {
         copies,
+        put_back,
         gone,
         newest_index: newest_index(view, shard.id()),
         refusal,
@@ -471,5 +479,17 @@ mod tests {
         assert!(look(&view, &[]).refusal.contains("node 1 is not open yet"));
         let found = look(&view, &[11]);
         assert_eq!((found.refusal.as_str(), found.copies[0].node), ("", 3));
+    }
+
+    #[test]
+    fn a_later_term_does_not_put_an_old_folder_before_a_longer_log() {
+        let mut view = broken(&[2]);
+        verdict(&mut view, 1, Verdict::Up);
+        let old = status_mut(&mut view, 3);
+        (old.put_back, old.last_term) = (true, 9);
+        let found = look(&view, &[]);
+        assert_eq!((found.copies[0].node, &found.put_back[..]), (1, &[3][..]));
+        status_mut(&mut view, 1).last_index = 20;
+        assert_eq!(look(&view, &[]).copies[0].node, 3);
     }
 }

@@ -227,6 +227,13 @@ impl ClusterView {
         self.topology.shards.iter().find(|s| s.id() == id)
     }
 
+    /// Whether a replica was last heard to run on a folder that was put back.
+    pub fn is_put_back(&self, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
+        let replica = shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
+        let status = replica.and_then(|replica| self.status(replica.node(), shard.id(), raft_id));
+        status.is_some_and(|status| status.put_back)
+    }
+
     /// How many voters have nearly all that the primary has; 0 without a primary.
     pub fn copies(&self, shard: &v1::ShardInfo) -> usize {
         let Some(primary) = self.serving(shard.id()) else { return 0 };

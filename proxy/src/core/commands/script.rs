@@ -66,7 +66,7 @@ struct Lookup {
 
 /// What it takes to remember a script.
 fn weight(body: &[u8]) -> usize {
- body.len() + BODY_OVERHEAD_BYTES
+    body.len() + BODY_OVERHEAD_BYTES
 }
 
 impl Scripts {
