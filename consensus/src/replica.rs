@@ -117,6 +117,8 @@ pub struct Replica {
     pub(crate) snapshots_sent: Vec<(u64, Duration)>,
     /// The end of what is archived of the log.
     pub(crate) archived: Option<LogIndex>,
+    /// `cfg.log_tail_bytes`, or less where the disk has no room for that.
+    pub(crate) tail_bytes: u64,
     stopped: bool,
 }
 
@@ -202,6 +204,7 @@ impl Replica {
             incoming: None,
             snapshots_sent: Vec::new(),
             archived: None,
+            tail_bytes: cfg.log_tail_bytes,
             stopped: false,
             raw,
             cfg,

@@ -162,7 +162,12 @@ impl Replica {
         let mut write = self.new_write();
         write.checkpoint = Some(meta);
         write.sync = true;
-        let to = self.truncation_bound();
+        let (store, archived) = (self.raw.store(), self.archived.map_or(u64::MAX, |it| it.0));
+        let for_archive = store.tail_start(self.tail_bytes.saturating_mul(ARCHIVE_FACTOR));
+        let to = self
+            .truncation_bound()
+            .min(store.tail_start(self.tail_bytes))
+            .min(archived.max(for_archive));
         if to > self.raw.store().truncated().0.0
             && let Ok(truncated) = self.raw.mut_store().truncate(to)
         {
@@ -181,9 +186,35 @@ impl Replica {
         self.archived = archived;
     }
 
+    /// Keeps less than `cfg.log_tail_bytes` from now on, if this is less.
+    pub fn limit_log_tail(&mut self, bytes: u64) {
+        self.tail_bytes = self.cfg.log_tail_bytes.min(bytes);
+    }
+
+    /// For a disk that is short of room, on which no further checkpoint may come: of what the last one covers only a
+    /// tail stays, and what live followers need. Nothing is kept for the archive.
+    pub fn shorten_log(&mut self) {
+        if self.is_stopped() {
+            return;
+        }
+        self.pump();
+        let store = self.raw.store();
+        let to =
+            self.truncation_bound().min(store.tail_start(self.tail_bytes).max(store.inherited()));
+        if to > store.truncated().0.0
+            && let Ok(truncated) = self.raw.mut_store().truncate(to)
+        {
+            let mut write = self.new_write();
+            write.truncate = Some(truncated);
+            write.hard_state = Some(self.hard_state());
+            write.sync = true;
+            self.push_write(write, 0, Vec::new(), None);
+        }
+    }
+
+    /// Up to here neither a restart nor a live follower needs the log.
     fn truncation_bound(&self) -> u64 {
         let store = self.raw.store();
-        let tail = self.cfg.log_tail_bytes;
         let mut needed = u64::MAX;
         if self.raw.raft.state == StateRole::Leader {
             for (id, pr) in self.raw.raft.prs().iter() {
@@ -194,14 +225,8 @@ impl Replica {
                 }
             }
         }
-        let archived = self.archived.map_or(u64::MAX, |archived| archived.0);
-        store
-            .checkpoint()
-            .index
-            .0
-            .min(archived.max(store.tail_start(tail.saturating_mul(ARCHIVE_FACTOR))))
-            .min(store.tail_start(tail))
-            .min(needed.max(store.tail_start(tail.saturating_mul(LAG_FACTOR))))
+        let for_followers = store.tail_start(self.tail_bytes.saturating_mul(LAG_FACTOR));
+        store.checkpoint().index.0.min(needed.max(for_followers))
     }
 
     /// What followers are told when they need a snapshot: where to pull the checkpoint from. Opaque

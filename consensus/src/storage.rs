@@ -169,6 +169,11 @@ impl GroupStorage {
         }
     }
 
+    /// The last entry that an earlier process has appended. Their lengths are not known.
+    pub(crate) fn inherited(&self) -> u64 {
+        self.terms.first().map_or(self.last.0, |run| run.0 - 1)
+    }
+
     /// Forgets entries up to and including `index`.
     pub(crate) fn truncate(&mut self, index: u64) -> Result<(LogIndex, Term), raft::Error> {
         assert!(

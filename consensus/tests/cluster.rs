@@ -641,6 +641,16 @@ fn the_log_waits_for_its_archive_but_not_for_ever() {
     let first = first_after(60);
     // 16 times the tail: 48 entries, and the marks by which it is measured.
     assert!((110..120).contains(&first), "{first}");
+
+    let shortened = |cluster: &mut Cluster| {
+        cluster.machines.get_mut(&leader).unwrap().replica.as_mut().unwrap().shorten_log();
+        cluster.run(ms(200));
+        cluster.machines[&leader].store.entries(SHARD).len()
+    };
+    assert!((3..10).contains(&shortened(&mut cluster)), "a full disk keeps only the tail");
+    cluster.kill(leader);
+    cluster.start(leader).unwrap();
+    assert_eq!(shortened(&mut cluster), 0, "and nothing whose length it does not know");
 }
 
 /// raft-rs#417: while a follower pulls a checkpoint, it is offered newer ones, some of them twice.

@@ -36,9 +36,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The log behind a checkpoint takes no more than this part of the disk.
-const LOG_TAIL_DISK_PART: u64 = 32;
-
 /// What is left of it is most of a failover when a process ends. Reads that find it lapsed wait for a round trip.
 const LEASE_MIN: Duration = Duration::from_millis(32);
 
@@ -331,7 +328,6 @@ pub(crate) fn open(
     let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
     let found = find(disk, shard, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
-    config.log_tail_bytes = node.room.at_most(config.log_tail_bytes, LOG_TAIL_DISK_PART);
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let replica =

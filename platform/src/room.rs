@@ -46,6 +46,8 @@ pub struct Room {
     short: AtomicBool,
     /// Of `left`, by all [`Earmark`]s.
     earmarked: AtomicU64,
+    /// How many replicas have their logs here.
+    logs: AtomicU64,
     /// Bytes that the reserve should have, and has.
     reserve_wanted: u64,
     reserve: Mutex<u64>,
@@ -176,6 +178,16 @@ impl Room {
     pub fn at_most(&self, bytes: u64, part: u64) -> u64 {
         // Some file systems do not say how large they are.
         if self.total == 0 { bytes } else { bytes.min(self.total / part) }
+    }
+
+    /// So many replicas have their logs here.
+    pub fn note_logs(&self, count: usize) {
+        self.logs.store(count as u64, Ordering::Relaxed);
+    }
+
+    /// `bytes`, or one log's share of that part of the disk if it is less.
+    pub fn share_of_a_log(&self, bytes: u64, part: u64) -> u64 {
+        self.at_most(bytes, part * self.logs.load(Ordering::Relaxed).max(1))
     }
 
     /// Gives a part of the reserve to whoever writes next; false if there is none.

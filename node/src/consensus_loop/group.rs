@@ -274,6 +274,7 @@ impl Group {
 
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
+        self.fit_log(&shell.node.room);
         if self.leads {
             self.pacing.follow(self.handle.shared.raft_id, &self.replica.membership());
             self.look_at_followers(now, shell);

@@ -1,14 +1,19 @@
-//! What a primary does when disks fill up: it goes where there is room, or refuses writes in time.
+//! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
+//! keeps less of its log.
 
 use super::{Group, Shell};
 use crate::messages::HostEvent;
 use holdfast_consensus::PeerProgress;
+use holdfast_platform::room::Room;
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The logs behind the checkpoints of all replicas take no more than this part of the disk. With what they keep for an
+/// archive that is away it is a quarter, which the log store needs once more to rewrite them.
+const LOG_TAILS_DISK_PART: u64 = 64;
 /// Between two hand-overs for want of room.
 const FLEE_EVERY: Duration = Duration::from_secs(2);
 /// Replicas count as heard anew all the time, and a new primary has heard none: half a second of silence.
@@ -38,6 +43,14 @@ impl Disks {
 }
 
 impl Group {
+    /// Writes go before what is kept for others.
+    pub(super) fn fit_log(&mut self, room: &Room) {
+        self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
+        if room.is_short() {
+            self.replica.shorten_log();
+        }
+    }
+
     /// Writes need room on a majority of the disks, and on the primary's.
     pub(super) fn look_at_disks(&mut self, now: Duration, shell: &Shell) {
         let own_short = shell.node.room.is_short();

@@ -32,7 +32,10 @@ const REPLAY_MAX: Duration = Duration::from_secs(10);
 const DATA_BYTES_PER_S: u64 = 50 << 20;
 /// The log of one replica takes no more than this part of the disk until a checkpoint is due.
 const LOG_DISK_PART: u64 = 16;
-/// On a disk that is short of room it is due when the data have lost a quarter, and this much at least.
+/// Nor those of all replicas together more than this one.
+const LOGS_DISK_PART: u64 = 8;
+/// On a disk that is short of room it is due when the data have lost a quarter, or the log is longer than two
+/// checkpoints; by this much at least.
 const SHRUNK_BYTES_MIN: u64 = 1 << 20;
 /// After a first failure: the one before may just not have been recorded yet, so that none could go to make room.
 const FIRST_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -154,6 +157,12 @@ impl CheckpointJob {
         last_memory.saturating_sub(used_memory) >= SHRUNK_BYTES_MIN.max(last_memory / 4)
     }
 
+    /// The same by the log that it replaces.
+    fn frees_log(&self, used_memory: u64, room: &Room) -> bool {
+        let len = self.expected_len(used_memory);
+        self.log_bytes >= 2 * len + SHRUNK_BYTES_MIN && len <= room.left_for_checkpoints()
+    }
+
     /// None is needed any more.
     fn let_room_go(&mut self) {
         self.unsaved_log_bytes = 0;
@@ -218,7 +227,8 @@ impl CheckpointJob {
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
-            || (room.is_short() && self.has_shrunk(used_memory))
+            || (room.is_short()
+                && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
         {
             return true;
         }
@@ -228,7 +238,7 @@ impl CheckpointJob {
 }
 
 fn log_bytes_max(used_memory: u64, room: &Room) -> u64 {
-    room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART)
+    room.share_of_a_log(room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART), LOGS_DISK_PART)
 }
 
 impl Executor {
@@ -400,5 +410,19 @@ mod tests {
         assert!(!job.is_due(1 << 30, &room));
         job.restored(LogIndex(1));
         assert!(!job.is_due(1 << 20, &room));
+    }
+
+    #[test]
+    fn logs_share_their_disk_and_give_way_when_others_fill_it() {
+        let room = Arc::new(Room::imagined(1 << 30, 64 << 20));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        job.count(1, 8 << 20);
+        assert!(!job.is_due(1 << 20, &room));
+        room.note_logs(16);
+        assert!(job.is_due(1 << 20, &room));
+        room.note_logs(1);
+        room.note_left(60 << 20);
+        assert!(job.is_due(1 << 20, &room));
+        assert!(!job.is_due(4 << 20, &room));
     }
 }
