@@ -35,6 +35,8 @@ use crate::storage::GroupStorage;
 /// A hand-over waits until the target misses at most this many entries.
 const TRANSFER_LAG_MAX: u64 = 1024;
 
+/// A disk hangs when it has stalled for this many times `disk_stall`.
+const HANG_FACTOR: u32 = 3;
 /// A slow disk. One that is given a value of some hundred megabytes is busy, not stalled, and another leader's would
 /// be as well.
 const DISK_BYTES_PER_S: u64 = 64 << 20;
@@ -286,12 +288,17 @@ impl Replica {
         self.regain_lease();
         self.retry_snapshots(now);
         self.leave_joint();
-        let bytes: usize = self.in_flight.iter().map(InFlight::bytes).sum();
-        let patience = self.cfg.disk_stall + Duration::from_secs(bytes as u64 / DISK_BYTES_PER_S);
-        let stalled = self.in_flight.front().is_some_and(|w| now >= w.since(now) + patience);
-        if stalled && self.transfer.is_none() {
+        if self.waits_for_disk(self.cfg.disk_stall) && self.transfer.is_none() {
             self.flee_stalled_disk(now);
         }
+    }
+
+    /// Whether a write was so much overdue at the last tick.
+    fn waits_for_disk(&self, patience: Duration) -> bool {
+        let bytes: usize = self.in_flight.iter().map(InFlight::bytes).sum();
+        let patience = patience + Duration::from_secs(bytes as u64 / DISK_BYTES_PER_S);
+        let now = self.last_tick;
+        self.in_flight.front().is_some_and(|write| now >= write.since(now) + patience)
     }
 
     /// A stalled log stops a leader from applying what the majority has stored (raft 0.7 applies
@@ -652,6 +659,7 @@ impl Replica {
             recovery: self.recovery.number,
             held: self.held,
             put_back: self.cfg.put_back,
+            disk_hangs: self.waits_for_disk(HANG_FACTOR * self.cfg.disk_stall),
             recovering: self.is_recovering(),
             ..Default::default()
         }

@@ -891,3 +891,18 @@ fn a_long_log_is_replayed_in_parts_as_they_are_applied() {
     }
     assert!(applied >= commit && parts >= 4, "{parts} parts up to {applied} of {commit}");
 }
+
+#[test]
+fn a_replica_says_while_its_disk_hangs() {
+    let mut cluster = Cluster::new(3, World::calm(11));
+    let leader = cluster.elect();
+    cluster.run(ms(500));
+    cluster.world.write = (ms(5000), ms(5000));
+    cluster.propose(leader, "value").unwrap();
+    cluster.world.write = (ms(1), ms(1));
+    let hangs = [(); 3].map(|()| {
+        cluster.run(ms(2000));
+        cluster.machines[&leader].replica.as_ref().unwrap().status().disk_hangs
+    });
+    assert_eq!(hangs, [false, true, false]);
+}

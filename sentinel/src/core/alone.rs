@@ -1,6 +1,6 @@
 //! Shards of two copies: the sentinels are the third vote.
 //!
-//! Neither copy is a majority without the other. When one is away or has lost its data, the sentinels decide,
+//! Neither copy is a majority without the other. When one is away, has lost its data or its disk hangs, the sentinels decide,
 //! on record, that the other goes on without it; whoever was given up learns again. So one node may be lost
 //! as with three copies, and no third one stores anything (`consensus/src/deputy.rs` says why that is safe).
 
@@ -82,12 +82,13 @@ struct Missing {
 fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<Missing> {
     let voters = || shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
     let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id(), order });
-    let is_put_back = |replica: &v1::ReplicaInfo| {
-        view.status(replica.node(), shard.id(), replica.raft_id()).is_some_and(|it| it.put_back)
+    let is_useless = |replica: &v1::ReplicaInfo| {
+        let status = view.status(replica.node(), shard.id(), replica.raft_id());
+        status.is_some_and(|status| status.put_back || status.disk_hangs)
     };
     // Nobody watches a node that is gone, so nobody finds it down.
     let away = voters()
-        .find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()) || is_put_back(r));
+        .find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()) || is_useless(r));
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
@@ -99,7 +100,8 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         let (left, status) = intact(now, view, shard, RaftId(lost.raft_id))?;
         let leads = status.role() == v1::RaftRole::Leader;
         let step = if leads || status.leader_raft_id == 0 {
-            let data_lost = is_left_out(shard, lost.raft_id()) || is_put_back(lost);
+            let data_lost =
+                is_left_out(shard, lost.raft_id()) || view.is_put_back(shard, lost.raft_id());
             Step::Record(command(shard, left.raft_id(), data_lost))
         } else {
             // It refuses while a lease may hold, or while it hears that leader itself.
@@ -138,7 +140,7 @@ fn intact<'a>(
         && members.voters_outgoing.is_empty()
         && [lost, RaftId(left.raft_id)].iter().all(|id| members.voters.contains(&id.0));
     let last = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
-    let fit = !status.held && !status.recovering && status.recovery == last;
+    let fit = !status.held && !status.disk_hangs && !status.recovering && status.recovery == last;
     let heard = now < view.nodes.get(&NodeId(left.node))?.last_reply + HEARD_WITHIN;
     (both && fit && heard && view.is_live(NodeId(left.node))).then_some((left, status))
 }
@@ -264,7 +266,8 @@ mod tests {
 
     #[test]
     fn who_may_have_lost_something_or_is_one_of_others_goes_nowhere() {
-        let spoil: [fn(&mut ClusterView); 4] = [
+        let spoil: [fn(&mut ClusterView); 5] = [
+            |view| status_mut(view, 1).disk_hangs = true,
             |view| status_mut(view, 1).held = true,
             |view| status_mut(view, 1).membership.as_mut().unwrap().voters = vec![11, 12, 13],
             |view| topology_mut(view).shards[0].replicas[0].role = ReplicaRole::Leaving.into(),
@@ -288,6 +291,15 @@ mod tests {
         (old.held, old.put_back, old.last_index) = (true, true, 60);
         next(&mut alone, 1000, &mut view);
         let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: true };
+        assert_eq!(next(&mut alone, 1300, &mut view), [Step::Record(decided)]);
+    }
+
+    #[test]
+    fn one_whose_disk_hangs_is_the_one_to_go_on_without() {
+        let (mut alone, mut view) = (Alone::default(), two_copies());
+        status_mut(&mut view, 2).disk_hangs = true;
+        next(&mut alone, 1000, &mut view);
+        let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
         assert_eq!(next(&mut alone, 1300, &mut view), [Step::Record(decided)]);
     }
 }

@@ -88,6 +88,9 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                     format!("node {name} is short of disk space or inodes: it takes no writes");
                 report.add(Condition::Degraded, text);
             }
+            Some(seen) if seen.replicas.iter().any(|replica| replica.disk_hangs) => {
+                report.add(Condition::Degraded, format!("the disk of node {name} hangs"));
+            }
             Some(seen) if seen.replicas.iter().any(|replica| replica.fails_checkpoints) => {
                 let text = format!("node {name} cannot write checkpoints: is its disk too small?");
                 report.add(Condition::Degraded, text);
