@@ -467,3 +467,30 @@ async fn sentinels_of_two_foundings_do_not_mix_their_logs() {
     let third = said["sentinels"][2]["address"].as_str().unwrap();
     assert_eq!(cluster.access().client().introduction(third).await.unwrap().leader, 0);
 }
+
+#[tokio::test]
+async fn a_sentinel_whose_disk_hangs_says_so_and_lets_its_watchers_go() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 1), "0").await.unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+    // It begins with the first sentinel.
+    let mut watched = cluster.access().client().watch_topology(None);
+    watched.changed().await.unwrap();
+    cluster.set_faults("sentinel-1", "full").unwrap();
+    let begun = Instant::now();
+    for length in 1.. {
+        holdfast(&cluster, &["parameters", "set", &format!("slowlog-max-len={length}")]);
+        if text(&holdfast(&cluster, &["status"]).stdout).contains("its disk") {
+            break;
+        }
+        assert!(begun.elapsed() < LIMIT, "the operator is not told");
+        tokio::time::sleep(POLL).await;
+    }
+    while !holdfast(&cluster, &["parameters", "set", "timeout=77"]).status.success() {
+        assert!(begun.elapsed() < LIMIT, "the others do not go on");
+    }
+    let heard = watched.wait_for(|it| it.spec.iter().any(|it| it.settings.contains_key("timeout")));
+    tokio::time::timeout(LIMIT, heard).await.expect("another sentinel tells").unwrap();
+    cluster.set_faults("sentinel-1", "").unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+}

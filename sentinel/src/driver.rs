@@ -20,6 +20,7 @@ use crate::folder::{Disk, Folder, Trouble};
 use crate::group::Input;
 use crate::now;
 use crate::peers::Peers;
+use crate::pulse::Pulse;
 
 /// Inputs taken at once; more wait for the next turn.
 const INPUTS_PER_TURN: usize = 256;
@@ -68,10 +69,15 @@ impl Driver {
     }
 
     /// The thread's life.
-    pub(crate) fn run(mut self, inputs: &Receiver<Input>) {
+    pub(crate) fn run(mut self, inputs: &Receiver<Input>, pulse: &Pulse) {
         let mut due = clock::monotonic();
         loop {
             self.turn();
+            if pulse.beat()
+                && let Part::Member(group) = &self.part
+            {
+                self.published.send_replace(group.published().clone());
+            }
             let pause = due.saturating_sub(clock::monotonic());
             match inputs.recv_timeout(pause) {
                 Ok(input) => {

@@ -22,6 +22,7 @@ mod group;
 mod metrics;
 mod orders;
 mod peers;
+mod pulse;
 mod recall;
 mod resharding;
 mod roles;

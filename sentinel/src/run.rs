@@ -29,6 +29,7 @@ use crate::folder::Folder;
 use crate::group::{INPUTS_MAX, Input, MetadataGroup};
 use crate::orders::Orders;
 use crate::peers::Peers;
+use crate::pulse::Pulse;
 use crate::service::Service;
 use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
@@ -96,11 +97,13 @@ async fn serve(
         inputs: inputs.clone(),
     };
     let sentinels = config.members.iter().map(|m| SentinelId(m.id)).collect();
-    let driver = Driver::open(SentinelId(config.id), sentinels, folder, peers, published)?;
+    let driver = Driver::open(SentinelId(config.id), sentinels, folder, peers, published.clone())?;
+    let pulse = Arc::new(Pulse::default());
+    let beating = Arc::clone(&pulse);
     let (lives, died) = tokio::sync::oneshot::channel::<()>();
     let driver = thread::Builder::new().name("metadata".to_owned()).spawn(move || {
         let _lives = lives;
-        driver.run(&inputs_received);
+        driver.run(&inputs_received, &beating);
     })?;
 
     let sight = Arc::new(Sight::new(Ages::load(&config.data_dir)));
@@ -141,6 +144,7 @@ async fn serve(
     tokio::select! {
         served = server => served.context("serve the api")?,
         _ = died => anyhow::bail!("the metadata thread has ended"),
+        never = pulse.watch(published) => match never {},
         () = stop => tracing::info!("sentinel ends"),
     }
     room::stop_waiting();
