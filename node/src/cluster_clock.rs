@@ -6,6 +6,8 @@
 use crate::lock::lock;
 use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
+use holdfast_proto::v1;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,11 +27,21 @@ pub(crate) struct ClusterClock {
     heard: Mutex<(Duration, Duration)>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
+    /// The same to the earliest clock that each sentinel has heard, while it knew no majority.
+    earliest: Mutex<BTreeMap<u64, i64>>,
     /// See [`Self::cause_ms`].
     cause_ms: AtomicU64,
 }
 
 impl ClusterClock {
+    pub(crate) fn hear_heartbeat(&self, heartbeat: &v1::HeartbeatRequest) {
+        self.hear(heartbeat.sentinel, heartbeat.time_us);
+        if heartbeat.earliest_us != 0 {
+            let distance = clocks::distance(clock::monotonic(), heartbeat.earliest_us);
+            lock(&self.earliest).insert(heartbeat.sentinel, distance);
+        }
+    }
+
     /// `time_us`: what most clocks show as a sentinel reckons it; 0 if there is no majority.
     pub(crate) fn hear(&self, sentinel: u64, time_us: u64) {
         if time_us == 0 {
@@ -63,6 +75,16 @@ impl ClusterClock {
             0 => clock::wall_us(),
             distance => (clock::monotonic().as_micros() as i64 + distance) as u64,
         }
+    }
+
+    /// The same, but until a majority has agreed the earliest that any clock shows. For the time that has passed while
+    /// nobody led: keys that expire by it never come back.
+    pub(crate) fn surely_reached_us(&self) -> u64 {
+        if self.distance.load(Ordering::Relaxed) != 0 {
+            return self.unix_us();
+        }
+        let shown = |distance: &i64| (clock::monotonic().as_micros() as i64 + distance) as u64;
+        lock(&self.earliest).values().map(shown).fold(clock::wall_us(), u64::min)
     }
 
     /// A proxy has seen the state of this moment, on whatever shard.
@@ -137,5 +159,15 @@ mod tests {
             clock.hear(sentinel, time_us);
         }
         assert_eq!(clock.unix_us(), UNIX);
+    }
+
+    #[test]
+    fn without_a_majority_only_the_earliest_clock_lets_time_pass() {
+        let clock = ClusterClock::default();
+        at(10, UNIX + HOUR);
+        clock.hear_heartbeat(&v1::HeartbeatRequest { earliest_us: UNIX, ..Default::default() });
+        assert_eq!((clock.surely_reached_us(), clock.unix_us()), (UNIX, UNIX + HOUR));
+        clock.hear(1, UNIX + HOUR);
+        assert_eq!(clock.surely_reached_us(), UNIX + HOUR);
     }
 }

@@ -93,7 +93,7 @@ async fn answer(
             }
             None => read_request(&mut stream).await?,
         };
-        node.clock.hear(request.sentinel, request.time_us);
+        node.clock.hear_heartbeat(&request);
         let impaired = health.0.get().is_some_and(|at| at.elapsed() < IMPAIRED_FOR);
         let reply = reply(node, impaired, request.sequence);
         out.clear();

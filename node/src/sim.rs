@@ -745,7 +745,7 @@ impl SimNode {
 
     /// Answers a sentinel's heartbeat.
     pub fn heartbeat(&self, impaired: bool, from: &v1::HeartbeatRequest) -> v1::HeartbeatReply {
-        self.shared.clock.hear(from.sentinel, from.time_us);
+        self.shared.clock.hear_heartbeat(from);
         heartbeat::reply(&self.shared, impaired, from.sequence)
     }
 

@@ -51,16 +51,25 @@ impl<K: Ord> Clocks<K> {
     /// From the monotonic clock to what most of the clocks show, in µs; `own` is this machine's, if
     /// it has a voice. `None` if no majority agrees.
     pub fn majority(&self, now: Duration, own: Option<u64>) -> Option<i64> {
-        let heard = self.heard.values().filter(|heard| now.saturating_sub(heard.last) <= AGE_MAX);
-        let heard = heard.map(|heard| heard.greatest.max(heard.former));
+        let heard = self.distances(now).map(|(_, distance)| distance);
         let own = own.map(|unix_us| distance(now, unix_us));
         let mut all: Vec<i64> = heard.chain(own).collect();
         all.sort_unstable();
         let middle = *all.get(all.len().checked_sub(1)? / 2)?;
-        let tolerance = TOLERANCE.as_micros() as u64;
-        let agree = all.iter().filter(|distance| distance.abs_diff(middle) <= tolerance).count();
-        (2 * agree > all.len()).then_some(middle)
+        let count = all.iter().filter(|distance| agree(**distance, middle)).count();
+        (2 * count > all.len()).then_some(middle)
     }
+
+    /// From the monotonic clock to each that has a voice, µs.
+    pub fn distances(&self, now: Duration) -> impl Iterator<Item = (&K, i64)> {
+        let heard = self.heard.iter().filter(move |(_, it)| now.saturating_sub(it.last) <= AGE_MAX);
+        heard.map(|(whose, heard)| (whose, heard.greatest.max(heard.former)))
+    }
+}
+
+/// Whether clocks at these distances agree.
+pub fn agree(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= TOLERANCE.as_micros() as u64
 }
 
 impl<K> Default for Clocks<K> {

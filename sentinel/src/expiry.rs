@@ -1,5 +1,6 @@
 //! Ends named passwords at their time, while this sentinel leads.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clock;
@@ -7,18 +8,20 @@ use tokio::time::sleep;
 
 use crate::core::metadata::Command;
 use crate::group::MetadataGroup;
+use crate::sight::Sight;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs as long as the process.
-pub(crate) async fn run(group: MetadataGroup) {
+pub(crate) async fn run(group: MetadataGroup, sight: Arc<Sight>) {
     let mut published = group.watch();
     while published.wait_for(|group| group.leads).await.is_ok() {
         sleep(clock::until_next(LOOK_EVERY)).await;
         if !group.leads() {
             continue;
         }
-        let due = group.published().metadata.access().due(clock::wall_ms());
+        // Not by this machine's clock: what has ended does not come back. Without a majority it is 0.
+        let due = group.published().metadata.access().due(sight.time_us() / 1000);
         if let Some(change) = due
             && let Err(error) = group.propose(Command::ChangeAccess(change)).await
         {

@@ -128,7 +128,8 @@ pub(crate) async fn watch_nodes(
             }
             keep
         });
-        sight.lock().watch(clock::monotonic(), nodes.iter().map(|(id, _)| *id));
+        let sentinels = published.borrow().topology.sentinels.len();
+        sight.lock().watch(clock::monotonic(), nodes.iter().map(|(id, _)| *id), sentinels);
         for node in nodes {
             let (sight, identity) = (Arc::clone(&sight), identity.clone());
             let (id, addr) = node.clone();
@@ -191,8 +192,7 @@ async fn converse(
         cluster_id: identity.cluster_id.clone(),
         secret: identity.secret.clone(),
         sentinel: identity.sentinel.0,
-        sequence: 0,
-        time_us: 0,
+        ..Default::default()
     };
     let (mut input, mut output) = (BytesMut::with_capacity(1024), BytesMut::new());
     let mut heard = Instant::now();
@@ -206,7 +206,8 @@ async fn converse(
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 request.sequence += 1;
-                request.time_us = sight.time_us();
+                (request.time_us, request.earliest_us) =
+                    sight.lock().times_us(clock::monotonic(), clock::wall_us());
                 encode(&request, &mut output);
                 // A stopped process reads nothing, but 3 s of requests fit into its socket.
                 stream.send(&output).await?;

@@ -42,7 +42,7 @@ pub(crate) enum Rpc {
     Heartbeat {
         from: usize,
         sequence: u64,
-        time_us: u64,
+        times_us: (u64, u64),
     },
     HeartbeatReply(v1::HeartbeatReply),
     /// A node's process is gone: its socket says so.
@@ -147,12 +147,17 @@ impl World {
 
     pub(crate) fn rpc_to_node(&mut self, at: usize, rpc: Rpc) {
         match rpc {
-            Rpc::Heartbeat { from, sequence, time_us } => {
+            Rpc::Heartbeat { from, sequence, times_us: (time_us, earliest_us) } => {
                 self.machines[at].set_clock(self.now);
                 let Some(process) = &self.machines[at].process else { return };
                 let sentinel = from as u64 + 1;
-                let request =
-                    v1::HeartbeatRequest { sentinel, sequence, time_us, ..Default::default() };
+                let request = v1::HeartbeatRequest {
+                    sentinel,
+                    sequence,
+                    time_us,
+                    earliest_us,
+                    ..Default::default()
+                };
                 let reply = process.heartbeat(false, &request);
                 self.send(Proc::Node(at), Proc::Sentinel(from), Rpc::HeartbeatReply(reply));
             }

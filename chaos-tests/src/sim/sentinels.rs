@@ -328,10 +328,14 @@ impl World {
                 group.tick(now);
             }
             let nodes: Vec<u64> = p.published.topology.nodes.iter().map(|n| n.id).collect();
-            p.heard.watch(now.monotonic, nodes.iter().copied().map(NodeId));
-            (late, p.ticks, nodes, p.heard.time_us(now.monotonic, unix_us))
+            p.heard.watch(
+                now.monotonic,
+                nodes.iter().copied().map(NodeId),
+                p.published.topology.sentinels.len(),
+            );
+            (late, p.ticks, nodes, p.heard.times_us(now.monotonic, unix_us))
         });
-        let Some((late, sequence, nodes, time_us)) = nodes else { return };
+        let Some((late, sequence, nodes, times_us)) = nodes else { return };
         let inc = self.sentinels[at].incarnation;
         let wait = self.sentinels[at].clock.truly(HEARTBEAT_INTERVAL);
         self.after(wait, Event::SentinelTick { sentinel: at, inc });
@@ -339,7 +343,7 @@ impl World {
             let node = node as usize - 1;
             let (own, to) = (Proc::Sentinel(at), Proc::Node(node));
             if self.is_running(to) {
-                self.send(own, to, Rpc::Heartbeat { from: at, sequence, time_us });
+                self.send(own, to, Rpc::Heartbeat { from: at, sequence, times_us });
             } else if !self.is_cut(own, to) && !self.is_cut(to, own) {
                 let delay = self.latency();
                 self.remind(own, delay, Rpc::NodeGone { node, first: false });

@@ -297,7 +297,7 @@ impl Group {
     /// Everything older is applied: our entries go on from its time.
     fn begin_time(&mut self, shell: &Shell) {
         let shared = &self.handle.shared;
-        let unix_us = shell.node.clock.unix_us();
+        let unix_us = shell.node.clock.surely_reached_us();
         let (ahead_ms, applied_ms) = (shared.clock_ahead_ms(), shared.cluster_time_ms());
         self.clock.begin(clock::monotonic(), unix_us, ahead_ms, applied_ms);
         self.clock_asked = None;

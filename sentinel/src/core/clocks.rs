@@ -3,7 +3,7 @@
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::time::Duration;
 
-use holdfast_platform::clocks::Clocks;
+use holdfast_platform::clocks::{self, Clocks};
 
 use super::metadata::Command;
 use super::metadata::command::SetClock;
@@ -18,21 +18,44 @@ enum Whose {
 
 /// One sentinel's knowledge. Times are µs since the Unix epoch.
 #[derive(Debug, Default)]
-pub struct ClusterTime(Clocks<Whose>);
+pub struct ClusterTime {
+    heard: Clocks<Whose>,
+    sentinels: usize,
+    nodes: usize,
+}
 
 impl ClusterTime {
+    /// The cluster has so many processes with clocks, heard or not.
+    pub fn expect(&mut self, sentinels: usize, nodes: usize) {
+        (self.sentinels, self.nodes) = (sentinels, nodes);
+    }
+
     pub fn hear_node(&mut self, now: Duration, node: NodeId, unix_us: u64) {
-        self.0.hear(now, Whose::Node(node), unix_us);
+        self.heard.hear(now, Whose::Node(node), unix_us);
     }
 
     pub fn hear_sentinel(&mut self, now: Duration, sentinel: SentinelId, unix_us: u64) {
-        self.0.hear(now, Whose::Sentinel(sentinel), unix_us);
+        self.heard.hear(now, Whose::Sentinel(sentinel), unix_us);
     }
 
     /// The time; `own_us` is what this machine's clock shows. `None` if no majority agrees.
+    ///
+    /// One of those that are heard is not enough: the first machine that boots would be one by itself.
     pub fn unix_us(&self, now: Duration, own_us: u64) -> Option<u64> {
-        let distance = self.0.majority(now, Some(own_us))?;
-        Some((now.as_micros() as i64 + distance) as u64)
+        let distance = self.heard.majority(now, Some(own_us))?;
+        let own = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
+        let others = || self.heard.distances(now).filter(|(_, it)| clocks::agree(*it, distance));
+        let sentinels = own + others().filter(|(it, _)| matches!(it, Whose::Sentinel(_))).count();
+        let of_all = 2 * (own + others().count()) > self.sentinels + self.nodes;
+        let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels;
+        (self.sentinels > 0 && (of_all || of_sentinels))
+            .then(|| (now.as_micros() as i64 + distance) as u64)
+    }
+
+    /// The earliest that any clock shows.
+    pub fn earliest_us(&self, now: Duration, own_us: u64) -> u64 {
+        let shown = |(_, distance)| (now.as_micros() as i64 + distance) as u64;
+        self.heard.distances(now).map(shown).fold(own_us, u64::min)
     }
 }
 
@@ -64,5 +87,19 @@ mod tests {
         assert_eq!(all(&view), []);
         view.nodes.get_mut(&NodeId(2)).unwrap().clock_ahead_ms = 12;
         assert_eq!(all(&view), recorded(0));
+    }
+
+    #[test]
+    fn the_first_machine_that_boots_is_no_majority() {
+        let (now, right, wrong) = (ms(1000), 1 << 50, 1 << 51);
+        let mut time = ClusterTime::default();
+        assert_eq!(time.unix_us(now, wrong), None);
+        time.expect(3, 3);
+        time.hear_node(now, NodeId(1), wrong);
+        time.hear_sentinel(now, SentinelId(2), right);
+        assert_eq!((time.unix_us(now, wrong), time.earliest_us(now, wrong)), (None, right));
+        time.hear_node(now, NodeId(2), right);
+        time.hear_sentinel(now, SentinelId(3), right);
+        assert_eq!(time.unix_us(now, wrong), Some(right));
     }
 }

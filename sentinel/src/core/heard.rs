@@ -32,8 +32,14 @@ pub struct Seen {
 }
 
 impl Heard {
-    /// Watches exactly these nodes.
-    pub fn watch(&mut self, now: Duration, nodes: impl IntoIterator<Item = NodeId>) {
+    /// Watches exactly these nodes, as one of so many sentinels.
+    pub fn watch(
+        &mut self,
+        now: Duration,
+        nodes: impl ExactSizeIterator<Item = NodeId>,
+        sentinels: usize,
+    ) {
+        self.time.expect(sentinels, nodes.len());
         self.detector.watch(now, nodes);
     }
 
@@ -75,6 +81,14 @@ impl Heard {
     /// 0 if no majority agrees: as the heartbeats tell it.
     pub fn time_us(&self, now: Duration, own_us: u64) -> u64 {
         self.time.unix_us(now, own_us).unwrap_or(0)
+    }
+
+    /// `time_us` and `earliest_us` of a heartbeat.
+    pub fn times_us(&self, now: Duration, own_us: u64) -> (u64, u64) {
+        match self.time.unix_us(now, own_us) {
+            Some(time_us) => (time_us, 0),
+            None => (0, self.time.earliest_us(now, own_us)),
+        }
     }
 
     /// The process is known to be gone: no hurry to connect again.
