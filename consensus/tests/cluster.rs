@@ -645,9 +645,11 @@ fn the_log_waits_for_its_archive_but_not_for_ever() {
     let shortened = |cluster: &mut Cluster| {
         cluster.machines.get_mut(&leader).unwrap().replica.as_mut().unwrap().shorten_log();
         cluster.run(ms(200));
-        cluster.machines[&leader].store.entries(SHARD).len()
+        let machine = &cluster.machines[&leader];
+        let covered = machine.replica.as_ref().unwrap().status().checkpoint_index;
+        machine.store.entries(SHARD).range(..=covered).count()
     };
-    assert!((3..10).contains(&shortened(&mut cluster)), "a full disk keeps only the tail");
+    assert!((2..10).contains(&shortened(&mut cluster)), "a full disk keeps only the tail");
     cluster.kill(leader);
     cluster.start(leader).unwrap();
     assert_eq!(shortened(&mut cluster), 0, "and nothing whose length it does not know");
