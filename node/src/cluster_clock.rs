@@ -9,7 +9,7 @@ use holdfast_platform::clocks::{self, Clocks};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// An entry's time goes ahead of its primary's clock by no more than this for the sake of a cause on another shard.
@@ -17,6 +17,13 @@ pub(crate) const CAUSE_AHEAD_MAX_MS: u64 = 40;
 
 /// Five heartbeats.
 const SILENCE: Duration = Duration::from_millis(500);
+
+/// Who tells of another machine's clock.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Witness {
+    Sentinel(u64),
+    Voter(u64),
+}
 
 /// One per process.
 #[derive(Default)]
@@ -27,8 +34,10 @@ pub(crate) struct ClusterClock {
     heard: Mutex<(Duration, Duration)>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
-    /// The same to the earliest clock that each sentinel has heard, while it knew no majority.
-    earliest: Mutex<BTreeMap<u64, i64>>,
+    /// The same to the earliest clock that each has told of, while no majority was known.
+    earliest: Mutex<BTreeMap<Witness, i64>>,
+    /// There are sentinels, which will tell of a majority.
+    has_sentinels: AtomicBool,
     /// See [`Self::cause_ms`].
     cause_ms: AtomicU64,
 }
@@ -36,10 +45,31 @@ pub(crate) struct ClusterClock {
 impl ClusterClock {
     pub(crate) fn hear_heartbeat(&self, heartbeat: &v1::HeartbeatRequest) {
         self.hear(heartbeat.sentinel, heartbeat.time_us);
-        if heartbeat.earliest_us != 0 {
-            let distance = clocks::distance(clock::monotonic(), heartbeat.earliest_us);
-            lock(&self.earliest).insert(heartbeat.sentinel, distance);
+        self.hear_witness(Witness::Sentinel(heartbeat.sentinel), heartbeat.earliest_us);
+    }
+
+    /// Whoever is elected has heard another machine by then, also before any sentinel runs.
+    pub(crate) fn hear_vote(&self, vote: &v1::RaftMessage) {
+        self.hear_witness(Witness::Voter(vote.from), vote.unix_us);
+    }
+
+    fn hear_witness(&self, witness: Witness, unix_us: u64) {
+        if unix_us != 0 && !self.knows_majority() {
+            lock(&self.earliest).insert(witness, clocks::distance(clock::monotonic(), unix_us));
         }
+    }
+
+    fn knows_majority(&self) -> bool {
+        self.distance.load(Ordering::Relaxed) != 0
+    }
+
+    pub(crate) fn follow(&self, topology: &v1::Topology) {
+        self.has_sentinels.store(!topology.sentinels.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether it is only this machine's so far: no shard's clock is set by that.
+    pub(crate) fn awaits_majority(&self) -> bool {
+        self.has_sentinels.load(Ordering::Relaxed) && !self.knows_majority()
     }
 
     /// `time_us`: what most clocks show as a sentinel reckons it; 0 if there is no majority.
@@ -62,7 +92,7 @@ impl ClusterClock {
     fn is_stale(&self, now: Duration, time_us: u64) -> bool {
         let (last, resumed) = &mut *lock(&self.heard);
         let was_silent = now > std::mem::replace(last, now) + SILENCE;
-        if was_silent && self.distance.load(Ordering::Relaxed) != 0 {
+        if was_silent && self.knows_majority() {
             *resumed = now;
         }
         let is_behind = time_us + (SILENCE.as_micros() as u64) < self.unix_us();
@@ -80,7 +110,7 @@ impl ClusterClock {
     /// The same, but until a majority has agreed the earliest that any clock shows. For the time that has passed while
     /// nobody led: keys that expire by it never come back.
     pub(crate) fn surely_reached_us(&self) -> u64 {
-        if self.distance.load(Ordering::Relaxed) != 0 {
+        if self.knows_majority() {
             return self.unix_us();
         }
         let shown = |distance: &i64| (clock::monotonic().as_micros() as i64 + distance) as u64;
@@ -167,6 +197,8 @@ mod tests {
         at(10, UNIX + HOUR);
         clock.hear_heartbeat(&v1::HeartbeatRequest { earliest_us: UNIX, ..Default::default() });
         assert_eq!((clock.surely_reached_us(), clock.unix_us()), (UNIX, UNIX + HOUR));
+        clock.hear_vote(&v1::RaftMessage { unix_us: UNIX - 5, ..Default::default() });
+        assert_eq!(clock.surely_reached_us(), UNIX - 5);
         clock.hear(1, UNIX + HOUR);
         assert_eq!(clock.surely_reached_us(), UNIX + HOUR);
     }

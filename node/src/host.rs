@@ -346,6 +346,7 @@ impl Host {
 /// Tells the parts of this process what the cluster looks like.
 pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
     node.room.note_logs(hosting::replicas_on(topology, node.node).count());
+    node.clock.follow(topology);
     let spec = Arc::new(topology.spec.clone().unwrap_or_default());
     for handle in node.shards.all() {
         handle.executor.send(ToExecutor::Settings(Arc::clone(&spec)));

@@ -64,6 +64,7 @@ const FOLLOWERS_EVERY_TICKS: u32 = 10;
 const RETIRE_AT_ONCE: usize = 16;
 
 /// Of messages, as the raft crate numbers them.
+const VOTE_RESPONSE: u32 = 6;
 const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESPONSE: u32 = 9;
 
@@ -253,6 +254,9 @@ impl Group {
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
             self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
         }
+        if message.kind == VOTE_RESPONSE {
+            shell.node.clock.hear_vote(&message);
+        }
         self.disks.hear(&message);
         self.pacing.hear(&message);
         match self.replica.step(now, message) {
@@ -307,7 +311,9 @@ impl Group {
     fn follow_clock(&mut self, now: Duration, shell: &Shell) {
         let shared = &self.handle.shared;
         let before_ms = shared.clock_ahead_ms();
-        let was_set = self.clock.follow(now, shell.node.clock.unix_us(), before_ms);
+        let is_trusted = !shell.node.clock.awaits_majority();
+        let was_set =
+            self.clock.follow(now, shell.node.clock.unix_us(), before_ms).filter(|_| is_trusted);
         shared.publish_time(self.clock.distance());
         let Some(ahead_ms) = was_set else { return self.clock_asked = None };
         if self.clock_asked.is_some_and(|at| now < at + CLOCK_RETRY) {
@@ -625,6 +631,7 @@ impl Group {
                     message.settled = self.handle.shared.backlog.settled().0
                 }
                 HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
+                VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),
                 _ => {}
             }
         }
