@@ -275,7 +275,7 @@ impl Scripting {
     }
 
     /// What a script has left goes at once: the next one may never come.
-    fn put_vm_back(&mut self, vm: Box<vm::Vm>) {
+    fn put_vm_back(&mut self, mut vm: Box<vm::Vm>) {
         self.vm = vm.tidy().then_some(vm);
     }
 

@@ -19,12 +19,15 @@ pub(super) const MEMORY_MAX: usize = 128 * 1024 * 1024;
 /// compiled depends on the replica.
 const COMPILE_BUDGET: u64 = 100_000_000;
 /// The interpreter is made anew when it holds more than this beside compiled code after a script, or has compiled so
-/// many bytes, or so many scripts.
+/// many scripts, or so many bytes: their code takes up to twenty times as much.
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
+const KEPT_SOURCE_MAX: usize = 4 * 1024 * 1024;
 /// Or when compiling them took so many instructions. No record must take much longer on a replica that has none of
 /// them, or it ends the processes of followers after its primary has answered it.
 const KEPT_WORK_MAX: u64 = COMPILE_BUDGET + COMPILE_BUDGET / 2;
+/// Compiling that takes about as long as a script needs to fill [`KEPT_MEMORY_MAX`].
+const CHEAP_WORK_MAX: u64 = COMPILE_BUDGET / 20;
 
 /// Why code in the interpreter was stopped by code of ours. Goes through Lua as an error value.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -137,9 +140,10 @@ pub(crate) struct Vm {
     compiled: BTreeMap<Sha, usize>,
     /// Instructions that compiling them took.
     compiled_work: u64,
-    /// Their length, and the memory that compiling them took.
+    /// Their length.
     compiled_len: usize,
-    compiled_memory: usize,
+    /// Memory that no collection would free: what compiling took, and what the last one left.
+    lasting_memory: usize,
     /// The interpreter empties it when it counts what a script holds.
     functions: Table,
     /// Must not be used again.
@@ -199,7 +203,7 @@ impl Vm {
             compiled: BTreeMap::new(),
             compiled_work: 0,
             compiled_len: 0,
-            compiled_memory: 0,
+            lasting_memory: 0,
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -212,15 +216,19 @@ impl Vm {
 
     /// Readies it for the next script; false: that needs a new one.
     ///
-    /// Neither garbage nor the size of compiled code decides that. Both differ between replicas, and one would compile
+    /// Its memory differs between replicas, so that decides only where compiling again is cheap: one replica would compile
     /// for each call what another one keeps.
-    pub(super) fn tidy(&self) -> bool {
-        let is_small = || self.lua.used_memory() < KEPT_MEMORY_MAX + self.compiled_memory;
-        !self.spoiled
+    pub(super) fn tidy(&mut self) -> bool {
+        let is_fit = !self.spoiled
             && self.compiled.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
-            && self.compiled_len < KEPT_MEMORY_MAX
-            && (is_small() || self.lua.gc_collect().is_ok() && is_small())
+            && self.compiled_len < KEPT_SOURCE_MAX;
+        if !is_fit || self.lua.used_memory() < KEPT_MEMORY_MAX + self.lasting_memory {
+            return is_fit;
+        }
+        let is_kept = self.compiled_work > CHEAP_WORK_MAX && self.lua.gc_collect().is_ok();
+        self.lasting_memory = self.lua.used_memory();
+        is_kept
     }
 
     /// The functions that a library registers, or what is wrong with it.
@@ -300,7 +308,7 @@ impl Vm {
         self.compiled.insert(*sha, place);
         self.compiled_work += COMPILE_BUDGET - left;
         self.compiled_len += code.len();
-        self.compiled_memory += self.lua.used_memory().saturating_sub(memory);
+        self.lasting_memory += self.lua.used_memory().saturating_sub(memory);
         Ok(function)
     }
 
@@ -449,14 +457,21 @@ mod tests {
     }
 
     #[test]
-    fn neither_garbage_nor_large_code_has_it_compile_again() {
+    fn large_code_is_not_compiled_again() {
         let mut vm = Vm::new(0).unwrap();
         let large = format!("return {{ {} }}", "function() end,".repeat(150_000));
         vm.compile(&[0; 20], large.as_bytes(), "@user_script").unwrap();
         assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy());
-        let long = vm.lua.create_string(vec![0; 3 * KEPT_MEMORY_MAX]).unwrap();
-        assert!(!vm.tidy());
-        drop(long);
-        assert!(vm.tidy());
+    }
+
+    #[test]
+    fn memory_renews_it_only_where_compiling_is_cheap() {
+        for (breaks, is_kept) in [(1, false), (10_000, true)] {
+            let mut vm = Vm::new(0).unwrap();
+            let code = format!("while true do {} end", "do break end ".repeat(breaks));
+            vm.compile(&[0; 20], code.as_bytes(), "@user_script").unwrap();
+            let _held = vm.lua.create_string(vec![0; 2 * KEPT_MEMORY_MAX]).unwrap();
+            assert_eq!(vm.tidy(), is_kept);
+        }
     }
 }
