@@ -143,3 +143,21 @@ fn a_write_does_not_wait_for_a_whole_pipeline_of_questions_to_the_node() {
     Client::new(&cluster.topology, 2, 1).write(&[b"DEL", &key]);
     assert!(lengths.nth(READS as usize - 2).unwrap() < key.len());
 }
+
+#[test]
+fn a_write_that_is_sent_again_is_once_in_the_slow_log() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    cluster.change_topology(|topology| {
+        let settings = &mut topology.spec.as_mut().unwrap().settings;
+        settings.insert("slowlog-log-slower-than".to_owned(), "0".to_owned());
+    });
+    cluster.start_node(1);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    let (write, mut frame) = (client.next_write(b"n", &[b"INCR", b"n"]), BytesMut::new());
+    write.encode(&mut frame);
+    for _ in 0..2 {
+        assert_eq!(client.until_reply(&frame, write.header.tag), ":1\r\n");
+    }
+    let log = client.read(&[b"SLOWLOG", b"GET"]);
+    assert_eq!(String::from_utf8_lossy(&log).matches("INCR").count(), 1, "{log:?}");
+}

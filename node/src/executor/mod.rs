@@ -411,6 +411,9 @@ impl Executor {
             }
             let answer = self.outcomes.completions.len();
             let (begun, replied) = (clock, self.outcomes.buf.len());
+            // What is sent again is answered from its lane, in no time: only a log of everything would have it twice.
+            let is_repeated = self.slowlog.takes_all()
+                && self.engine.lane_next(header.slot, header.worker) > Some(header.seq);
             if treatment.refuses(position) {
                 self.refuse(&batch, place, &header, body);
             } else if is_in_rest && header.worker != WorkerId::SHARD {
@@ -440,7 +443,7 @@ impl Executor {
             } else if header.op == RecordOp::Command {
                 let answer = self.outcomes.completions.get(answer);
                 let request = (header.worker, header.tag);
-                clock = self.slowlog.observe_write(clock, body, request, answer);
+                clock = self.slowlog.observe_write(clock, body, request, answer, is_repeated);
             } else {
                 clock = clock::instant();
             }

@@ -55,6 +55,11 @@ impl Slowlog {
         self.entries.truncate(self.entries_max);
     }
 
+    /// Whether every command is logged, however quick.
+    pub(crate) fn takes_all(&self) -> bool {
+        self.slower_than == Some(Duration::ZERO)
+    }
+
     /// Notes a command (a RESP array) that ran since `begun`, as worker and tag name it; returns the time
     /// now, when the next one begins: one look at the clock per command.
     pub(crate) fn observe(
@@ -71,23 +76,24 @@ impl Slowlog {
         now
     }
 
-    /// As [`Slowlog::observe`], for a record with this answer.
+    /// As [`Slowlog::observe`], for a record with this answer. `is_repeated`: it was executed before.
     pub(crate) fn observe_write(
         &mut self,
         begun: Instant,
         command: &[u8],
         request: (WorkerId, u64),
         answer: Option<&Completion>,
+        is_repeated: bool,
     ) -> Instant {
         match answer {
             Some(answer) if answer.status == AnswerStatus::Blocked => {
-                if self.slower_than == Some(Duration::ZERO) && self.blocked.len() < BLOCKED_MAX {
+                if self.takes_all() && self.blocked.len() < BLOCKED_MAX {
                     self.blocked.insert(request, shown_args(command));
                 }
                 holdfast_platform::clock::instant()
             }
             // A script that was put off comes again, and is noted then.
-            Some(answer) if answer.status == AnswerStatus::Busy => {
+            Some(answer) if answer.status == AnswerStatus::Busy || is_repeated => {
                 holdfast_platform::clock::instant()
             }
             _ => self.observe(begun, command, request),
