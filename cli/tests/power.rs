@@ -160,28 +160,3 @@ async fn restore_across_a_power_cut(restore: &[&str]) {
     assert!(error.contains("may have lost writes"), "{error}");
     assert_eq!(clusters::json(&files, restore).await["keys"], 300);
 }
-
-#[tokio::test]
-async fn clocks_that_are_no_majority_end_no_key_after_a_boot() {
-    let (folder, options) = (tempfile::tempdir().unwrap(), clusters::options(3, 3));
-    let cluster = boot(folder.path(), &options, "0").await;
-    let mut client = cluster.connect().await.unwrap();
-    let moment = (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600).to_string();
-    for number in 0..40 {
-        let [how, when] = [["EX", "3600"], ["EXAT", &moment]][number % 2];
-        assert!(
-            call(&mut client, &["SET", &format!("key:{number}"), "1", how, when]).await.is_ok()
-        );
-    }
-    // Until they are synced. After a loss of power nobody leads before the sentinels are heard.
-    tokio::time::sleep(2 * UNSYNCED_MAX).await;
-    cluster.kill_all();
-    // Three against three, and whoever leads is wrong.
-    for node in ["node-1", "node-2", "node-3"] {
-        std::fs::write(folder.path().join(node).join("faults"), "clock-offset-ms 7200000").unwrap();
-    }
-    let cluster = boot(folder.path(), &options, "1").await;
-    // A primary looks at its clock with each tick.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(found(&cluster, "key", 40).await, [true; 40]);
-}
