@@ -188,6 +188,8 @@ pub(crate) struct Op {
     ask: Ask,
     invoked: Duration,
     returned: Duration,
+    /// Its proxy has answered that the outcome is unknown. What it had sent may still be on its way.
+    given_up: bool,
     outcome: Outcome,
     /// Answers still to come.
     answers: usize,
@@ -517,6 +519,7 @@ impl World {
                 ask,
                 invoked: self.now,
                 returned: Duration::MAX,
+                given_up: false,
                 outcome: Outcome::Waiting,
                 answers: commands.len(),
             });
@@ -582,6 +585,7 @@ impl World {
             };
             known.returned = now;
             known.outcome = classify(&value);
+            known.given_up = known.outcome == Outcome::Unknown;
             match &known.outcome {
                 Outcome::Done(_) => self.totals.answered += 1,
                 _ => self.totals.failed += 1,

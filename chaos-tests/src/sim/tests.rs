@@ -93,6 +93,12 @@ fn no_checkpoint_has_a_backlog_that_was_replayed_before_it_was_put_off() {
     assert_eq!(run_caught(&PlanKind::Deadly.plan(29_002_777), false).violation, None);
 }
 
+/// It is behind a partition when its proxy gives up, and arrives after another client's.
+#[test]
+fn a_write_of_unknown_outcome_may_come_late() {
+    assert_eq!(run_caught(&PlanKind::Plain.plan(36_003_366), false).violation, None);
+}
+
 /// Power fails just after a shard's first writes: the recovered shard knows none of the workers.
 #[test]
 fn a_write_that_a_loss_of_power_took_may_publish_again() {

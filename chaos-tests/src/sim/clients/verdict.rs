@@ -5,7 +5,6 @@ use crate::sim::messages::Published;
 use crate::sim::oracle::Loss;
 use holdfast_proto::resp::reply::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 impl Clients {
     /// What was asked before its shard went on after a loss, and answered after the first lost entry was
@@ -193,8 +192,8 @@ impl Clients {
             }
             let Outcome::Done(value) = &op.outcome else { continue };
             let written = number(value).map(|value| (value, writes.get(&value)));
-            let since = match written {
-                None => Duration::ZERO,
+            let read = match written {
+                None => None,
                 Some((value, None)) => {
                     found.add("reads see what was written", format!("{key:?}: {value}"));
                     continue;
@@ -208,13 +207,13 @@ impl Clients {
                         let text = format!("{key:?}: {value} was read before it was written");
                         found.add("reads see what was written", text);
                     }
-                    write.returned
+                    Some(*write)
                 }
             };
             let newer = writes.values().find(|newer| {
                 newer.returned < op.invoked
                     && matches!(newer.outcome, Outcome::Done(_))
-                    && newer.invoked > since
+                    && read.is_none_or(|write| precedes(write, newer))
             });
             if let Some(newer) = newer
                 && !stale_allowed
@@ -278,6 +277,12 @@ impl Clients {
             found.add("acknowledged writes stay", text);
         }
     }
+}
+
+/// Whether a write can have taken effect only before another one.
+fn precedes(write: &Op, other: &Op) -> bool {
+    let same_connection = (write.client, write.session) == (other.client, other.session);
+    write.returned < other.invoked && (!write.given_up || same_connection)
 }
 
 /// Something that grew: an operation saw it at, or made it, this size.
