@@ -92,6 +92,8 @@ pub(crate) struct ShardShared {
     pub(crate) script_on_trial: Arc<BusyScript>,
     /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
     pub(crate) undecided: AtomicU64,
+    /// How often the watchdog has looked since the consensus loop last published a status.
+    looks_at_status: AtomicU64,
     /// By the consensus thread: that script has run for a tick at least.
     pub(crate) long_script: AtomicBool,
     status: Mutex<v1::ReplicaStatus>,
@@ -189,6 +191,7 @@ impl ShardShared {
             script: Arc::default(),
             script_on_trial: Arc::default(),
             undecided: AtomicU64::new(0),
+            looks_at_status: AtomicU64::new(0),
             long_script: AtomicBool::new(false),
             status: Mutex::new(v1::ReplicaStatus::default()),
             audit: Mutex::default(),
@@ -309,6 +312,12 @@ impl ShardShared {
 
     pub(crate) fn publish_status(&self, status: v1::ReplicaStatus) {
         *lock(&self.status) = status;
+        self.looks_at_status.store(0, Ordering::Relaxed);
+    }
+
+    /// By the watchdog, once in its period.
+    pub(crate) fn age_status(&self) {
+        self.looks_at_status.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn publish_followers(&self, followers: Vec<Follower>) {
@@ -342,6 +351,10 @@ impl ShardShared {
     /// As of the last tick, with the executor's figures as of now.
     pub(crate) fn status(&self) -> v1::ReplicaStatus {
         let mut status = lock(&self.status).clone();
+        // A loop that waits in a write of its own cannot say so, and what it said last is long over.
+        if self.looks_at_status.load(Ordering::Relaxed) >= crate::watchdog::LOOKS_UNTIL_HUNG {
+            (status.disk_hangs, status.serving) = (true, false);
+        }
         status.shard = self.shard.0;
         status.raft_id = self.raft_id.0;
         status.applied_index = self.applied_index().0;

@@ -2,6 +2,8 @@
 //! nothing else ends a thread. The next process knows what it was (`crate::mark`).
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
+//!
+//! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
@@ -13,6 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(crate) const PERIOD: Duration = Duration::from_millis(300);
+/// Without a tick of a consensus loop. They are counted, not timed, so that a pause of the process is one look.
+pub(crate) const LOOKS_UNTIL_HUNG: u64 = 10;
 /// The longest commands read or write all data of the shard. The slowest manage this much per second.
 const BYTES_PER_S: u64 = 32 * 1024 * 1024;
 /// One record installs all that a move has staged, and one reads its longest value. The stream is far more compact
@@ -57,6 +61,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
         beats.next().await;
         for handle in node.shards.all() {
             let shared = &handle.shared;
+            shared.age_status();
             let Some(mark) = shared.mark.get() else { continue };
             let thread = shared.thread.load(Ordering::Relaxed);
             let Some(used) = processor_time(thread) else { continue };

@@ -18,6 +18,7 @@
 //! ```text
 //! fail-sync                  each fsync fails with EIO
 //! full                       each write fails with ENOSPC, one of the log after its first half, until it is over
+//! frozen                     each write waits until it is over, as on a frozen file system
 //! slow-sync 300              each fsync takes 300 ms longer
 //! failpoint after-fsync:100  as the variable, counted from when the line is read
 //! deadly abort:poison        as the variable
@@ -104,6 +105,7 @@ static POINT: AtomicU8 = AtomicU8::new(0);
 static PASSES_LEFT: AtomicU64 = AtomicU64::new(0);
 static FAIL_SYNC: AtomicBool = AtomicBool::new(false);
 static FULL: AtomicBool = AtomicBool::new(false);
+static FROZEN: AtomicBool = AtomicBool::new(false);
 static SLOW_SYNC_MS: AtomicU64 = AtomicU64::new(0);
 static CLOCK_WRONG: AtomicBool = AtomicBool::new(false);
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
@@ -130,6 +132,7 @@ impl Rate {
 struct Faults {
     fail_sync: bool,
     full: bool,
+    frozen: bool,
     slow_sync_ms: u64,
     failpoint: Option<(Point, u64)>,
     deadly: Option<(Death, String)>,
@@ -151,6 +154,7 @@ impl Faults {
         match line.split_once(' ').map_or((line, ""), |(name, value)| (name, value.trim())) {
             ("fail-sync", "") => self.fail_sync = true,
             ("full", "") => self.full = true,
+            ("frozen", "") => self.frozen = true,
             ("slow-sync", ms) => self.slow_sync_ms = ms.parse().ok()?,
             ("failpoint", point) => self.failpoint = Some(parse_failpoint(point)?),
             ("deadly", record) => self.deadly = Some(parse_deadly(record)?),
@@ -183,6 +187,7 @@ impl Faults {
     fn install(&self, now: Duration) {
         FAIL_SYNC.store(self.fail_sync, Ordering::Relaxed);
         FULL.store(self.full, Ordering::Relaxed);
+        FROZEN.store(self.frozen, Ordering::Relaxed);
         if self.boot_id.is_some() {
             power::state_boot_id(self.boot_id.as_deref());
         }
@@ -280,7 +285,7 @@ fn reached(point: Point) {
     if PASSES_LEFT.fetch_sub(1, Ordering::Relaxed) != 1 {
         return;
     }
-    tracing::warn!(?point, "killed by a fail point");
+    tracing::error!(?point, "killed by a fail point");
     end_this_process();
 }
 
@@ -351,8 +356,12 @@ pub fn is_full() -> bool {
     FULL.load(Ordering::Relaxed)
 }
 
-/// Before a write: an error if the disk is to be full.
+/// Before a write: waits while the disk is to be frozen; an error if it is to be full.
 pub fn before_write() -> io::Result<()> {
+    while FROZEN.load(Ordering::Relaxed) {
+        // The fault asked for.
+        thread::sleep(POLL);
+    }
     if is_full() {
         return Err(rustix::io::Errno::NOSPC.into());
     }
@@ -397,11 +406,12 @@ mod tests {
 
     #[test]
     fn a_file_names_faults_and_nonsense_is_refused() {
-        let text = "fail-sync\n\n full\nslow-sync 300\nfailpoint after-fsync:7\ndeadly loop:a b\n\
+        let text = "fail-sync\n\n full\nfrozen\nslow-sync 300\nfailpoint after-fsync:7\ndeadly loop:a b\n\
                     clock-offset-ms -5000\nclock-rate-ppm 500\nboot-id 2\n";
         let want = Faults {
             fail_sync: true,
             full: true,
+            frozen: true,
             slow_sync_ms: 300,
             failpoint: Some((Point::AfterFsync, 7)),
             deadly: Some((Death::Loop, "a b".to_owned())),
