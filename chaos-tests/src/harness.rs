@@ -248,7 +248,7 @@ fn stop(supervisor: &mut Child) {
 /// The folder is gone when somebody reads why a test failed.
 fn ends_of_logs(folder: &Path) -> String {
     let files = std::fs::read_dir(folder.join("logs")).into_iter().flatten().flatten();
-    let ends = files.map(|file| {
+    let ends = files.filter(|file| file.path().is_file()).map(|file| {
         let text = std::fs::read_to_string(file.path()).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let end = lines[lines.len().saturating_sub(12)..].join("\n");

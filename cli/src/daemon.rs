@@ -1,5 +1,6 @@
 //! `holdfast node|sentinel|proxy`: one process of a deployment.
 
+use crate::log_output::LogOutput;
 use anyhow::Context;
 use holdfast_platform::config_file::ConfigFile as _;
 use std::path::PathBuf;
@@ -30,7 +31,12 @@ pub(crate) struct DaemonArgs {
 }
 
 impl DaemonArgs {
-    fn prepare(&self, log_level: &str) -> anyhow::Result<()> {
+    /// Prepares the process and runs its role.
+    fn run(
+        &self,
+        log_level: &str,
+        role: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         if self.end_with_parent {
             let signal = Some(rustix::process::Signal::TERM);
             rustix::process::set_parent_process_death_signal(signal)
@@ -40,14 +46,16 @@ impl DaemonArgs {
         holdfast_node::tune_allocator(&ALLOCATOR).context("start the allocator's thread")?;
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
-        let builder =
-            tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+        let output = LogOutput::start(std::io::stderr()).context("start the thread that logs")?;
+        let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output.clone());
         if self.log_json {
             builder.json().init();
         } else {
             builder.with_ansi(false).init();
         }
-        Ok(())
+        let ended = role();
+        output.drain();
+        ended
     }
 }
 
@@ -65,20 +73,21 @@ pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
     if let Some(zone) = args.zone.as_ref().filter(|zone| !zone.is_empty()) {
         config.zone.clone_from(zone);
     }
-    args.prepare(&config.log_level)?;
-    holdfast_node::run(config)
+    args.run(&config.log_level.clone(), || holdfast_node::run(config))
 }
 
 pub(crate) fn sentinel(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_sentinel::Config::from_file(&args.config)?;
-    args.prepare(&config.log_level)?;
-    holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
-    holdfast_sentinel::run(config)
+    args.run(&config.log_level.clone(), || {
+        holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
+        holdfast_sentinel::run(config)
+    })
 }
 
 pub(crate) fn proxy(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_proxy::Config::from_file(&args.config)?;
-    args.prepare(&config.log_level)?;
-    holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
-    holdfast_proxy::run(config)
+    args.run(&config.log_level.clone(), || {
+        holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
+        holdfast_proxy::run(config)
+    })
 }

@@ -16,6 +16,7 @@ mod health;
 mod import;
 mod init;
 mod load;
+mod log_output;
 mod operator;
 mod output;
 mod progress;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{HOLDFAST, options};
-use holdfast_chaos_tests::harness::Cluster;
+use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::v1::{ReplicaRole, SentinelStatus};
@@ -493,4 +493,45 @@ async fn a_sentinel_whose_disk_hangs_says_so_and_lets_its_watchers_go() {
     tokio::time::timeout(LIMIT, heard).await.expect("another sentinel tells").unwrap();
     cluster.set_faults("sentinel-1", "").unwrap();
     assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+}
+
+#[tokio::test]
+async fn one_of_two_copies_goes_on_while_the_file_system_of_its_primary_is_frozen() {
+    let folder = tempfile::tempdir().unwrap();
+    // Without syncs the consensus loop writes the log itself.
+    let options = ClusterOptions { persistence: "rdb".to_owned(), ..options(1, 2) };
+    let cluster = Cluster::start_after_boot(folder.path(), &options, "0").await.unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+    write_keys(&cluster).await;
+    let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    cluster.set_faults(&primary, "frozen").unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    let served = async {
+        loop {
+            let is_told = text(&holdfast(&cluster, &["status"]).stdout).contains("hangs");
+            if call(&mut client, &["SET", "key:0", "2"]).await.is_ok() && is_told {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(LIMIT, served).await.expect("the other one goes on");
+    cluster.set_faults(&primary, "").unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+    assert_eq!(call(&mut client, &["DBSIZE"]).await.as_integer(), Some(KEYS as i64));
+}
+
+#[tokio::test]
+async fn processes_serve_though_there_is_no_room_for_what_they_say() {
+    let folder = tempfile::tempdir().unwrap();
+    let logs = folder.path().join("logs");
+    std::fs::create_dir(&logs).unwrap();
+    let files = ["node-1", "sentinel-1", "proxy-1"].map(|name| logs.join(format!("{name}.log")));
+    for file in &files {
+        std::os::unix::fs::symlink("/dev/full", file).unwrap();
+    }
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+    write_keys(&cluster).await;
+    let output = format!("/proc/{}/fd/2", cluster.pid("node-1").unwrap());
+    assert_eq!(std::fs::read_link(output).unwrap(), Path::new("/dev/full"));
 }

@@ -20,15 +20,15 @@ impl StatusLine {
 
     pub(crate) fn say(&self, text: &str) {
         if self.redraw {
-            eprint!("\r\x1b[2K");
+            show(format_args!("\r\x1b[2K"));
         }
-        eprintln!("holdfast: {text}");
+        show(format_args!("holdfast: {text}\n"));
     }
 
     pub(crate) fn death(&self, death: &Death) {
         self.say(&format!("{} ended ({}), starting it again", death.name, death.status));
         if let Some(words) = death.last_words.as_ref().filter(|words| !words.is_empty()) {
-            eprintln!("{words}");
+            show(format_args!("{words}\n"));
         }
     }
 
@@ -58,11 +58,15 @@ impl StatusLine {
             })
             .collect();
         let restarts: u32 = processes.iter().map(|process| process.restarts).sum();
-        eprint!(
+        show(format_args!(
             "\r\x1b[2Knodes {up}/{} up · {} · {restarts} restarts ",
             topology.nodes.len(),
             primaries.join(" · "),
-        );
-        let _ = std::io::stderr().flush();
+        ));
     }
+}
+
+/// Unlike `eprint!` it bears a closed terminal and a full disk: the end of `up` is that of the cluster.
+pub(super) fn show(text: std::fmt::Arguments<'_>) {
+    let _ = std::io::stderr().write_fmt(text);
 }

@@ -119,7 +119,7 @@ impl Process {
                 self.restarts += 1;
                 // The program may be missing while it is replaced; that must not end the other processes.
                 if let Err(error) = self.spawn() {
-                    eprintln!("holdfast: {error:#}");
+                    super::status_line::show(format_args!("holdfast: {error:#}\n"));
                     self.state = State::Waiting { until: now + RESTART_PAUSE_MAX };
                 }
                 Ok(None)
@@ -164,7 +164,7 @@ fn last_lines(log: &Path) -> String {
     let read_tail = || {
         let (mut file, mut tail) = (File::open(log)?, Vec::new());
         file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(2048)))?;
-        file.read_to_end(&mut tail).map(|_| tail)
+        file.take(2048).read_to_end(&mut tail).map(|_| tail)
     };
     let tail = read_tail().unwrap_or_default();
     let text = String::from_utf8_lossy(&tail);
