@@ -123,17 +123,25 @@ impl Crowd {
     }
 }
 
+impl Guest {
+    /// Asked in both directions: a server whose answers are not read stops reading.
+    fn may_stay(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.dismissal.as_mut().poll(cx).is_pending() {
+            return Ok(());
+        }
+        // A future that has ended must not be polled again, but a connection may be.
+        self.dismissal = Box::pin(async {});
+        Err(io::Error::other("others came while it was silent"))
+    }
+}
+
 impl AsyncRead for Guest {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.dismissal.as_mut().poll(cx).is_ready() {
-            // A future that has ended must not be polled again, but a connection may be.
-            self.dismissal = Box::pin(async {});
-            return Poll::Ready(Err(io::Error::other("others came while it was silent")));
-        }
+        self.may_stay(cx)?;
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if read.is_ready() {
             self.heard.last.store(self.crowd.tick(), Ordering::Relaxed);
@@ -148,14 +156,17 @@ impl AsyncWrite for Guest {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_stay(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -219,5 +230,19 @@ mod tests {
             clients[at].write_all(b"y").await.unwrap();
             assert_eq!(guests[at].read_u8().await.unwrap(), b'y');
         }
+    }
+
+    #[tokio::test]
+    async fn who_does_not_read_leaves_a_crowd_too() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let crowd = Crowd::new(1);
+        let come = async || {
+            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            (client, crowd.enter(listener.accept().await.unwrap().0.into()))
+        };
+        let (_deaf, mut guest) = come().await;
+        let talk = async { while guest.write_all(&[0; 1 << 16]).await.is_ok() {} };
+        let (ended, _) = tokio::join!(tokio::time::timeout(Duration::from_secs(30), talk), come());
+        ended.expect("it is dismissed");
     }
 }
