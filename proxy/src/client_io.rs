@@ -77,7 +77,11 @@ async fn greet(
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, header).await {
             Ok(Some(Ok(client))) => addr = client.unwrap_or(addr),
             Ok(Some(Err(error))) if error.kind() == io::ErrorKind::InvalidInput => {
-                return tracing::warn!(peer = %addr, %error, "connection closed");
+                static COUNT: AtomicU64 = AtomicU64::new(0);
+                if let Some(count) = worth_a_line(&COUNT) {
+                    tracing::warn!(peer = %addr, count, %error, "connection closed");
+                }
+                return;
             }
             // It left, said nothing, or others came meanwhile.
             _ => return,
@@ -115,9 +119,7 @@ async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, accept
         Err(_) => tracing::debug!(client.addr = %addr, "TLS handshake timed out"),
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
             static COUNT: AtomicU64 = AtomicU64::new(0);
-            let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
-            // Strangers must not fill the log.
-            if count.is_power_of_two() {
+            if let Some(count) = worth_a_line(&COUNT) {
                 tracing::warn!(
                     client.addr = %addr,
                     count,
@@ -128,6 +130,11 @@ async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, accept
         Ok(Err(error)) => tracing::debug!(client.addr = %addr, %error, "TLS handshake failed"),
         Ok(Ok(stream)) => serve(shell, stream, addr).await,
     }
+}
+
+/// Counts one more. Strangers must not fill the log, so ever fewer of them are told of.
+fn worth_a_line(count: &AtomicU64) -> Option<u64> {
+    Some(count.fetch_add(1, Ordering::Relaxed) + 1).filter(|count| count.is_power_of_two())
 }
 
 /// What the handshakes of a worker share.
