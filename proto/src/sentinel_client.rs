@@ -84,6 +84,8 @@ impl std::fmt::Debug for SentinelClient {
 /// What one attempt means for the call.
 enum Verdict {
     Final(ClientError),
+    /// It is of another cluster, or we are: addresses are used again. Final only if most say so.
+    Foreign(Status),
     /// Go to this address now.
     Follow(String),
     /// Try the next one.
@@ -589,6 +591,7 @@ impl SentinelClient {
             let mut queue = self.order();
             queue.reverse();
             let mut follows = 0;
+            let (known, mut foreign) = (queue.len(), BTreeMap::new());
             while let Some(addr) = queue.pop() {
                 let outcome = match self.stub(&addr) {
                     Ok(stub) => timeout(attempt, send(stub, request.clone())).await,
@@ -603,6 +606,11 @@ impl SentinelClient {
                         return Ok(answer);
                     }
                     Err(Verdict::Final(error)) => return Err(error),
+                    Err(Verdict::Foreign(status)) => {
+                        last = format!("{addr}: {}", status.message());
+                        self.forget_preferred(&addr);
+                        foreign.insert(addr, status);
+                    }
                     // Two members may name each other during an election: follow twice at most.
                     Err(Verdict::Follow(leader)) if follows < 2 => {
                         follows += 1;
@@ -618,6 +626,11 @@ impl SentinelClient {
                 if Instant::now() >= deadline {
                     return Err(self.unavailable(last));
                 }
+            }
+            if foreign.len() > known / 2
+                && let Some((_, status)) = foreign.pop_first()
+            {
+                return Err(ClientError::Refused(status));
             }
             if Instant::now() + backoff >= deadline {
                 return Err(self.unavailable(last));
@@ -701,6 +714,7 @@ fn judge<A>(addr: &str, outcome: Attempt<A>) -> Result<A, Verdict> {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
             Verdict::Next(format!("{addr}: {}", status.message()))
         }
+        Code::Unauthenticated => Verdict::Foreign(status),
         _ => Verdict::Final(ClientError::Refused(status)),
     })
 }
@@ -725,7 +739,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_final_and_an_absence_is_not() {
-        let refused = Status::permission_denied("another cluster");
+        let refused = Status::permission_denied("only an operator may");
         assert!(matches!(judge::<()>("a:1", Ok(Err(refused))), Err(Verdict::Final(_))));
         let absent = Status::unavailable("connection refused");
         assert!(matches!(judge::<()>("a:1", Ok(Err(absent))), Err(Verdict::Next(_))));
@@ -742,6 +756,24 @@ mod tests {
             .await
             .unwrap_err();
         assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_sentinel_of_another_cluster_does_not_speak_for_ours() {
+        let hear = async |answers: &[Code]| {
+            let client = SentinelClient::new(vec![0; 16], vec![0; 32], ["a:1", "b:1", "c:1"]);
+            let answers = Mutex::new(answers.iter());
+            let answer = |_, ()| {
+                std::future::ready(match answers.lock().unwrap().next().unwrap() {
+                    Code::Ok => Ok(tonic::Response::new(())),
+                    code => Err(Status::new(*code, "no")),
+                })
+            };
+            client.change((), answer).await
+        };
+        let (foreign, away) = (Code::Unauthenticated, Code::Unavailable);
+        assert!(hear(&[foreign, away, away, foreign, Code::Ok]).await.is_ok());
+        assert!(matches!(hear(&[foreign, away, foreign]).await, Err(ClientError::Refused(_))));
     }
 
     /// As a machine that lost power: the connection stands, nobody answers.

@@ -74,9 +74,12 @@ impl Service {
 
     fn check_cluster(&self, secret: &[u8], cluster_id: &[u8]) -> Result<(), Status> {
         if cluster_id != self.sentinel.cluster_id {
-            let (theirs, ours) = (to_hex(cluster_id), to_hex(&self.sentinel.cluster_id));
+            let ours = &self.sentinel.cluster_id;
+            // A stranger's may be of any length.
+            let theirs = cluster_id.get(..ours.len()).unwrap_or(cluster_id);
+            let (theirs, ours) = (to_hex(theirs), to_hex(ours));
             let text = format!("this is a sentinel of cluster {ours}, not of {theirs}");
-            return Err(Status::permission_denied(text));
+            return Err(Status::unauthenticated(text));
         }
         self.check(secret)
     }

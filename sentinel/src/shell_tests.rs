@@ -393,14 +393,15 @@ async fn from_registration_through_a_failover_to_a_planned_hand_over() {
 async fn strangers_are_refused() {
     let (sentinel, service) = start_sentinel();
     let request = v1::WatchTopologyRequest {
-        cluster_id: vec![9; 16].into(),
+        cluster_id: vec![9; 16_000].into(),
         secret: vec![11; 32].into(),
         from_version: 0,
     };
     let Err(refused) = service.watch_topology(Request::new(request)).await else {
         panic!("another cluster's node was let in");
     };
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    assert_eq!(refused.code(), tonic::Code::Unauthenticated);
+    assert!(refused.message().len() < 200, "what a stranger sends is not sent back");
     let wrong = v1::StatusRequest { secret: vec![12; 32].into() };
     let refused = service.status(Request::new(wrong)).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
