@@ -609,6 +609,7 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
         }
         *newest = name;
     }
+    let _newest = Newest { shared, place, name };
     if hello.urgent {
         return receive_messages(shared, stream, buf, place, name).await;
     }
@@ -617,6 +618,23 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
         receive_messages(&shared, stream.move_to_current_runtime()?, buf, place, name).await
     });
     received.await.map_err(io::Error::other)?
+}
+
+/// A connection keeps older ones out only while it lasts. It may be of a copy of the peer's folder that somebody has started
+/// for a moment, or the peer may come back on an old folder and have to be heard as a new member.
+struct Newest<'a> {
+    shared: &'a Shared,
+    place: (u64, bool),
+    name: Name,
+}
+
+impl Drop for Newest<'_> {
+    fn drop(&mut self) {
+        let mut newest = lock(&self.shared.newest);
+        if newest.get(&self.place) == Some(&self.name) {
+            newest.remove(&self.place);
+        }
+    }
 }
 
 async fn receive_messages(

@@ -234,3 +234,17 @@ fn a_peer_on_an_old_folder_is_not_heard() {
     write(&mut last, &frame(1));
     wait("the last one works", || seen.count() == 1);
 }
+
+#[test]
+fn a_peer_is_heard_again_when_a_copy_of_it_has_ended() {
+    let (a, seen) = start(1);
+    let mut copy = dial(a.local_addr(), &PeerHello { incarnation: 2, ..hello(1) });
+    write(&mut copy, &frame(1));
+    wait("the copy is heard", || seen.count() == 1);
+    copy.shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(is_closed(&mut copy));
+    wait("the original is heard", || {
+        write(&mut dial(a.local_addr(), &hello(2)), &frame(2));
+        seen.count() > 1
+    });
+}
