@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tonic::Code;
 
 const FILE: &str = "age.json";
 /// Between two steps of the age. A copy that lacks only so much is not found out.
@@ -75,6 +76,18 @@ impl Age {
             self.start = starts::skip(&self.folder, self.start, known.incarnation)?;
         }
         Ok(is_put_back)
+    }
+
+    /// Raft id, term and last index of each. A wrong folder must not overtake the right one while a shard may need that: not
+    /// by what is put back, and until that is replaced not by the new copies of other shards either.
+    fn logs_that_count(
+        &self,
+        statuses: impl Iterator<Item = v1::ReplicaStatus>,
+    ) -> Option<Vec<[u64; 3]>> {
+        let counts = |it: &v1::ReplicaStatus| it.put_back || it.raft_id() > self.put_back_up_to();
+        let log =
+            |it: v1::ReplicaStatus| (!it.put_back).then_some([it.raft_id, it.term, it.last_index]);
+        statuses.filter(counts).map(log).collect()
     }
 
     fn store(&mut self, stored: Stored) -> io::Result<()> {
@@ -137,8 +150,10 @@ async fn ask(sentinels: SentinelClient, addr: String, instance: String) -> v1::F
     loop {
         match sentinels.remember_folder(&addr, &instance).await {
             Ok(known) => return known,
-            // An earlier build, or a wrong secret, about which the registration tells.
-            Err(ClientError::Refused(status)) if status.code() != tonic::Code::Unavailable => {
+            // An earlier build. One of another cluster knows nothing of this folder, and is as good as away.
+            Err(ClientError::Refused(status))
+                if !matches!(status.code(), Code::Unavailable | Code::Unauthenticated) =>
+            {
                 return v1::FolderMemory::default();
             }
             Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
@@ -165,10 +180,8 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquir
     let mut counted = Vec::new();
     while node.stop.reason().is_none() {
         let statuses = node.shards.all().into_iter().map(|handle| handle.shared.status());
-        // A wrong folder does not overtake the right one by what is put back.
-        let statuses = statuses.filter(|it| it.raft_id() > age.put_back_up_to());
-        let logs: Vec<_> = statuses.map(|it| (it.raft_id, it.term, it.last_index)).collect();
-        if counted != logs && !node.room.is_short() {
+        let logs = age.logs_that_count(statuses).filter(|logs| *logs != counted);
+        if let Some(logs) = logs.filter(|_| !node.room.is_short()) {
             let grown = tokio::task::spawn_blocking(move || (age.grow(), age)).await;
             let Ok((grown, same)) = grown else { return };
             age = same;
@@ -226,5 +239,16 @@ mod tests {
         let mut age = start(folder.path());
         assert!(!age.compare(&known(1, 5), false).unwrap());
         assert_eq!((age.start.number, age.put_back_up_to()), (6, RaftId(0)));
+    }
+
+    #[test]
+    fn a_wrong_folder_does_not_age_while_a_shard_may_need_the_right_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut age = start(folder.path());
+        assert!(age.compare(&known(5, 0), false).unwrap());
+        let replica =
+            |raft_id| v1::ReplicaStatus { raft_id, put_back: raft_id <= 7, ..Default::default() };
+        assert_eq!(age.logs_that_count([3, 8].into_iter().map(replica)), None);
+        assert_eq!(age.logs_that_count([9, 8].into_iter().map(replica)).unwrap().len(), 2);
     }
 }

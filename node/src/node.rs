@@ -360,7 +360,7 @@ impl Joining<'_> {
         tracing::info!(node = reply.id, "registered");
         let topology = sentinels.watch_topology(reply.topology);
         let info = v1::NodeInfo { id: reply.id, ..info };
-        tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone()));
+        tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone(), stop.clone()));
         Ok(Cluster {
             node: NodeId(reply.id),
             topology,
@@ -372,11 +372,11 @@ impl Joining<'_> {
 
 /// A copy of a data folder that is refused must not overtake its original by starting again and again.
 fn stay_refused(error: anyhow::Error, data: &DataDir, start: Start) -> anyhow::Error {
-    if !matches!(error.downcast_ref(), Some(ClientError::Refused(_))) {
-        return error;
-    }
+    let Some(ClientError::Refused(status)) = error.downcast_ref() else { return error };
+    // Then the configuration is wrong, not the folder.
+    let is_stranger = status.code() == tonic::Code::Unauthenticated;
     match starts::take_back(&data.path, start) {
-        Ok(()) if data.shard_dirs().next().is_none() => error,
+        Ok(()) if is_stranger || data.shard_dirs().next().is_none() => error,
         Ok(()) => error.context(
             "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve, the node gets new \
              copies with an empty one",
@@ -405,12 +405,20 @@ async fn stay_registered(
     sentinels: SentinelClient,
     info: v1::NodeInfo,
     mut topology: watch::Receiver<Arc<v1::Topology>>,
+    stop: Stop,
 ) {
     let is_lost = |topology: &Arc<v1::Topology>| {
         let own = topology.nodes.iter().find(|node| node.id == info.id);
         own.is_some_and(|own| own.peer_addr != info.peer_addr)
     };
     while topology.wait_for(is_lost).await.is_ok() {
+        let is_later =
+            |node: &v1::NodeInfo| node.id == info.id && node.incarnation > info.incarnation;
+        if topology.borrow().nodes.iter().any(is_later) {
+            return stop.fatal(
+                "a copy of this data folder has been started in this node's place. End that one, and start this one again",
+            );
+        }
         tracing::warn!("another node has this one's address for the sentinels: registering again");
         if let Err(error) = sentinels.register_node(info.clone()).await {
             tracing::warn!(%error, "this node cannot register");
