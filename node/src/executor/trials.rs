@@ -8,6 +8,7 @@ use super::EXECUTOR_STACK_BYTES;
 use super::Executor;
 use crate::messages::ToConsensus;
 use crate::records::{WriteChunk, add_record, put_refusal};
+use crate::watchdog;
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::{Lender, Lent, Trial};
 use holdfast_platform::clock;
@@ -21,8 +22,6 @@ use std::time::{Duration, Instant};
 
 /// Ten reminders.
 const ASKED_WITHIN: Duration = Duration::from_secs(1);
-/// A turn takes some milliseconds, or as long as a command.
-const TURN_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Trials {
@@ -92,10 +91,13 @@ impl Executor {
     pub(super) fn try_script(&mut self) {
         let Some(running) = &mut self.trials.running else { return };
         self.mark.turn();
+        // It works in our place, so it is the one to be watched.
+        let own_thread = self.shared.thread.swap(running.thread.number, Ordering::Relaxed);
         let (data, verdict) = match running.thread.take_turn(self.engine.lend()) {
             Turn::Over(data) => (data, None),
             Turn::Last(data, error) => (data, Some(error)),
         };
+        self.shared.thread.store(own_thread, Ordering::Relaxed);
         self.engine.take_back(data);
         if let Some(error) = verdict
             && let Some(Running { header, record, .. }) = self.trials.running.take()
@@ -164,6 +166,8 @@ struct TrialThread {
     data: Option<Sender<Lent>>,
     turns: Receiver<Turn>,
     thread: Option<JoinHandle<()>>,
+    /// The kernel's.
+    number: u32,
 }
 
 impl Drop for TrialThread {
@@ -192,7 +196,9 @@ impl Lender for Between {
 impl TrialThread {
     fn start(trial: Trial) -> io::Result<Self> {
         let ((data, lent), (over, turns)) = (channel(), channel());
+        let (tell, number) = channel();
         let run = move || {
+            let _ = tell.send(watchdog::this_thread());
             let Ok(first) = lent.recv() else { return };
             let between = Between { data: lent, turns: over.clone() };
             let (data, error) = trial.run(first, Box::new(between));
@@ -201,12 +207,13 @@ impl TrialThread {
         };
         let thread = std::thread::Builder::new().name("trial".to_owned());
         let thread = thread.stack_size(EXECUTOR_STACK_BYTES).spawn(run)?;
-        Ok(Self { data: Some(data), turns, thread: Some(thread) })
+        let number = number.recv().map_err(io::Error::other)?;
+        Ok(Self { data: Some(data), turns, thread: Some(thread), number })
     }
 
     fn take_turn(&self, data: Lent) -> Turn {
         let sent = self.data.as_ref().and_then(|to| to.send(data).ok());
-        let turn = sent.and_then(|()| self.turns.recv_timeout(TURN_MAX).ok());
+        let turn = sent.and_then(|()| self.turns.recv().ok());
         // Without the data there is nothing to go on with: the process ends, and the next one has them.
         turn.expect("the thread of a trial gives the data back")
     }
