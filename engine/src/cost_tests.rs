@@ -277,3 +277,13 @@ fn writes_behind_long_replies_are_put_off() {
     assert_eq!(statuses(1, 2..7), [Reply, Reply, Reply, Reply, Busy]);
     assert_eq!(statuses(2, 6..7), [Reply]);
 }
+
+/// It would fill terabytes with zeros.
+#[test]
+fn bitop_clears_what_short_strings_lack_only_once() {
+    let mut client = Client::new();
+    client.run("SETRANGE long 33554432 x");
+    client.run(&format!("BITOP AND joined long{}", " none".repeat(300_000)));
+    assert_eq!(client.run("STRLEN joined"), client.run("STRLEN long"));
+    assert_eq!(client.run("BITCOUNT joined"), client.run("BITCOUNT none"));
+}

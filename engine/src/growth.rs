@@ -6,11 +6,11 @@
 //! both are part of the log or follow from it.
 
 use crate::error::CommandError;
-use crate::value::Value;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
 use crate::value::stream::group::Groups;
 use crate::value::stream::producers::Producers;
+use crate::value::{Value, ValueRef};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -46,7 +46,7 @@ impl Growth {
     /// The same for a value that a command has made.
     pub(crate) fn add_value(&mut self, value: &Value) -> Result<(), CommandError> {
         // To look through it costs something, and without a limit nobody wants to know.
-        if self.limit == 0 { Ok(()) } else { self.add(content_len(value)) }
+        if self.limit == 0 { Ok(()) } else { self.add(content_len(value.into())) }
     }
 
     /// The same for a value of any type that takes the place of so many bytes.
@@ -63,7 +63,7 @@ impl Growth {
             Value::Stream(stream) if level >= 5 => beside_entries(stream),
             _ => 0,
         };
-        self.add((content_len(value) + beside).saturating_sub(freed))
+        self.add((content_len(value.into()) + beside).saturating_sub(freed))
     }
 }
 
@@ -81,18 +81,18 @@ pub(crate) fn beside_entries(stream: &Stream) -> usize {
 }
 
 /// About the bytes of a value, as they follow from its content alone.
-fn content_len(value: &Value) -> usize {
+pub(crate) fn content_len(value: ValueRef<'_>) -> usize {
     fn texts<'a>(items: impl Iterator<Item = Item<'a>>) -> usize {
         items.map(|item| item.text_len() + ELEMENT).sum()
     }
     match value {
-        Value::Int(_) => 0,
-        Value::Str(bytes) => bytes.len(),
-        Value::List(list) => texts(list.iter()),
-        Value::Set(set) => texts(set.iter()),
-        Value::ZSet(zset) => texts(zset.iter().map(|(member, _)| member)),
-        Value::Hash(hash) => texts(hash.iter().flat_map(|(field, value)| [field, value])),
-        Value::Stream(stream) => {
+        ValueRef::Int(_) => 0,
+        ValueRef::Str(bytes) => bytes.len(),
+        ValueRef::List(list) => texts(list.iter()),
+        ValueRef::Set(set) => texts(set.iter()),
+        ValueRef::ZSet(zset) => texts(zset.iter().map(|(member, _)| member)),
+        ValueRef::Hash(hash) => texts(hash.iter().flat_map(|(field, value)| [field, value])),
+        ValueRef::Stream(stream) => {
             stream.log.nodes().iter().map(|node| node.packed().byte_len()).sum()
         }
     }

@@ -26,6 +26,9 @@
 //! | 5 | writes that read are put off behind 64 MiB of replies in their entry; the names that `SORT` makes have a bound; scripts pay for long elements, `PFSELFTEST`, `SWAPDB`, flushes and long floats |
 //! | 5 | with a second deadly record all that clients have in the log is set aside (`SetAside::REST`) |
 //! | 6 | a backlog of slow writes is put off (`SetAside::backlog`); the keys of scripts are checked by the co-location rules that come with them |
+//! | 7 | scripts pay for `sha1hex` and the like, the errors that they catch, long patterns, sets and replacements, the values that encoders look at, and all bytes of `loadstring`, which keeps 255 of a name |
+//! | 7 | so they do for tracebacks, arguments of our functions and their results; a script ends if an error of ours finds no stack for its handler |
+//! | 7 | and for values of unusual shapes (`cost::of_shape`), the names that scans meet and what `SORT` fetches; ids times groups of `XDELEX` and `XACKDEL` have a bound |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -33,7 +36,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 6;
+pub const LEVEL: u16 = 7;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

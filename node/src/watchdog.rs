@@ -46,7 +46,8 @@ impl Watchdog {
 
 fn allowed(shared: &ShardShared) -> Duration {
     let bytes = shared.used_memory.load(Ordering::Relaxed);
-    let script = if shared.script.is_busy() { SCRIPT } else { Duration::ZERO };
+    let is_script = shared.script.is_busy() || shared.script_on_trial.is_busy();
+    let script = if is_script { SCRIPT } else { Duration::ZERO };
     script + allowed_with(bytes, shared.staged_bytes.load(Ordering::Relaxed))
 }
 

@@ -255,12 +255,14 @@ struct Joined {
     result: Vec<u8>,
     /// The first source, if it is set against the others; for ONE what is in more than one.
     aside: Vec<u8>,
+    /// For AND: the result is zeros from here on.
+    zeros_from: usize,
 }
 
 impl Joined {
     fn new(operation: Operation, len: usize) -> Self {
         let aside = if operation == Operation::One { vec![0; len] } else { Vec::new() };
-        Self { operation, result: vec![0; len], aside }
+        Self { operation, result: vec![0; len], aside, zeros_from: len }
     }
 
     fn add(&mut self, nth: usize, source: &[u8]) {
@@ -278,7 +280,8 @@ impl Joined {
             }
             Operation::And => {
                 pairs.for_each(|(byte, other)| *byte &= other);
-                result[source.len()..].fill(0);
+                let end = source.len().min(self.zeros_from);
+                result[end..std::mem::replace(&mut self.zeros_from, end)].fill(0);
             }
             Operation::Or | Operation::Diff | Operation::Diff1 | Operation::AndOr => {
                 pairs.for_each(|(byte, other)| *byte |= other);

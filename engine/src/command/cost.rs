@@ -6,11 +6,13 @@
 //! converted. Here are the others: they look at more than they tell. The figures are from
 //! `bench/engine-vs-redis`, rounded up, and follow from content alone, so that all replicas count alike.
 
+use super::is_option;
 use super::stream::references_option;
 use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::parse_i64;
 use crate::value::packed::Item;
+use crate::value::stream::Stream;
 use crate::value::{Aggregate, ValueRef};
 use holdfast_proto::command::{self as table, CommandSpec};
 
@@ -91,6 +93,107 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
     let Ok(found) = table::keys(spec, args) else { return 0 };
     let of_each = |key: &[u8]| of_key(keys, &rate, key) + of_long_elements(keys, &rate, key);
     found.iter().map(|position| args[position.index as usize]).map(of_each).sum()
+}
+
+/// What a call costs besides, from behaviour level 7 on: next to nothing, unless its values are of an unusual shape.
+pub(crate) fn of_shape(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
+    match spec.name {
+        // They are asked of a copy.
+        "object|encoding" | "object|refcount" | "memory|usage"
+            if keys.clock().shows_content_only() =>
+        {
+            of_content(keys, args[2])
+        }
+        "dump" | "hvals" => of_content(keys, args[1]),
+        "lcs" => string_len(keys, args[1]) + string_len(keys, args[2]),
+        "bitfield" => end_of_fields(args).saturating_sub(string_len(keys, args[1])) / 128,
+        // A field is made anew with its deadline.
+        "hexpire" | "hexpireat" | "hpexpire" | "hpexpireat" | "hpersist" => {
+            let Some(ValueRef::Hash(hash)) = value_of(keys, args[1]) else { return 0 };
+            args.iter()
+                .filter_map(|field| hash.get(field))
+                .map(|it| it.text_len() as u64 / 16)
+                .sum()
+        }
+        "incrbyfloat" | "hincrbyfloat" | "increx" => {
+            let stored = match (value_of(keys, args[1]), args.get(2)) {
+                (Some(ValueRef::Str(text)), _) => of_float(text),
+                (Some(ValueRef::Hash(hash)), Some(field)) => {
+                    hash.get(field).map_or(0, |it| of_float(it.bytes(&mut itoa::Buffer::new())))
+                }
+                _ => 0,
+            };
+            let first = if spec.name == "hincrbyfloat" { 3 } else { 2 };
+            stored + args[first..].iter().map(|arg| of_float(arg)).sum::<u64>()
+        }
+        "xgroup|create" | "xgroup|destroy" => group_count(keys, args[2]) * 4,
+        "xdelex" | "xackdel" => group_count(keys, args[1]) * args.len() as u64,
+        "xgroup|createconsumer" | "xgroup|delconsumer" => of_group(keys, args[2], args[3]),
+        "xpending" | "xautoclaim" => of_group(keys, args[1], args[2]),
+        "xreadgroup" if args.iter().any(|arg| is_option(arg, "CLAIM")) => {
+            // Options come in any order.
+            let groups = args.windows(2).filter(|pair| is_option(pair[0], "GROUP"));
+            let pairs = groups.flat_map(|pair| args.iter().map(|key| (*key, pair[1])));
+            pairs.take(2 * args.len()).map(|(key, group)| of_group(keys, key, group) * 5).sum()
+        }
+        // Their timeouts.
+        "blmpop" | "bzmpop" => of_float(args[1]),
+        "blmove" | "blmovem" => args.get(5).map_or(0, |arg| of_float(arg)),
+        "blpop" | "brpop" | "brpoplpush" | "bzpopmax" | "bzpopmin" => {
+            of_float(args[args.len() - 1])
+        }
+        _ => 0,
+    }
+}
+
+fn value_of<'a>(keys: &'a mut Keys<'_>, key: &[u8]) -> Option<ValueRef<'a>> {
+    keys.peek_live(key).map(|entry| entry.value())
+}
+
+fn stream_of<'a>(keys: &'a mut Keys<'_>, key: &[u8]) -> Option<&'a Stream> {
+    let ValueRef::Stream(stream) = value_of(keys, key)? else { return None };
+    Some(stream)
+}
+
+/// To copy a value.
+fn of_content(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
+    let beside = stream_of(keys, key).map_or(0, growth::beside_entries);
+    let bytes = value_of(keys, key).map_or(0, growth::content_len);
+    // In steps that are longer than a number, which one replica may keep as text.
+    (bytes / 32 * 4 + beside / 4) as u64
+}
+
+pub(super) fn group_count(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
+    stream_of(keys, key).and_then(Stream::groups).map_or(0, |groups| groups.len() as u64)
+}
+
+/// To go through what a group of consumers has.
+fn of_group(keys: &mut Keys<'_>, key: &[u8], name: &[u8]) -> u64 {
+    let group = stream_of(keys, key).and_then(|stream| stream.group(name));
+    group.map_or(0, |group| (group.consumer_count() + group.pending_len()) as u64)
+}
+
+/// A number with hundreds of digits, or an exponent of that many, is worked out digit by digit.
+fn of_float(text: &[u8]) -> u64 {
+    const DIGITS: usize = 300;
+    let is_long = text.len() > DIGITS || {
+        let exponent = text.iter().rposition(|byte| b"eEpP".contains(byte));
+        let exponent =
+            exponent.and_then(|at| str::from_utf8(&text[at + 1..]).ok()?.parse::<isize>().ok());
+        exponent.is_some_and(|exponent| exponent.unsigned_abs() > DIGITS)
+    };
+    if is_long { 30_000 } else { 0 }
+}
+
+/// About the last byte that a BITFIELD writes.
+fn end_of_fields(args: &[&[u8]]) -> u64 {
+    let writes = args.windows(3).filter(|it| is_option(it[0], "SET") || is_option(it[0], "INCRBY"));
+    let bits = writes.filter_map(|write| match write[2].strip_prefix(b"#") {
+        Some(place) => parse_i64(place)?.checked_mul(parse_i64(write[1].get(1..)?)?),
+        None => parse_i64(write[2]),
+    });
+    // What is further out is refused.
+    bits.filter_map(|bits| u32::try_from(bits).ok()).max().map_or(0, |bits| u64::from(bits / 8))
 }
 
 /// Commands that hash, sort or copy elements take longer than their rate says if those are long.

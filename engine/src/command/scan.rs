@@ -8,6 +8,7 @@ use crate::num::int_arg;
 use crate::table::Keyed;
 use holdfast_proto::glob;
 use holdfast_proto::slot::SLOT_COUNT;
+use std::cell::Cell;
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("keys", keys), Command::new("randomkey", randomkey), Command::new("scan", scan)];
@@ -64,6 +65,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
+        self.search.meet(text);
         self.pattern.is_none_or(|pattern| self.search.matches(pattern, text))
     }
 }
@@ -71,18 +73,23 @@ impl<'a> ScanOptions<'a> {
 /// What one command matches. It has a bound, or it would be taken for one that never ends, which costs a process.
 /// The commands of a transaction share theirs. Scripts in it do not: what a scan meets outside of them depends on the replica.
 #[derive(Debug)]
-pub(crate) struct Search(glob::Search);
+pub(crate) struct Search {
+    glob: glob::Search,
+    /// Bytes of the names that the command has met.
+    met: Cell<usize>,
+}
 
 impl Search {
     pub(crate) fn new(keys: &mut Keys<'_>) -> Self {
         let Clock { apply, script, .. } = keys.clock();
-        Self(if !Self::is_bounded(keys) {
+        let glob = if !Self::is_bounded(keys) {
             glob::Search::unbounded()
         } else if apply && !script {
             glob::Search::of_data().after(keys.space().searched)
         } else {
             glob::Search::of_data()
-        })
+        };
+        Self { glob, met: Cell::new(0) }
     }
 
     fn is_bounded(keys: &Keys<'_>) -> bool {
@@ -90,7 +97,11 @@ impl Search {
     }
 
     pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
-        self.0.matches(pattern, text)
+        self.glob.matches(pattern, text)
+    }
+
+    fn meet(&self, name: &[u8]) {
+        self.met.set(self.met.get() + name.len());
     }
 
     /// The command's result. A script pays for the search: it could go on with the next.
@@ -98,13 +109,14 @@ impl Search {
         /// They take as long as to put an element in order.
         const STEPS_PER_ELEMENT: usize = 64;
         let clock = keys.clock();
-        let steps = if Self::is_bounded(keys) { self.0.extra_steps() } else { 0 };
+        let steps = if Self::is_bounded(keys) { self.glob.extra_steps() } else { 0 };
         if clock.script {
             keys.space().charged += steps / STEPS_PER_ELEMENT;
+            keys.charge_bytes(self.met.get());
         } else if clock.apply {
             keys.space().searched += steps;
         }
-        if self.0.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
+        if self.glob.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
     }
 }
 
@@ -188,6 +200,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut due = false;
     let search = Search::new(&mut ctx.keys);
     for (_, entry) in ctx.keys.space().dbs[db].iter() {
+        search.meet(entry.key());
         if pattern != b"*" && !search.matches(pattern, entry.key()) {
             continue;
         }
@@ -197,7 +210,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     // What was found until then depends on the table's order, and a script would pay for it.
-    if search.0.is_given_up() {
+    if search.glob.is_given_up() {
         return search.end(&mut ctx.keys);
     }
     if clock.shows_content_only() {

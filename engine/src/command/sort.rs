@@ -48,6 +48,8 @@ struct Elements {
 struct Lookups {
     /// Bytes that may still be copied; `None`: there was more.
     left: Option<usize>,
+    /// What was left when a script last paid.
+    paid_to: usize,
 }
 
 impl Lookups {
@@ -67,8 +69,9 @@ impl Lookups {
         }
     }
 
-    fn check(&self, keys: &mut Keys<'_>) -> CommandResult {
-        if self.left.is_some() {
+    fn check(&mut self, keys: &mut Keys<'_>) -> CommandResult {
+        if let Some(left) = self.left {
+            keys.charge_bytes(std::mem::replace(&mut self.paid_to, left) - left);
             return Ok(());
         }
         keys.charge(REPLY_BYTES_MAX);
@@ -107,7 +110,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
     let (elements, is_set) = Elements::read(ctx, args[1])?;
     let room = if ctx.keys.level() < 2 { usize::MAX } else { REPLY_BYTES_MAX };
-    let lookups = &mut Lookups { left: Some(room) };
+    let lookups = &mut Lookups { left: Some(room), paid_to: room };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
     let content_only = ctx.keys.clock().shows_content_only();

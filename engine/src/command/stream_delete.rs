@@ -55,9 +55,20 @@ fn parse<'a, 'b>(args: &'a [&'b [u8]]) -> Result<(References, &'a [&'b [u8]]), C
     Ok((references.unwrap_or(References::Keep), ids))
 }
 
+/// Each id is looked for in all groups. Seconds of that would be taken for a command that never ends, which costs a process.
+fn admit(ctx: &mut Ctx<'_>, key: &[u8], references: References, ids: usize) -> CommandResult {
+    const LOOKS_MAX: u64 = 20_000_000;
+    let looks = ctx.keys.level() >= 7 && !matches!(references, References::Keep);
+    if looks && super::cost::group_count(&mut ctx.keys, key) * ids as u64 > LOOKS_MAX {
+        return Err(CommandError::Text("ERR too many IDs for a stream with so many groups"));
+    }
+    Ok(())
+}
+
 fn xdelex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.stream_mut(args[1])?;
     let (references, ids) = parse(&args[2..])?;
+    admit(ctx, args[1], references, ids.len())?;
     let Some(stream) = ctx.keys.stream_mut(args[1])? else {
         reply_missing(ctx, ids.len());
         return Ok(());
@@ -78,6 +89,7 @@ fn xdelex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 fn xackdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.stream_mut(args[1])?;
     let (references, ids) = parse(&args[3..])?;
+    admit(ctx, args[1], references, ids.len())?;
     let group = ctx.keys.stream_mut(args[1])?.filter(|stream| stream.group(args[2]).is_some());
     let Some(stream) = group else {
         reply_missing(ctx, ids.len());

@@ -224,6 +224,14 @@ impl Keys<'_> {
         }
     }
 
+    /// Notes that so many bytes were read or copied for a script beside its arguments and its reply.
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) {
+        const BYTES_PER_ELEMENT: usize = 64;
+        if self.clock.script && self.level() >= 7 {
+            self.space.charged += bytes / BYTES_PER_ELEMENT;
+        }
+    }
+
     /// The whole entry, without counting and without touching its access time.
     pub(crate) fn peek_entry(&mut self, key: &[u8]) -> Option<&Entry> {
         self.peek(key)?;

@@ -8,7 +8,7 @@ use super::vm::{OWN_SOURCE, Raised, Shared, error_at_caller, raised_of};
 use super::{bits, json, log, meter, msgpack, strings, structs};
 use holdfast_proto::command::{self as table, Edition};
 use holdfast_proto::sha1;
-use mlua::{Error, Function, Lua, MultiValue, Table, Value};
+use mlua::{Error, Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
 use smallvec::SmallVec;
 use tracing::Level;
 
@@ -22,6 +22,12 @@ const ARGUMENT_BYTES_PER_INSTRUCTION: u64 = 4;
 const REPLY_BYTES_PER_INSTRUCTION: u64 = 8;
 /// What an element costs that was put in order or copied (`Keys::charge`): about 0.3 µs.
 const ELEMENT_COST: u64 = 30;
+/// An error of ours: the binding writes a traceback for it.
+const ERROR_COST: u64 = 1000;
+/// Each byte of an error. They are held until the script ends, so a budget must not pay for more than it may hold.
+const ERROR_BYTE_COST: u64 = 4;
+/// A traceback of so many bytes is part of [`ERROR_COST`].
+const USUAL_ERROR_BYTES: usize = 2048;
 
 const REDIS_VERSION_NUM: i64 = 0x0007_0204;
 
@@ -32,7 +38,8 @@ const RANDOM_MAX: u64 = i32::MAX as u64;
 
 /// Puts the functions that the prelude asks for into `raw`.
 pub(super) fn install(lua: &Lua, raw: &Table, shared: &Shared) -> mlua::Result<()> {
-    raw.set("caught", lua.create_function(caught)?)?;
+    let charged = shared.clone();
+    raw.set("caught", lua.create_function(move |lua, args| caught(lua, &charged, args))?)?;
     raw.set("protect", lua.create_function(|lua, table: Table| meter::protect(lua, &table))?)?;
     raw.set("random", random(lua, shared)?)?;
     raw.set("randomseed", randomseed(lua, shared)?)?;
@@ -49,8 +56,11 @@ pub(super) fn install(lua: &Lua, raw: &Table, shared: &Shared) -> mlua::Result<(
 }
 
 /// The Lua value of an error that was raised in Rust; `table`: error replies stay tables.
-fn caught(lua: &Lua, (error, as_table): (Value, bool)) -> mlua::Result<Value> {
+fn caught(lua: &Lua, shared: &Shared, (error, as_table): (Value, bool)) -> mlua::Result<Value> {
     let Value::Error(error) = error else { return Ok(error) };
+    let bytes = shared.count_error(&error);
+    let beyond = bytes.saturating_sub(USUAL_ERROR_BYTES) as u64;
+    shared.charge_from(7, ERROR_COST + ERROR_BYTE_COST * beyond)?;
     match raised_of(&error) {
         Raised::Reply(text) if as_table => convert::error_table(lua, &text),
         Raised::Reply(text) | Raised::Text(text) => Ok(Value::String(lua.create_string(text)?)),
@@ -195,9 +205,11 @@ pub(super) fn redis_table(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     redis.set("call", lua.create_function(move |lua, args| call(lua, &host, &args, true))?)?;
     let host = shared.clone();
     redis.set("pcall", lua.create_function(move |lua, args| call(lua, &host, &args, false))?)?;
-    redis.set("sha1hex", lua.create_function(sha1hex)?)?;
-    redis.set("error_reply", lua.create_function(|lua, args| single_field(lua, &args, "err"))?)?;
-    redis.set("status_reply", lua.create_function(|lua, args| single_field(lua, &args, "ok"))?)?;
+    redis.set("sha1hex", paid_by_length(lua, shared, sha1hex)?)?;
+    for (name, field) in [("error_reply", "err"), ("status_reply", "ok")] {
+        let reply = move |lua: &Lua, args| single_field(lua, &args, field);
+        redis.set(name, paid_by_length(lua, shared, reply)?)?;
+    }
     redis.set("setresp", setresp(lua, shared)?)?;
     redis.set("set_repl", lua.create_function(set_repl)?)?;
     redis.set("replicate_commands", lua.create_function(|_, _: MultiValue| Ok(true))?)?;
@@ -205,8 +217,8 @@ pub(super) fn redis_table(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     redis.set("debug", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
     let host = shared.clone();
     let check = move |_: &Lua, args: MultiValue| acl_check_cmd(&host, &args);
-    redis.set("acl_check_cmd", lua.create_function(check)?)?;
-    add_common(lua, &redis)?;
+    redis.set("acl_check_cmd", paid_by_length(lua, shared, check)?)?;
+    add_common(lua, shared, &redis)?;
     for (name, value) in
         [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)]
     {
@@ -215,13 +227,29 @@ pub(super) fn redis_table(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     Ok(redis)
 }
 
+/// A function that reads all of its arguments, which costs as much as to give them to a command.
+fn paid_by_length<R: IntoLuaMulti>(
+    lua: &Lua,
+    shared: &Shared,
+    function: impl Fn(&Lua, MultiValue) -> mlua::Result<R> + Send + 'static,
+) -> mlua::Result<Function> {
+    let shared = shared.clone();
+    lua.create_function(move |lua, args: MultiValue| {
+        let texts = args.iter().filter_map(Value::as_string);
+        let bytes: u64 = texts.map(|text| text.as_bytes().len() as u64).sum();
+        let cost = ARGUMENT_COST * args.len() as u64 + bytes / ARGUMENT_BYTES_PER_INSTRUCTION;
+        shared.charge_from(7, CALL_COST + cost)?;
+        function(lua, args)
+    })
+}
+
 /// The `redis` table while a library loads.
 pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
-    let shared = shared.clone();
-    let register = move |_: &Lua, args: MultiValue| register_function(&shared, &args);
+    let host = shared.clone();
+    let register = move |_: &Lua, args: MultiValue| register_function(&host, &args);
     redis.set("register_function", lua.create_function(register)?)?;
-    add_common(lua, &redis)?;
+    add_common(lua, shared, &redis)?;
     // As in Redis, a name that is not there is an error.
     let missing = lua.create_function(|lua, (_, name): (Value, Value)| -> mlua::Result<()> {
         let name = lua.coerce_string(name)?.map_or_else(String::new, |name| name.to_string_lossy());
@@ -237,8 +265,14 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
 
 /// `redis.register_function(name, callback)` or with a table of named arguments.
 fn register_function(shared: &Shared, args: &MultiValue) -> mlua::Result<()> {
+    const TOO_LATE: &str = "redis.register_function can only be called on FUNCTION LOAD command";
+    // Only then could errors be caught, and long arguments be copied again and again.
+    if shared.meter.level() >= 7 && shared.host().registering.is_none() {
+        return Err(reply_error(TOO_LATE));
+    }
+    shared.charge_from(7, CALL_COST)?;
     let (about, callback) = match items(args)[..] {
-        [Value::Table(named)] => named_registration(named)?,
+        [Value::Table(named)] => named_registration(shared, named)?,
         [_] => {
             return Err(reply_error(
                 "calling redis.register_function with a single argument is only applicable to Lua \
@@ -276,18 +310,18 @@ fn register_function(shared: &Shared, args: &MultiValue) -> mlua::Result<()> {
             reply_error("The names and descriptions of the library's functions are too long")
         })?;
     }
-    let Some(registered) = &mut host.registering else {
-        let text = "redis.register_function can only be called on FUNCTION LOAD command";
-        return Err(reply_error(text));
-    };
-    if registered.iter().any(|other| other.about.name.eq_ignore_ascii_case(&about.name)) {
+    let Some(registered) = &mut host.registering else { return Err(reply_error(TOO_LATE)) };
+    if !registered.names.insert(about.name.to_ascii_lowercase()) {
         return Err(reply_error("Function already exists in the library"));
     }
-    registered.push(Registered { about, callback });
+    registered.functions.push(Registered { about, callback });
     Ok(())
 }
 
-fn named_registration(named: &Table) -> mlua::Result<(library::Function, Function)> {
+fn named_registration(
+    shared: &Shared,
+    named: &Table,
+) -> mlua::Result<(library::Function, Function)> {
     let (mut name, mut callback, mut description) = (None, None, None);
     let mut flags = Flags::default();
     named.for_each(|key: Value, value: Value| {
@@ -328,6 +362,7 @@ fn named_registration(named: &Table) -> mlua::Result<(library::Function, Functio
             }
             (b"flags", Value::Table(list)) => {
                 for flag in list.sequence_values::<Value>() {
+                    shared.charge_from(7, ARGUMENT_COST)?;
                     let flag = match flag? {
                         Value::String(flag) => Flags::named(&flag.as_bytes()),
                         _ => None,
@@ -356,8 +391,8 @@ fn named_registration(named: &Table) -> mlua::Result<(library::Function, Functio
 }
 
 /// What is there while a library loads, too.
-pub(super) fn add_common(lua: &Lua, redis: &Table) -> mlua::Result<()> {
-    redis.set("log", lua.create_function(log)?)?;
+fn add_common(lua: &Lua, shared: &Shared, redis: &Table) -> mlua::Result<()> {
+    redis.set("log", paid_by_length(lua, shared, log)?)?;
     for (name, value) in
         [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)]
     {
@@ -386,10 +421,8 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
         owned.push(argument);
     }
     let slices: SmallVec<[&[u8]; 8]> = owned.iter().map(Argument::bytes).collect();
-    if shared.host().level() >= 4 {
-        let bytes: usize = slices.iter().map(|argument| argument.len()).sum();
-        shared.meter.charge(bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
-    }
+    let bytes: usize = slices.iter().map(|argument| argument.len()).sum();
+    shared.charge_from(4, bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
     let mut host = shared.host();
     let result = host.call(&slices, &shared.meter);
     let reply = std::mem::take(&mut host.reply);
@@ -558,7 +591,10 @@ pub(super) fn describe(lua: &Lua, shared: &Shared) -> mlua::Result<Function> {
     let shared = shared.clone();
     lua.create_function(move |lua, error: Value| {
         let mut failure = match &error {
-            Value::Error(error) => Failure::of(&raised_of(error)),
+            Value::Error(error) => {
+                shared.count_error(error);
+                Failure::of(&raised_of(error))
+            }
             Value::Table(table) => match table.raw_get::<Value>("err")? {
                 Value::String(text) => Failure::new(text.as_bytes().to_vec()),
                 _ => Failure::new("ERR unknown error"),

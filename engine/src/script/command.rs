@@ -113,12 +113,20 @@ fn run(
         });
     }
     let result = with_vm(ctx, |vm, ctx| {
+        // No other replica has to count a read alike, and a shard without entries is at the first level.
+        vm.shared.meter.set_level(if logged || on_trial { ctx.keys.level() } else { crate::LEVEL });
         vm.shared.host().begin(ctx, keys, read_only, flags, &bounds);
         let shared = vm.shared.clone();
         let mut out = Vec::new();
         let result = vm.run(bounds, code, keys, args, |_, value| {
             let script_resp3 = shared.host().resp3;
-            let mut writer = Writer { out: &mut out, resp3, script_resp3, overflow: false };
+            let mut writer = Writer {
+                out: &mut out,
+                meter: &shared.meter,
+                resp3,
+                script_resp3,
+                overflow: false,
+            };
             writer.value(value, 0);
             if writer.overflow {
                 out.clear();

@@ -1,5 +1,7 @@
 //! Replies into Lua values and back, as Redis converts them (`script_lua.c`).
 
+use super::meter::Meter;
+use super::vm::{FETCH_COST, Raised};
 use holdfast_proto::resp::encode;
 use mlua::{Lua, Table, Value};
 
@@ -8,6 +10,8 @@ use mlua::{Lua, Table, Value};
 const DEPTH_MAX: usize = 120;
 /// Largest result, bytes: shared tables can make a small value large.
 const RESULT_MAX: usize = 64 * 1024 * 1024;
+/// A table of a result is asked for seven fields.
+const TABLE_COST: u64 = 100;
 
 /// The Lua value of one reply in RESP, which comes from a command of ours and is well formed.
 pub(super) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
@@ -116,6 +120,8 @@ pub(super) fn error_table(lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
 /// Where a result goes.
 pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
+    /// Looking into tables is charged, and the result of a script that was stopped is of no use.
+    pub(super) meter: &'a Meter,
     /// The client's protocol.
     pub(super) resp3: bool,
     /// What the script asked for with redis.setresp: booleans are booleans.
@@ -127,7 +133,9 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     /// Appends the reply of a script that returned `value`.
     pub(super) fn value(&mut self, value: &Value, depth: usize) {
-        self.overflow |= self.out.len() > RESULT_MAX;
+        let cost = if value.is_table() { TABLE_COST } else { FETCH_COST };
+        self.overflow |= self.meter.charge_from(7, cost).is_err();
+        self.overflow |= self.out.len() > RESULT_MAX || self.meter.stopped().is_some();
         if self.overflow {
             return;
         }
@@ -212,8 +220,11 @@ impl Writer<'_> {
     fn pairs(&mut self, content: &Table, depth: usize, map: bool) {
         let start = self.out.len();
         let mut count = 0;
-        // The closure never fails.
+        // The closure fails only to end the walk.
         let _ = content.for_each(|key: Value, value: Value| {
+            if self.overflow && self.meter.level() >= 7 {
+                return Err(Raised::Stopped.into());
+            }
             self.value(&key, depth);
             if map {
                 self.value(&value, depth);

@@ -18,6 +18,7 @@ use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Why a script ended without a result.
@@ -49,6 +50,14 @@ impl Failure {
 pub(super) struct Registered {
     pub(super) about: library::Function,
     pub(super) callback: mlua::Function,
+}
+
+/// What a library has registered so far.
+#[derive(Default)]
+pub(super) struct Registry {
+    pub(super) functions: Vec<Registered>,
+    /// In lower case.
+    pub(super) names: BTreeSet<Vec<u8>>,
 }
 
 /// The state of a run.
@@ -83,9 +92,11 @@ pub(super) struct Host {
     /// Who is told when that happens.
     busy: Option<Arc<BusyScript>>,
     /// What a library has registered so far; `None` unless one loads.
-    pub(super) registering: Option<Vec<Registered>>,
+    pub(super) registering: Option<Registry>,
     /// Bytes that it may still register; `None`: any number.
     pub(super) registering_room: Option<usize>,
+    /// Of the errors that the interpreter may not have collected yet, over all runs.
+    pub(super) error_bytes: usize,
     /// A read saw a key that is due: the result is void.
     pub(super) saw_due: bool,
     /// Elements that the last command put in order or copied.
@@ -120,6 +131,7 @@ impl Default for Host {
             busy: None,
             registering: None,
             registering_room: None,
+            error_bytes: 0,
             saw_due: false,
             charged: 0,
             failure: None,
@@ -263,7 +275,8 @@ impl Host {
             return Err(OUT_OF_MEMORY.into());
         }
         let mut keys = space.keys(self.db, clock);
-        if meter.charge(cost::of(&mut keys, spec, args)).is_err() {
+        let of_shape = if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
+        if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }
         let mut ctx = Ctx {
@@ -292,7 +305,7 @@ impl Host {
         }
     }
 
-    pub(super) fn level(&self) -> u16 {
+    fn level(&self) -> u16 {
         self.space.as_ref().map_or(0, |space| space.level)
     }
 

@@ -3,7 +3,7 @@
 use super::api::{bad_argument, integer_arg, string_arg, type_name};
 use super::meter::Meter;
 use super::number;
-use super::vm::{Shared, error_at_caller};
+use super::vm::{FETCH_COST, Shared, error_at_caller};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -78,6 +78,8 @@ pub(super) fn library(lua: &Lua, shared: &Shared, config: &SharedConfig) -> mlua
 }
 
 fn library_new(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
+    // A dozen functions are made.
+    shared.charge_from(7, 1500)?;
     library(lua, shared, &SharedConfig::default())
 }
 
@@ -192,6 +194,9 @@ fn number_in(
 
 // ---- encoding ------------------------------------------------------------------------------------
 
+/// As in the interpreter, to write a number.
+const NUMBER_COST: u64 = 25;
+
 fn encode(
     lua: &Lua,
     shared: &Shared,
@@ -203,7 +208,7 @@ fn encode(
     }
     let mut encoder = Encoder { lua, shared, config, out: Vec::new() };
     if let Err(error) = encoder.value(&args[0], 0) {
-        return shared.charge_later(encoder.out.len() as u64 / 8).and(Err(error));
+        return shared.charge_from(3, encoder.out.len() as u64 / 8).and(Err(error));
     }
     shared.meter.charge(encoder.out.len() as u64 / 8)?;
     lua.create_string(encoder.out)
@@ -219,6 +224,7 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> mlua::Result<()> {
         self.shared.meter.charge(1)?;
+        self.shared.charge_from(7, FETCH_COST)?;
         if self.out.len() > OUTPUT_MAX {
             return Err(error_at_caller(self.lua, "Cannot serialise, the result is too large"));
         }
@@ -255,6 +261,7 @@ impl Encoder<'_> {
                 }
             }
         }
+        self.shared.charge_from(7, NUMBER_COST)?;
         let text = number::general(number, self.config.digits as usize);
         self.out.extend_from_slice(text.as_bytes());
         Ok(())
@@ -315,6 +322,7 @@ impl Encoder<'_> {
             items += 1;
             Ok(())
         });
+        self.shared.charge_from(7, FETCH_COST * items as u64)?;
         if walked.is_err() {
             return Ok(None);
         }
@@ -389,7 +397,7 @@ fn decode(lua: &Lua, shared: &Shared, config: Config, args: &MultiValue) -> mlua
     }
     shared.meter.charge(input.len() as u64)?;
     let mut decoder =
-        Decoder { lua, meter: shared.later_meter(), config, input: &input, at: 0, depth: 0 };
+        Decoder { lua, meter: shared.meter_from(3), config, input: &input, at: 0, depth: 0 };
     let token = decoder.next();
     let value = decoder.value(token)?;
     let token = decoder.next();

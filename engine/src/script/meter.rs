@@ -34,6 +34,8 @@ struct Raw {
     with: *mut c_void,
     numbers: c_uint,
     cleared: usize,
+    level: u16,
+    unseen: u8,
 }
 
 unsafe extern "C" {
@@ -196,6 +198,27 @@ impl Meter {
         }
         raw.left -= cost as usize;
         Ok(())
+    }
+
+    /// The behaviour level that says what is paid for.
+    pub(super) fn level(&self) -> u16 {
+        self.raw().level
+    }
+
+    pub(super) fn set_level(&self, level: u16) {
+        // SAFETY: as in `raw`.
+        unsafe { (*self.raw.as_ptr()).level = level };
+    }
+
+    /// The error of ours that was raised last has been counted.
+    pub(super) fn saw_error(&self) {
+        // SAFETY: as in `raw`.
+        unsafe { (*self.raw.as_ptr()).unseen = 0 };
+    }
+
+    /// Charges for work that is free below behaviour level `level`.
+    pub(super) fn charge_from(&self, level: u16, cost: u64) -> Result<(), Raised> {
+        if self.level() >= level { self.charge(cost) } else { Ok(()) }
     }
 
     #[cold]

@@ -248,6 +248,7 @@ impl Scripting {
             return Err(format!("Library '{name}' already exists"));
         }
         let mut vm = self.take_vm();
+        vm.shared.meter.set_level(level);
         let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
         self.put_vm_back(vm);

@@ -2,7 +2,7 @@
 
 use super::api::{integer_arg, string_arg};
 use super::meter::Meter;
-use super::vm::{Shared, error_at_caller};
+use super::vm::{FETCH_COST, Shared, error_at_caller};
 use mlua::{Lua, MultiValue, Table, Value};
 
 /// Tables nested deeper are written as nil.
@@ -58,7 +58,7 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Str
     let mut packer = Packer { lua, shared, out: Vec::new() };
     for value in args {
         if let Err(error) = packer.value(value, 0) {
-            return shared.charge_later(packer.out.len() as u64 / 8).and(Err(error));
+            return shared.charge_from(3, packer.out.len() as u64 / 8).and(Err(error));
         }
     }
     shared.meter.charge(packer.out.len() as u64 / 8)?;
@@ -74,6 +74,7 @@ struct Packer<'a> {
 impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.shared.meter.charge(1)?;
+        self.shared.charge_from(7, FETCH_COST)?;
         if self.out.len() > OUTPUT_MAX {
             return Err(error_at_caller(self.lua, "the packed value is too large"));
         }
@@ -175,6 +176,7 @@ impl Packer<'_> {
             Ok(())
         })?;
         self.shared.meter.charge(count)?;
+        self.shared.charge_from(7, FETCH_COST * count)?;
         if array && max == count as f64 {
             return self.array(table, depth);
         }
@@ -227,7 +229,7 @@ fn unpack(
     // A limit of 0 is none, as no limit is 0.
     let all = limit.is_none() || limit == Some(0) && offset == 0;
     let limit = if all { i64::MAX } else { limit.unwrap_or(i64::MAX) };
-    let mut unpacker = Unpacker { lua, meter: shared.later_meter(), rest };
+    let mut unpacker = Unpacker { lua, meter: shared.meter_from(3), rest };
     let mut results = Vec::new();
     while !unpacker.rest.is_empty() && (results.len() as i64) < limit {
         if results.len() >= RESULTS_MAX {

@@ -11,6 +11,9 @@ const DEPTH_MAX: usize = 2000;
 /// Steps between two charges.
 const STEPS_CHARGED: u64 = 1024;
 const STEPS_PER_INSTRUCTION: u64 = 4;
+/// So many bytes of a set cost an instruction, and so many that are only compared.
+const SET_BYTES: usize = 4;
+const COMPARED_BYTES: usize = 32;
 
 const ESCAPE: u8 = b'%';
 
@@ -51,10 +54,11 @@ type Found = Result<Option<usize>, Problem>;
 
 impl<'a> Matcher<'a> {
     /// `pattern` is without a leading `^`. It ends at its first zero byte, as a C string does.
-    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a Meter) -> Self {
+    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a Meter) -> Result<Self, Raised> {
+        meter.charge_from(7, (pattern.len() / COMPARED_BYTES) as u64)?;
         let end = memchr::memchr(0, pattern).unwrap_or(pattern.len());
         let pattern = &pattern[..end];
-        Self { text, pattern, meter, steps: 0, depth: 0, captures: Vec::new() }
+        Ok(Self { text, pattern, meter, steps: 0, depth: 0, captures: Vec::new() })
     }
 
     /// The end of a match that begins at `start`.
@@ -115,6 +119,11 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
+    /// For a step that takes as long as something has bytes.
+    fn charge(&self, cost: usize) -> Result<(), Problem> {
+        self.meter.charge_from(7, cost as u64).map_err(Problem::Stopped)
+    }
+
     fn at(&self, p: usize) -> Option<u8> {
         self.pattern.get(p).copied()
     }
@@ -173,7 +182,7 @@ impl<'a> Matcher<'a> {
                 _ => {}
             }
             let end = self.class_end(p)?;
-            let fits = self.fits(s, p, end);
+            let fits = self.fits(s, p, end)?;
             match self.at(end) {
                 Some(b'?') => {
                     if fits && let Some(found) = self.run(s + 1, end + 1)? {
@@ -196,7 +205,7 @@ impl<'a> Matcher<'a> {
     /// As many as fit, then fewer until the rest matches.
     fn most(&mut self, s: usize, p: usize, end: usize) -> Found {
         let mut count = 0;
-        while self.fits(s + count, p, end) {
+        while self.fits(s + count, p, end)? {
             self.step()?;
             count += 1;
         }
@@ -217,7 +226,7 @@ impl<'a> Matcher<'a> {
             if let Some(found) = self.run(s, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.fits(s, p, end) {
+            if !self.fits(s, p, end)? {
                 return Ok(None);
             }
             s += 1;
@@ -257,6 +266,7 @@ impl<'a> Matcher<'a> {
             }
             return Err(Problem::Pattern("invalid capture index"));
         };
+        self.charge(len.min(self.text.len() - s) / COMPARED_BYTES)?;
         let same = self.text[s..].starts_with(&self.text[start..start + len]);
         Ok(same.then_some(s + len))
     }
@@ -292,36 +302,39 @@ impl<'a> Matcher<'a> {
                 None => Err(Problem::Pattern("malformed pattern (ends with '%')")),
             },
             Some(b'[') => {
-                const MISSING: Problem = Problem::Pattern("malformed pattern (missing ']')");
-                let mut at = p + 1;
-                if self.at(at) == Some(b'^') {
-                    at += 1;
-                }
-                // The first character may be the bracket itself.
-                loop {
-                    let byte = self.at(at).ok_or(MISSING)?;
-                    at += 1;
-                    if byte == ESCAPE {
-                        self.at(at).ok_or(MISSING)?;
-                        at += 1;
-                    }
-                    if self.at(at) == Some(b']') {
-                        return Ok(at + 1);
-                    }
-                }
+                let end = self.set_end(p);
+                self.charge((end.unwrap_or(self.pattern.len()) - p) / SET_BYTES)?;
+                end.ok_or(Problem::Pattern("malformed pattern (missing ']')"))
             }
             _ => Ok(p + 1),
         }
     }
 
-    fn fits(&self, s: usize, p: usize, end: usize) -> bool {
-        let Some(&byte) = self.text.get(s) else { return false };
-        match self.pattern[p] {
+    fn set_end(&self, p: usize) -> Option<usize> {
+        let mut at = p + 1;
+        if self.at(at) == Some(b'^') {
+            at += 1;
+        }
+        // The first character may be the bracket itself.
+        loop {
+            at += if self.at(at)? == ESCAPE { 2 } else { 1 };
+            if self.at(at)? == b']' {
+                return Some(at + 1);
+            }
+        }
+    }
+
+    fn fits(&self, s: usize, p: usize, end: usize) -> Result<bool, Problem> {
+        let Some(&byte) = self.text.get(s) else { return Ok(false) };
+        Ok(match self.pattern[p] {
             b'.' => true,
             ESCAPE => is_class(byte, self.pattern[p + 1]),
-            b'[' => self.in_set(byte, p, end - 1),
+            b'[' => {
+                self.charge((end - p) / SET_BYTES)?;
+                self.in_set(byte, p, end - 1)
+            }
             literal => literal == byte,
-        }
+        })
     }
 
     /// The set stands from its bracket at `p` to its bracket at `end`.

@@ -2,7 +2,7 @@
 
 use super::api::{bad_argument, integer_arg, string_arg};
 use super::pattern::{Capture, Matcher, Problem};
-use super::vm::{Shared, error_at_caller};
+use super::vm::{FETCH_COST, Shared, error_at_caller};
 use mlua::{Error, Lua, MultiValue, Table, Value};
 
 /// Longest string that one call makes, bytes.
@@ -33,7 +33,9 @@ fn raise(lua: &Lua, problem: Problem) -> Error {
     }
 }
 
-fn capture_value(lua: &Lua, capture: Capture<'_>) -> mlua::Result<Value> {
+fn capture_value(lua: &Lua, shared: &Shared, capture: Capture<'_>) -> mlua::Result<Value> {
+    // Those before it may be all that a script may hold.
+    shared.charge_from(7, FETCH_COST)?;
     Ok(match capture {
         Capture::Text(text) => Value::String(lua.create_string(text)?),
         Capture::Position(position) => Value::Number(position as f64),
@@ -54,6 +56,7 @@ fn find(lua: &Lua, shared: &Shared, args: &MultiValue, find: bool) -> mlua::Resu
     let init = if init < 0 { (text.len() as i64 + init).max(0) } else { (init - 1).max(0) };
     let init = (init as usize).min(text.len());
     let plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));
+    shared.charge_from(7, pattern.len() as u64)?;
     let shown = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     let special = shown.iter().any(|byte| b"^$*+?.([%-".contains(byte));
     if find && (plain || !special) {
@@ -67,7 +70,7 @@ fn find(lua: &Lua, shared: &Shared, args: &MultiValue, find: bool) -> mlua::Resu
         });
     }
     let (anchored, pattern) = anchor(pattern);
-    let mut matcher = Matcher::new(text, pattern, &shared.meter);
+    let mut matcher = Matcher::new(text, pattern, &shared.meter)?;
     for start in init..=text.len() {
         if let Some(end) = matcher.match_at(start).map_err(|problem| raise(lua, problem))? {
             let mut results = MultiValue::new();
@@ -78,7 +81,7 @@ fn find(lua: &Lua, shared: &Shared, args: &MultiValue, find: bool) -> mlua::Resu
             if !find || matcher.has_captures() {
                 let captures = matcher.captures(start, end);
                 for capture in captures.map_err(|problem| raise(lua, problem))? {
-                    results.push_back(capture_value(lua, capture)?);
+                    results.push_back(capture_value(lua, shared, capture)?);
                 }
             }
             return Ok(results);
@@ -118,7 +121,7 @@ fn next_match(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mul
     let pattern = string_arg(lua, args, 2, "gmatch")?;
     let from = integer_arg(lua, args, 3, "gmatch")?;
     let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
-    let mut matcher = Matcher::new(text, pattern, &shared.meter);
+    let mut matcher = Matcher::new(text, pattern, &shared.meter)?;
     for start in usize::try_from(from).unwrap_or(0)..=text.len() {
         let Some(end) = matcher.match_at(start).map_err(|problem| raise(lua, problem))? else {
             continue;
@@ -128,7 +131,7 @@ fn next_match(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mul
         let mut results = one(Value::Number(next as f64));
         let captures = matcher.captures(start, end);
         for capture in captures.map_err(|problem| raise(lua, problem))? {
-            results.push_back(capture_value(lua, capture)?);
+            results.push_back(capture_value(lua, shared, capture)?);
         }
         return Ok(results);
     }
@@ -162,7 +165,7 @@ fn gsub(
         Some(_) => integer_arg(lua, args, 4, "gsub")?,
     };
     let (anchored, pattern) = anchor(pattern);
-    let mut matcher = Matcher::new(text, pattern, &shared.meter);
+    let mut matcher = Matcher::new(text, pattern, &shared.meter)?;
     let (mut at, mut count) = (0, 0);
     while count < max {
         let end = matcher.match_at(at).map_err(|problem| raise(lua, problem))?;
@@ -197,6 +200,7 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
     let count = gsub(lua, shared, args, |matcher, start, end| {
         out.extend_from_slice(&text[copied..start]);
         copied = end;
+        shared.charge_from(7, replacement.len() as u64)?;
         shared.meter.charge(replacement.len() as u64 / BYTES_PER_INSTRUCTION)?;
         let mut bytes = replacement.iter();
         while let Some(&byte) = bytes.next() {
@@ -205,14 +209,15 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
                 continue;
             }
             match bytes.next() {
-                Some(b'0') => out.extend_from_slice(&text[start..end]),
+                Some(b'0') => append(&mut out, &text[start..end]),
                 Some(digit) if digit.is_ascii_digit() => {
+                    shared.charge_from(7, 4)?;
                     let index = usize::from(digit - b'1');
                     let capture = matcher.capture_or_whole(index, start, end);
                     match capture.map_err(|problem| raise(lua, problem))? {
-                        Capture::Text(text) => out.extend_from_slice(text),
+                        Capture::Text(text) => append(&mut out, text),
                         Capture::Position(position) => {
-                            out.extend_from_slice(position.to_string().as_bytes());
+                            append(&mut out, position.to_string().as_bytes());
                         }
                     }
                 }
@@ -225,12 +230,22 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
             return Err(error_at_caller(lua, "resulting string too large"));
         }
         Ok(())
-    })?;
+    });
+    // Also if it fails. Memory that is new to the process is slow.
+    shared.charge_from(7, out.len() as u64 / 8)?;
+    let count = count?;
     out.extend_from_slice(&text[copied..]);
     shared.meter.charge(out.len() as u64 / BYTES_PER_INSTRUCTION)?;
     let mut results = one(Value::String(lua.create_string(out)?));
     results.push_back(Value::Number(count as f64));
     Ok(results)
+}
+
+/// Nothing is added to a result that is too long already: one replacement can name a long match a million times.
+fn append(out: &mut Vec<u8>, text: &[u8]) {
+    if out.len() <= RESULT_MAX {
+        out.extend_from_slice(text);
+    }
 }
 
 /// For string.gsub with a table or function: the string cut into what is kept and what matched, by
@@ -252,7 +267,7 @@ fn gsub_matches(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<M
         let list = lua.create_table()?;
         let captured = matcher.captures(start, end);
         for capture in captured.map_err(|problem| raise(lua, problem))? {
-            list.raw_push(capture_value(lua, capture)?)?;
+            list.raw_push(capture_value(lua, shared, capture)?)?;
         }
         captures.raw_push(list)
     })?;

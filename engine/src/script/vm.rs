@@ -28,6 +28,8 @@ const KEPT_SOURCE_MAX: usize = 4 * 1024 * 1024;
 const KEPT_WORK_MAX: u64 = COMPILE_BUDGET + COMPILE_BUDGET / 2;
 /// Compiling that takes about as long as a script needs to fill [`KEPT_MEMORY_MAX`].
 const CHEAP_WORK_MAX: u64 = COMPILE_BUDGET / 20;
+/// Instructions for a value that code of ours takes out of a table.
+pub(super) const FETCH_COST: u64 = 8;
 
 /// Why code in the interpreter was stopped by code of ours. Goes through Lua as an error value.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -60,6 +62,17 @@ pub(super) fn raised_of(error: &Error) -> Raised {
         Error::MemoryError(_) => Raised::Text(b"not enough memory".to_vec()),
         Error::RuntimeError(text) => Raised::Text(text.clone().into_bytes()),
         other => Raised::Text(other.to_string().into_bytes()),
+    }
+}
+
+/// What an error holds outside of the interpreter, whose collector is in no hurry for what it does not see.
+fn bytes_of(error: &Error) -> usize {
+    match error {
+        Error::CallbackError { traceback, cause } => traceback.len() + bytes_of(cause),
+        other => match other.downcast_ref() {
+            Some(Raised::Text(text) | Raised::Reply(text)) => text.len(),
+            _ => 0,
+        },
     }
 }
 
@@ -104,14 +117,22 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// The meter, for work that scripts pay for from behaviour level 3 on.
-    pub(super) fn later_meter(&self) -> Option<&Meter> {
-        self.host().space.as_ref().is_some_and(|space| space.level >= 3).then_some(&*self.meter)
+    /// The meter, for work that scripts pay for from behaviour level `level` on.
+    pub(super) fn meter_from(&self, level: u16) -> Option<&Meter> {
+        (self.meter.level() >= level).then_some(&*self.meter)
     }
 
-    /// Charges [`Shared::later_meter`].
-    pub(super) fn charge_later(&self, cost: u64) -> mlua::Result<()> {
-        Ok(self.later_meter().map_or(Ok(()), |meter| meter.charge(cost))?)
+    /// See [`Meter::charge_from`].
+    pub(super) fn charge_from(&self, level: u16, cost: u64) -> mlua::Result<()> {
+        Ok(self.meter.charge_from(level, cost)?)
+    }
+
+    /// Counts an error that has gone through the interpreter. Gives its bytes.
+    pub(super) fn count_error(&self, error: &Error) -> usize {
+        let bytes = bytes_of(error);
+        self.host().error_bytes += bytes;
+        self.meter.saw_error();
+        bytes
     }
 
     pub(super) fn host(&self) -> MutexGuard<'_, Host> {
@@ -223,9 +244,11 @@ impl Vm {
             && self.compiled.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
             && self.compiled_len < KEPT_SOURCE_MAX;
-        if !is_fit || self.lua.used_memory() < KEPT_MEMORY_MAX + self.lasting_memory {
+        let memory = self.lua.used_memory() + self.shared.host().error_bytes;
+        if !is_fit || memory < KEPT_MEMORY_MAX + self.lasting_memory {
             return is_fit;
         }
+        self.shared.host().error_bytes = 0;
         let is_kept = self.compiled_work > CHEAP_WORK_MAX && self.lua.gc_collect().is_ok();
         self.lasting_memory = self.lua.used_memory();
         is_kept
@@ -269,13 +292,13 @@ impl Vm {
         let chunk = self.compile(sha, code, LIBRARY_SOURCE).map_err(Error::runtime)?;
         self.globals.raw_set("KEYS", Value::Nil)?;
         self.globals.raw_set("ARGV", Value::Nil)?;
-        self.shared.host().registering = Some(Vec::new());
+        self.shared.host().registering = Some(Default::default());
         self.library_sees.raw_set("__index", &self.while_loading)?;
         let result = self.xpcall.call::<MultiValue>((chunk, &self.describe));
         self.library_sees.raw_set("__index", &self.globals)?;
         let registered = self.shared.host().registering.take().unwrap_or_default();
         let ok = result?.pop_front().is_some_and(|ok| ok.as_boolean() == Some(true));
-        Ok(ok.then_some(registered))
+        Ok(ok.then_some(registered.functions))
     }
 
     /// Compiles a script or library, or says what is wrong with it.
@@ -473,5 +496,14 @@ mod tests {
             let _held = vm.lua.create_string(vec![0; 2 * KEPT_MEMORY_MAX]).unwrap();
             assert_eq!(vm.tidy(), is_kept);
         }
+    }
+
+    #[test]
+    fn the_texts_of_caught_errors_count_as_its_memory() {
+        let mut vm = Vm::new(0).unwrap();
+        let code =
+            b"local s = ('x'):rep(2^20) for i = 1, 20 do pcall(cjson.encode_keep_buffer, s) end";
+        vm.compile(&[0; 20], code, "@user_script").unwrap().call::<()>(()).unwrap();
+        assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX && !vm.tidy());
     }
 }

@@ -77,6 +77,20 @@ pub enum ValueRef<'a> {
     Stream(&'a Stream),
 }
 
+impl<'a> From<&'a Value> for ValueRef<'a> {
+    fn from(value: &'a Value) -> Self {
+        match value {
+            Value::Int(number) => Self::Int(*number),
+            Value::Str(bytes) => Self::Str(bytes),
+            Value::List(list) => Self::List(list),
+            Value::Set(set) => Self::Set(set),
+            Value::ZSet(zset) => Self::ZSet(zset),
+            Value::Hash(hash) => Self::Hash(hash),
+            Value::Stream(stream) => Self::Stream(stream),
+        }
+    }
+}
+
 /// A value in the keyspace, to be changed.
 #[derive(Debug)]
 pub(crate) enum ValueMut<'a> {

@@ -155,6 +155,146 @@ fn formats_and_encodings_that_fail_are_charged() {
     }
 }
 
+/// `bench/script-costs` looks for more of these.
+#[test]
+fn functions_are_charged_by_the_length_of_what_they_read() {
+    for (text, work) in [
+        ("'x'", "redis.sha1hex(s)"),
+        ("'\\n'", "redis.error_reply(s)"),
+        ("'x'", "redis.acl_check_cmd('get', s)"),
+        ("' '", "loadstring(s, 'name')"),
+        ("'x'", "pcall(cjson.encode_keep_buffer, s)"),
+        ("'x'", "for i = 1, 4 do pcall(bit.bnot) end"),
+        ("'x'", "pcall(cjson.encode, {type, x = 1, s:byte(1, 400)})"),
+        ("'x'", "cmsgpack.pack({s:byte(1, 300)})"),
+        ("'x'", "string.find('', s)"),
+        ("'x'", "string.gsub('y', set, '')"),
+        ("'['", "pcall(string.gsub, 'y', s, '')"),
+        ("'%0'", "string.gsub('', '', s)"),
+        ("'x'", "if i == 1 then s:find('^(x*)%1y') end"),
+    ] {
+        for (level, expected) in [(6, "free"), (7, STOPPED)] {
+            let mut engine = small_budget();
+            engine.level = level;
+            let texts = format!("local s = ({text}):rep(2e4) local set = '[' .. s .. ']'");
+            let text = engine.text(&format!("{texts} for i = 1, 100 do {work} end return 'free'"));
+            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
+        }
+    }
+}
+
+#[test]
+fn tracebacks_arguments_and_results_are_charged() {
+    let long = "x = 1 ".repeat(20_000);
+    for work in [
+        "for i = 1, 5000 do ARGV[i] = 1 end for i = 1, 30 do pcall(bit.bnot) end",
+        &format!("local x {long} for i = 1, 30 do pcall(bit.bnot) end"),
+        "local t = {('x'):rep(1000):byte(1, -1)} for i = 1, 50 do bit.bor(unpack(t)) end",
+        "local t = {} for i = 1, 11 do t = {t, t} end return t",
+        // The handler is one call too deep.
+        "local function down() xpcall(bit.bnot, type) pcall(down) end \
+         local function far(n) if n == 0 then down() else pcall(far, n - 1) end end far(190)",
+    ] {
+        for level in [6, 7] {
+            let mut engine = small_budget();
+            engine.level = level;
+            let reply = engine.call(&[b"EVAL", work.as_bytes(), b"0"]);
+            let is_stopped = reply.as_bytes().is_some_and(|it| it.starts_with(STOPPED.as_bytes()));
+            assert_eq!(is_stopped, level == 7, "level {level}: {work:.80}");
+        }
+    }
+}
+
+#[test]
+fn commands_are_charged_for_values_of_unusual_shapes() {
+    let long = "1".repeat(1 << 16);
+    for (level, expected) in [(6, "free"), (7, STOPPED)] {
+        let mut engine = small_budget();
+        engine.level = level;
+        for command in
+            ["SET text {}", "SET {} 1", "HSET names {} 1", "HSET hash f {}", "RPUSH list text"]
+        {
+            engine.run(&command.replace("{}", &long));
+        }
+        for number in 0..4000 {
+            engine.run(&format!("XGROUP CREATE stream {number} 0 MKSTREAM"));
+            engine.run(&format!("XGROUP CREATECONSUMER stream 0 {number}"));
+        }
+        for command in [
+            "object encoding text",
+            "memory usage stream",
+            "dump text",
+            "hvals names",
+            "hscan names 0 match z",
+            "scan 0 type zset",
+            "lcs text none",
+            "hpersist hash fields 1 f",
+            "sort list by * alpha",
+            "blpop none 1e-999",
+            "xdelex stream delref ids 1 1-1",
+            "xpending stream 0",
+            "bitfield list set u8 #1000000 1",
+        ] {
+            let call = format!("redis.pcall('{}')", command.replace(' ', "', '"));
+            let text = engine.text(&format!("for i = 1, 100 do {call} end return 'free'"));
+            assert!(text.starts_with(expected), "level {level}: {command}: {text}");
+        }
+        if level == 7 {
+            let reply =
+                engine.run(&format!("XDELEX stream DELREF IDS 5001{}", " 1-1".repeat(5001)));
+            assert!(format!("{reply:?}").contains("too many IDs"));
+        }
+    }
+}
+
+/// Part of it is the binding's traceback: another version of that must not change what a level counts.
+#[test]
+fn the_prices_of_level_7_stay() {
+    let mut engine = small_budget();
+    engine.level = 7;
+    let script = "pcall(cjson.encode_keep_buffer, ('x'):rep(3000)) pcall(redis.call, 'nothing') \
+        redis.sha1hex(cjson.encode({1.5, 'a'})):gsub('([0-9a-c])', '%1%0') loadstring(' ') \
+        return tostring(os.clock() * 1e8)";
+    assert_eq!([engine.text(script), engine.text(script)], ["9024"; 2]);
+}
+
+#[test]
+fn captures_are_no_more_than_a_script_may_hold() {
+    let mut engine = Logged::of(EngineConfig::default());
+    let text = engine.text(
+        "redis.call('set', 'k', 1) \
+         return type(('x'):rep(2^24):match(('(.'):rep(31) .. '.*' .. (')'):rep(31)))",
+    );
+    assert!(text.starts_with("ERR Script stopped"), "{text}");
+}
+
+#[test]
+fn a_read_pays_for_everything_in_a_shard_without_entries() {
+    let script = b"local s = ('x'):rep(1e5) for i = 1, 50 do redis.sha1hex(s) end return 'free'";
+    let reply = small_budget().read(&[b"EVAL_RO", script, b"0"]).unwrap();
+    assert!(reply.as_bytes().unwrap().starts_with(STOPPED.as_bytes()), "{reply:?}");
+}
+
+/// It would be a terabyte.
+#[test]
+fn one_replacement_makes_no_more_than_a_result_may_have() {
+    let mut engine = Logged::of(EngineConfig::default());
+    let text = engine.text("return (('x'):rep(2^20):gsub('.+', ('%0'):rep(2^20)))");
+    assert!(text.contains("resulting string too large"), "{text}");
+}
+
+/// To go through all of it would take an hour.
+#[test]
+fn the_result_of_a_script_is_not_looked_at_beyond_its_budget() {
+    let mut engine =
+        Logged::of(EngineConfig { script_budget: 30_000_000, ..EngineConfig::default() });
+    let text = engine.text(
+        "redis.call('set', 'k', 1) local t = {} for i = 1, 2^18 do t[i] = 1 end \
+         for i = 1, 2^18 do t[i] = nil end t = {set = t} for i = 1, 23 do t = {t, t} end return t",
+    );
+    assert!(text.starts_with("ERR Script stopped"), "{text}");
+}
+
 #[test]
 fn the_bytes_of_commands_are_charged() {
     let work =
