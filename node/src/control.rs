@@ -15,6 +15,7 @@ use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
@@ -201,11 +202,20 @@ impl CheckpointSource for Handlers {
         let index = LogIndex(request.index);
         let metas = checkpoint_files::list(&folder).map_err(|e| Status::internal(e.to_string()))?;
         let meta = metas.into_iter().find(|meta| meta.index == index);
-        let meta = meta.ok_or_else(|| Status::not_found(format!("no checkpoint at {index}")))?;
+        let handle = self.node.shards.get(ShardId(request.shard));
+        let Some(meta) = meta else {
+            // Unless a newer one has taken its place, it would be offered again and again.
+            if let Some(handle) = handle
+                && handle.shared.checkpoint_index.load(Ordering::Relaxed) == index.0
+            {
+                handle.executor.send(ToExecutor::CheckpointDamaged(index));
+            }
+            return Err(Status::not_found(format!("no checkpoint at {index}")));
+        };
         let file = std::fs::File::open(checkpoint_files::rdb_path(&folder, index))
             .map_err(|error| Status::internal(error.to_string()))?;
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let executor = self.node.shards.get(ShardId(request.shard)).map(|handle| handle.executor);
+        let executor = handle.map(|handle| handle.executor);
         tokio::task::spawn_blocking(move || {
             if send_chunks(file, meta, &sender).is_err()
                 && let Some(executor) = executor

@@ -83,18 +83,28 @@ fn a_primary_says_what_it_has_served_throughout_a_hand_over_that_fails() {
 
 #[test]
 fn a_new_replica_is_fetched_from_the_primary_and_replaces_a_lost_one() {
-    replace_a_lost_replica(false);
+    replace_a_lost_replica(None);
 }
 
 #[test]
 fn a_damaged_checkpoint_is_not_sent_but_taken_again() {
-    let logs = replace_a_lost_replica(true);
+    let logs = replace_a_lost_replica(Some(|path| {
+        let mut bytes = std::fs::read(path).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    }));
     assert!(logs.contains("is damaged, another one is taken"), "{logs}");
     // The new replica never loaded it, which would have ended its process.
     assert!(!logs.contains("cannot be loaded"), "{logs}");
 }
 
-fn replace_a_lost_replica(damaged: bool) -> String {
+#[test]
+fn a_checkpoint_that_was_deleted_is_taken_again() {
+    replace_a_lost_replica(Some(|path| std::fs::remove_file(path).unwrap()));
+}
+
+fn replace_a_lost_replica(damage: Option<fn(&std::path::Path)>) -> String {
     let mut cluster = Cluster::start_with_spares(4, 1, 1, PersistenceMode::AofEverysec);
     let topology = cluster.topology.clone();
     let mut client = Client::new(&topology, 1, 1);
@@ -102,7 +112,7 @@ fn replace_a_lost_replica(damaged: bool) -> String {
         client.write(&[b"SET", format!("key:{i}").as_bytes(), &[b'x'; 1000]]);
     }
     let primary = client.primary();
-    if damaged {
+    if damage.is_some() {
         // Before it can fetch anything.
         cluster.kill(4);
     }
@@ -122,14 +132,11 @@ fn replace_a_lost_replica(damaged: bool) -> String {
     });
     let reply = change(&cluster, primary, vec![], vec![new_id], vec![]);
     assert!(reply.done, "{reply:?}");
-    if damaged {
+    if let Some(damage) = damage {
         client.write(&[b"INCR", b"newer"]);
         let index = cluster.checkpoint(primary, 1);
         let path = cluster.checkpoint_path(primary, 1, index);
-        let mut bytes = std::fs::read(&path).unwrap();
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-        std::fs::write(&path, bytes).unwrap();
+        damage(&path);
         cluster.start_node(4);
     }
     let applied = "holdfast_applied_log_index";
