@@ -12,6 +12,9 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// The file lies beside the replica's folder.
+const EXTENSION: &str = "loads";
+
 // Where the numbers stand.
 /// Of the program: another one may do better.
 const BUILD: usize = 0;
@@ -45,7 +48,7 @@ pub(crate) struct Loads(Page);
 impl Loads {
     /// Of the shard whose replica lies in `folder`. To be asked for while nothing is loaded there.
     pub(crate) fn of(folder: &Path, life: Life) -> io::Result<Self> {
-        let loads = Self(Page::of_file(&folder.with_extension("loads"))?);
+        let loads = Self(Page::of_file(&folder.with_extension(EXTENSION))?);
         if loads.word(BUILD) != life.build {
             loads.set(BUILD, life.build);
             loads.set(LOADING, 0);
@@ -102,6 +105,16 @@ impl Loads {
     }
 }
 
+/// The next process tries at once, as another build would.
+pub(crate) fn forgive(folder: &Path) {
+    let path = folder.with_extension(EXTENSION);
+    if path.exists()
+        && let Ok(page) = Page::of_file(&path)
+    {
+        Loads(page).set(BUILD, 0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,6 +142,9 @@ mod tests {
         assert_eq!(loads.advice(ID, s(60)), Advice::Load);
         loads.set(LOADING, 1);
         assert_eq!(started().advice(ID, s(0)), Advice::LoadIn { left: s(240), given_up: true });
+        forgive(&folder);
+        assert_eq!(started().advice(ID, s(0)), Advice::Load);
+        started().set(FAILED, 9);
         let other_build = Life { build: 6, ..LIFE };
         assert_eq!(Loads::of(&folder, other_build).unwrap().advice(ID, s(0)), Advice::Load);
     }

@@ -170,6 +170,11 @@ impl Mark {
         self.set(APPLIED, applied.0);
     }
 
+    /// The next process tries again what is feared, as another build would.
+    fn forgive(&self) {
+        self.set(BUILD, 0);
+    }
+
     /// The last entry that this replica has applied in any life, or [`UNKNOWN`].
     pub(crate) fn reached(&self) -> u64 {
         self.word(REACHED)
@@ -351,6 +356,18 @@ pub(crate) fn judge_folders(folders: impl Iterator<Item = std::path::PathBuf>) {
     judge(&marks);
 }
 
+/// An operator has ended the process, and may be removing what ended earlier ones: too little memory, above all.
+pub(crate) fn forgive_folders(folders: impl Iterator<Item = std::path::PathBuf>) {
+    for folder in folders {
+        crate::loads::forgive(&folder);
+        if folder.join(FILE).exists()
+            && let Ok(mark) = Mark::of_folder(&folder)
+        {
+            mark.forgive();
+        }
+    }
+}
+
 /// Keeps the bytes of a record that was not executed, for whoever looks for the bug; says where.
 pub(crate) fn keep_record(folder: &Path, place: Place, record: &[u8]) -> String {
     let kept = || {
@@ -465,6 +482,22 @@ mod tests {
             !marks[0].notes().is_empty()
         });
         assert_eq!(feared_after, Some(2 + RETRIALS_MAX));
+    }
+
+    #[test]
+    fn what_is_feared_is_tried_again_after_an_orderly_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path().join("shard-1");
+        let marks = [Mark::of_folder(&folder).unwrap()];
+        again(&marks);
+        let decided = Note { place: place(11, 0), decided_at: Some(LogIndex(12)) };
+        marks[0].note(decided);
+        marks[0].note(Note { place: place(13, 0), decided_at: None });
+        again(&marks);
+        assert_eq!(marks[0].notes().len(), 2);
+        forgive_folders([folder].into_iter());
+        again(&marks);
+        assert_eq!(marks[0].notes(), [decided]);
     }
 
     #[test]

@@ -128,7 +128,7 @@ pub struct Node {
     /// Who is told that this node is about to go.
     sentinels: Option<SentinelClient>,
     /// Keeps the lock.
-    _data: Arc<DataDir>,
+    data: Arc<DataDir>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -233,7 +233,7 @@ impl Node {
     /// Ends the node: replicas are closed and the log is flushed. An error says why the node could
     /// not go on.
     pub fn stop(self) -> anyhow::Result<()> {
-        let Self { shared, control, host, log, transport, threads, sentinels, .. } = self;
+        let Self { shared, control, host, log, transport, threads, sentinels, data } = self;
         let asked = shared.stop.reason().is_none();
         shared.stop.stop(StopReason::Asked);
         room::stop_waiting();
@@ -259,6 +259,9 @@ impl Node {
         drop(transport);
         // Nobody writes any more.
         log.close();
+        if asked {
+            mark::forgive_folders(data.shard_dirs());
+        }
         control.shutdown_timeout(Duration::from_millis(100));
         match shared.stop.reason() {
             Some(StopReason::Fatal(reason)) => anyhow::bail!(reason),
@@ -512,7 +515,7 @@ impl Starter {
         };
         self.serve(control)?;
         let Self { shared, data, control, threads, .. } = self;
-        Ok(Node { shared, control, host, log, transport, sentinels, _data: data, threads })
+        Ok(Node { shared, control, host, log, transport, sentinels, data, threads })
     }
 
     fn start_transport(&self) -> anyhow::Result<Transport> {

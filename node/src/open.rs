@@ -277,7 +277,9 @@ struct Found {
 
 /// A checkpoint is not loaded now.
 #[derive(Debug, thiserror::Error)]
-#[error("{shard}: loading its checkpoint has ended processes; it is tried again in {seconds} s")]
+#[error(
+    "{shard}: loading its checkpoint has ended processes (too little memory?); it is tried again in {seconds} s, or after an orderly restart"
+)]
 struct Later {
     shard: ShardId,
     seconds: u64,

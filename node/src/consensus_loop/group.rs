@@ -343,7 +343,7 @@ impl Group {
             let (shard, index) = (shared.shard, standstill.place.index);
             let text = format!(
                 "log entry {} has ended the processes that tried to apply it, and a replica that cannot be \
-                 asked may have answered it: the shard waits for that one, for a build that can apply it, or \
+                 asked may have answered it: the shard waits for that one, for a restart with a build or with memory that can apply it, or \
                  for `holdfast recover {shard:#}`",
                 index.0,
             );
