@@ -31,7 +31,14 @@ pub fn fail(what: &str, error: impl Display) -> ! {
         }
     }
     tracing::error!("cannot {what}: {error}; the process ends");
-    std::process::exit(EXIT_CODE)
+    std::process::exit(exit_code(&error.to_string()))
+}
+
+/// Supervisors start nothing again after [`EXIT_CODE`], and a lack of descriptors is not the disk's fault. Libraries
+/// leave no more of an error than its text.
+fn exit_code(error: &str) -> i32 {
+    let lacks = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE];
+    if lacks.iter().any(|lack| error.contains(&lack.to_string())) { 1 } else { EXIT_CODE }
 }
 
 /// A file being written.
@@ -109,4 +116,15 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync();
     room::insist(path, || fs::rename(&temporary, path))?;
     sync_folder_of(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_of_descriptors_is_no_failure_of_the_disk() {
+        let code = |errno| exit_code(&format!("the log: {}", io::Error::from(errno)));
+        assert_eq!([rustix::io::Errno::MFILE, rustix::io::Errno::IO].map(code), [1, EXIT_CODE]);
+    }
 }
