@@ -260,12 +260,15 @@ fn the_prices_of_level_7_stay() {
 
 #[test]
 fn captures_are_no_more_than_a_script_may_hold() {
-    let mut engine = Logged::of(EngineConfig::default());
-    let text = engine.text(
-        "redis.call('set', 'k', 1) \
-         return type(('x'):rep(2^24):match(('(.'):rep(31) .. '.*' .. (')'):rep(31)))",
-    );
-    assert!(text.starts_with("ERR Script stopped"), "{text}");
+    // They are dropped at once, so nothing that looks afterwards finds them.
+    let script = "redis.call('set', 'k', 1) local s = ('x'):rep(2^24) \
+        s:match(('(.'):rep(31) .. '.*' .. (')'):rep(31)) return 'free'";
+    for (level, expected) in [(6, "free"), (7, "ERR Script stopped")] {
+        let mut engine = Logged::of(EngineConfig::default());
+        engine.level = level;
+        let text = engine.text(script);
+        assert!(text.starts_with(expected), "level {level}: {text}");
+    }
 }
 
 #[test]
