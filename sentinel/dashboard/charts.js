@@ -3,7 +3,7 @@ import { html, useState } from '/preact.js';
 
 const REACH_MS = 600_000;
 // Points further apart are not connected: nobody knows what was between them.
-const GAP_MS = 7000;
+const GAP_MS = 13_000;
 const WIDTH = 600;
 const HEIGHT = 100;
 

@@ -12,8 +12,10 @@ use serde::Serialize;
 pub const REACH: Duration = Duration::from_secs(600);
 /// Between two points.
 pub const INTERVAL: Duration = Duration::from_secs(2);
+/// While no command comes and nobody looks.
+const INTERVAL_AT_REST: Duration = Duration::from_secs(10);
 /// A process that gave no page for longer begins anew: nobody knows when it did what it counted.
-const GAP_MAX: Duration = Duration::from_secs(10);
+const GAP_MAX: Duration = Duration::from_secs(15);
 
 /// The cluster at one moment; what nobody told is not there.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -80,12 +82,27 @@ pub enum Source {
 pub struct History {
     points: VecDeque<Point>,
     last: BTreeMap<Source, (Duration, Figures)>,
+    watched_until: Duration,
 }
 
 impl History {
     /// Those after a moment, oldest first.
     pub fn after(&self, time_ms: u64) -> impl Iterator<Item = &Point> {
         self.points.iter().filter(move |point| point.time_ms > time_ms)
+    }
+
+    /// Somebody looks at the points.
+    pub fn watch(&mut self, now: Duration) {
+        self.watched_until = now + INTERVAL_AT_REST;
+    }
+
+    /// Asked each [`INTERVAL`]. To read the pages so often is a seventh of what an idle cluster does.
+    pub fn wants_pages(&self, now: Duration, unix_ms: u64) -> bool {
+        let is_idle = |point: &&Point| point.commands == Some(0.0) && point.held <= Some(0.0);
+        let Some(last) = self.points.back().filter(is_idle) else { return true };
+        // The same turn for all sentinels.
+        let turn = |ms: u64| u128::from(ms) / INTERVAL_AT_REST.as_millis();
+        now < self.watched_until || turn(unix_ms) != turn(last.time_ms)
     }
 
     /// The pages of all processes that gave one, read at about the same time.
@@ -100,7 +117,8 @@ impl History {
         }
         self.last.retain(|_, (at, _)| now.saturating_sub(*at) <= GAP_MAX);
         let kept = (REACH.as_millis() / INTERVAL.as_millis()) as usize;
-        while self.points.len() >= kept {
+        let is_old = |point: &Point| point.time_ms + (REACH.as_millis() as u64) < unix_ms;
+        while self.points.len() >= kept || self.points.front().is_some_and(is_old) {
             self.points.pop_front();
         }
         self.points.push_back(sum.point(unix_ms));
@@ -324,6 +342,22 @@ mod tests {
     fn pages_of_strangers_do_no_harm() {
         for page in ["", "x", "x{", "redis_up{ NaN", "a{shard=\"1} 2", &"{".repeat(1000)] {
             History::default().take(seconds(1), 1, &[(Source::Node(1), page.to_owned())]);
+        }
+    }
+
+    #[test]
+    fn an_idle_cluster_that_nobody_looks_at_is_read_less_often() {
+        for (rate, watched, points) in [(0, false, 61), (1, false, 300), (0, true, 300)] {
+            let mut history = History::default();
+            for time in (0..=2000).step_by(2) {
+                if watched {
+                    history.watch(seconds(time));
+                }
+                if history.wants_pages(seconds(time), time * 1000) {
+                    history.take(seconds(time), time * 1000, &[proxy(time * rate, 0, 0)]);
+                }
+            }
+            assert_eq!(history.after(0).filter(|it| it.commands.is_some()).count(), points);
         }
     }
 }

@@ -21,6 +21,9 @@ pub(super) async fn gather(desk: Arc<Desk>) {
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         turns.tick().await;
+        if !desk.history().wants_pages(clock::monotonic(), clock::wall_ms()) {
+            continue;
+        }
         let pages = read_all(&desk).await;
         desk.history().take(clock::monotonic(), clock::wall_ms(), &pages);
     }

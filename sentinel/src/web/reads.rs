@@ -89,6 +89,7 @@ async fn events(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Ans
 /// `?after=TIME_MS`
 async fn figures(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
     let after = number(query.as_deref(), "after")?.unwrap_or(0);
+    desk.history().watch(holdfast_platform::clock::monotonic());
     let points: Vec<_> = desk.history().after(after).cloned().collect();
     Ok(json(&object!({ "interval_ms": INTERVAL.as_millis() as u64, "points": points })))
 }
