@@ -17,7 +17,7 @@ use crate::snapshot::unwrap_snapshot;
 use crate::state::{CheckpointMeta, Entry, HardState};
 
 /// A log that has not grown for so long keeps no stored entries in memory: who lagged a little has them by now.
-const QUIET_TICKS: u32 = 10;
+pub(crate) const QUIET_TICKS: u32 = 10;
 
 /// A write that the log has not reported as done.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use raft::{INVALID_ID, ProgressState, RawNode, StateRole};
 
 use crate::config::ReplicaConfig;
 use crate::convert::{membership_to_wire, message_from_wire};
-use crate::effects::InFlight;
+use crate::effects::{InFlight, QUIET_TICKS};
 use crate::error::{CampaignError, OpenError, ProposeError, StepError};
 use crate::lease::{self, Rounds};
 use crate::log::LogReader;
@@ -235,6 +235,32 @@ impl Replica {
         if self.stopped || (early && !bugs::active(Bug::TickBurst)) {
             return;
         }
+        self.advance(now);
+    }
+
+    /// Whether nothing goes on but heartbeats, and no election is near: ticks may then come late, and in pairs.
+    pub fn is_at_rest(&self) -> bool {
+        let raft = &self.raw.raft;
+        let (last, ticks) = self.quiet;
+        let is_led = raft.state == StateRole::Leader
+            || (raft.leader_id != INVALID_ID
+                && raft.election_elapsed * 2 < self.cfg.election_ticks);
+        ticks >= QUIET_TICKS
+            && last == raft.raft_log.last_index()
+            && last == self.applied_index().0
+            && is_led
+            && self.transfer.is_none()
+            && !(self.held || self.stopped || self.is_replaying())
+    }
+
+    /// After a tick: makes up for one that was left out at rest. It never begins an election.
+    pub fn make_up_tick(&mut self, now: Duration) {
+        if self.is_at_rest() {
+            self.advance(now);
+        }
+    }
+
+    fn advance(&mut self, now: Duration) {
         self.last_tick = now;
         let last = self.raw.raft.raft_log.last_index();
         self.quiet = (last, if last == self.quiet.0 { self.quiet.1.saturating_add(1) } else { 0 });

@@ -4,4 +4,5 @@
 mod cluster;
 mod log_stores;
 mod random;
+mod time;
 mod transport;

@@ -28,5 +28,6 @@ pub mod socket;
 pub mod starts;
 pub mod systemd;
 pub mod tcp;
+pub mod ticks;
 pub mod tls;
 pub mod usage;

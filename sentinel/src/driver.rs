@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use holdfast_consensus::{LogStore, OpenError};
+use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, durable, random};
 use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
@@ -70,7 +71,7 @@ impl Driver {
 
     /// The thread's life.
     pub(crate) fn run(mut self, inputs: &Receiver<Input>, pulse: &Pulse) {
-        let mut due = clock::monotonic();
+        let mut ticks = Ticks::new(clock::instant(), TICK);
         loop {
             self.turn();
             if pulse.beat()
@@ -78,8 +79,13 @@ impl Driver {
             {
                 self.published.send_replace(group.published().clone());
             }
-            let pause = due.saturating_sub(clock::monotonic());
-            match inputs.recv_timeout(pause) {
+            let at = clock::instant();
+            if matches!(&self.part, Part::Member(group) if group.is_at_rest()) {
+                ticks.rest(at, clock::until_next(BEAT));
+            } else {
+                ticks.rouse(at);
+            }
+            match inputs.recv_timeout(ticks.due().saturating_duration_since(at)) {
                 Ok(input) => {
                     if self.take(input, inputs) {
                         return self.hand_over(inputs);
@@ -89,13 +95,11 @@ impl Driver {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             let now = now();
-            if now.monotonic >= due {
+            if ticks.take(clock::instant()) > 0 {
                 if let Part::Member(group) = &mut self.part {
                     group.tick(now);
                 }
                 self.keep_house(now.monotonic);
-                // After a pause one tick is enough: what was sent meanwhile is still to be read.
-                due = if now.monotonic >= due + TICK { now.monotonic } else { due } + TICK;
             }
         }
     }

@@ -564,6 +564,11 @@ impl Group {
         }
     }
 
+    /// Nothing is written or read.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.replica.is_at_rest() && (!self.leads || self.ticks_without_reads >= LEASE_TICKS)
+    }
+
     /// When this group wants another turn, if nothing else happens.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let gathered = self.gather_until.filter(|_| self.serves && !self.pending.is_empty());

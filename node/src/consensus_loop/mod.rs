@@ -23,6 +23,7 @@ use crate::turns::Turn;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
+use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::bugs;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
@@ -145,7 +146,7 @@ pub(crate) struct ConsensusLoop {
     shell: Shell,
     groups: BTreeMap<ShardId, Group>,
     retired: Ranges,
-    next_tick: Instant,
+    ticks: Ticks,
     /// Empty between turns; kept for its memory.
     outputs: Outputs,
 }
@@ -156,7 +157,7 @@ impl ConsensusLoop {
             shell,
             groups: BTreeMap::new(),
             retired: Ranges::default(),
-            next_tick: clock::instant() + TICK,
+            ticks: Ticks::new(clock::instant() + TICK, TICK),
             outputs: Outputs::default(),
         }
     }
@@ -167,10 +168,10 @@ impl Turn for ConsensusLoop {
 
     fn deadline(&self) -> Instant {
         let Some(wake) = self.groups.values().filter_map(Group::wake_at).min() else {
-            return self.next_tick;
+            return self.ticks.due();
         };
         let wait = wake.saturating_sub(clock::monotonic());
-        self.next_tick.min(clock::instant() + wait)
+        self.ticks.due().min(clock::instant() + wait)
     }
 
     /// Handles what came, ticks if it is time, carries out what the replicas want.
@@ -185,26 +186,29 @@ impl Turn for ConsensusLoop {
             }
             self.handle(now, input);
         }
-        // At most one tick per turn, after all that waited was heard: a process that was
-        // paused must not take the time for silence of the leader.
+        // After all that waited was heard: a process that was paused must not take the time for
+        // silence of the leader.
         let at = clock::instant();
-        let tick = at >= self.next_tick;
-        let burst = bugs::active(bugs::Bug::TickBurst) && tick;
-        let missed = if burst { (at - self.next_tick).as_millis() / TICK.as_millis() } else { 0 };
-        if tick {
-            self.next_tick = at + TICK;
-        }
+        let late = at.saturating_duration_since(self.ticks.due());
+        let burst = bugs::active(bugs::Bug::TickBurst);
+        let missed = if burst { late.as_millis() / TICK.as_millis() } else { 0 };
+        let ticks = self.ticks.take(at);
         for group in self.groups.values_mut() {
-            if tick {
-                group.tick(now, &self.shell, &self.retired);
-                for _ in 0..missed {
+            if ticks > 0 {
+                for _ in 0..=missed {
                     group.tick(now, &self.shell, &self.retired);
                 }
+                (1..ticks).for_each(|_| group.replica.make_up_tick(now));
             }
             group.go_on(now, &mut self.shell, &mut self.outputs);
         }
         self.flush(now);
         self.shell.replies.flush();
+        if self.groups.values().all(Group::is_at_rest) {
+            self.ticks.rest(clock::instant(), clock::until_next(BEAT));
+        } else {
+            self.ticks.rouse(at);
+        }
         let took = clock::since(begun);
         if took >= LONG_TURN {
             let ms = took.as_millis() as u64;

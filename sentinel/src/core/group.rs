@@ -230,6 +230,11 @@ impl<T> Group<T> {
         self.introduces |= self.admission.asks(now.monotonic, settled);
     }
 
+    /// Whether its ticks may come late.
+    pub fn is_at_rest(&self) -> bool {
+        self.replica.is_at_rest()
+    }
+
     /// That one may have founded the group anew, and will say so only if it is asked.
     fn misses_a_member(&self) -> bool {
         let own = self.replica.config().raft_id;
