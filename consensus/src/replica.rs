@@ -115,6 +115,8 @@ pub struct Replica {
     pub(crate) hand_over_order: Option<Message>,
 
     pub(crate) incoming: Option<Incoming>,
+    /// Index of the last checkpoint that a leader has offered instead of entries.
+    pub(crate) offered: u64,
     /// Followers being sent a snapshot, and since when.
     pub(crate) snapshots_sent: Vec<(u64, Duration)>,
     /// The end of what is archived of the log.
@@ -204,6 +206,7 @@ impl Replica {
             replay: Replay::new(checkpoint.index.0, hard_state.commit.0),
             hand_over_order: None,
             incoming: None,
+            offered: 0,
             snapshots_sent: Vec::new(),
             archived: None,
             tail_bytes: cfg.log_tail_bytes,
@@ -686,6 +689,7 @@ impl Replica {
             held: self.held,
             put_back: self.cfg.put_back,
             disk_hangs: self.waits_for_disk(HANG_FACTOR * self.cfg.disk_stall),
+            needs_checkpoint: log.committed < self.offered,
             recovering: self.is_recovering(),
             ..Default::default()
         }
@@ -793,7 +797,7 @@ impl Replica {
         if now.role == Role::Leader && (!was_leader || now.term != self.seen.term) {
             self.term_start = self.raw.raft.raft_log.last_index();
             self.recovery_proposed = false;
-            self.incoming = None;
+            (self.incoming, self.offered) = (None, 0);
         }
         self.seen = now;
         self.out.role = Some(now);

@@ -68,6 +68,7 @@ impl Replica {
             // A founder that came late. The state is the empty one: there is nothing to pull.
             self.step_raft(message)?;
         } else if self.incoming.is_none() {
+            self.offered = meta.index;
             self.out.install = Some(SnapshotToInstall {
                 meta: CheckpointMeta {
                     index: LogIndex(meta.index),

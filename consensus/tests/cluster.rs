@@ -511,7 +511,11 @@ fn a_follower_behind_the_log_gets_a_snapshot() {
     let first = *cluster.machines[&leader].store.entries(SHARD).keys().next().unwrap_or(&u64::MAX);
     assert!(first > 20, "the log was cut: {first}");
     cluster.isolate(behind, false);
+    let commit = cluster.status(leader).commit_index;
+    let lags = |cluster: &mut Cluster| !cluster.status(behind).is_up_to_date(commit);
+    assert!(cluster.run_until(ms(5000), lags), "however few entries it lacks");
     converge(&mut cluster);
+    assert!(!lags(&mut cluster));
     assert_eq!(cluster.machines[&behind].state.len(), 30);
     // And it restarts from it.
     cluster.kill(behind);

@@ -14,6 +14,8 @@ impl ReplicaStatus {
     pub fn is_up_to_date(&self, commit_index: u64) -> bool {
         /// Some hundred milliseconds of a busy shard.
         const LAG_ENTRIES_MAX: u64 = 10_000;
-        self.applied_index + LAG_ENTRIES_MAX >= commit_index && (self.serving || !self.applies_late)
+        self.applied_index + LAG_ENTRIES_MAX >= commit_index
+            && (self.serving || !self.applies_late)
+            && !self.needs_checkpoint
     }
 }
