@@ -1,9 +1,10 @@
 //! The cluster's settings as this worker uses them.
 
 use super::clients::Client;
-use super::{WorkerCore, commands};
+use super::{WorkerCore, commands, respond};
 use holdfast_proto::parameters::CommandProfile;
 use holdfast_proto::resp::Limits;
+use holdfast_proto::resp::decode::parse_integer;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -100,5 +101,12 @@ impl WorkerCore {
             0 => 16,
             databases => databases,
         }
+    }
+
+    /// The argument of a SELECT, read as a shard reads it.
+    pub(super) fn database(&self, arg: &[u8]) -> Result<u16, &'static str> {
+        let db = parse_integer(arg).ok_or(respond::NOT_AN_INTEGER)?;
+        let db = u16::try_from(db).ok().filter(|db| u32::from(*db) < self.databases());
+        db.ok_or(respond::DB_OUT_OF_RANGE)
     }
 }

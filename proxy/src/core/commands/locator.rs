@@ -76,7 +76,8 @@ impl Locator<'_> {
             }
             "move" => (args.get(2), args[1]),
             "copy" => {
-                let word = args.iter().skip(3).position(|arg| arg.eq_ignore_ascii_case(b"db"));
+                // The last one counts.
+                let word = args[3..].iter().rposition(|arg| arg.eq_ignore_ascii_case(b"db"));
                 (word.and_then(|at| args.get(at + 4)), args[2])
             }
             _ => return false,

@@ -6,10 +6,13 @@
 
 use super::Resolved;
 use super::census::Footprint;
-use super::local::{ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug};
+use super::local::{
+    ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug, number,
+};
 use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
 use super::routing::Route;
+use super::script::spread_of_cache;
 use super::users::Account;
 use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction, is_long_write};
 use crate::core::index::{ClientIndex, ShardIndex};
@@ -26,6 +29,8 @@ use std::collections::VecDeque;
 
 /// Commands of one transaction together hold at most this many bytes. A guess far above use.
 const TRANSACTION_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Counted ahead for an answer of the nodes, which are all asked at once.
+const ANSWER_BYTES: usize = 64 * 1024;
 /// Watched keys of a client; the record counts them in 16 bits.
 const WATCHES_MAX: usize = u16::MAX as usize;
 
@@ -169,7 +174,13 @@ impl WorkerCore {
                 }
                 Queued::Shard(request)
             }
-            Handler::Local(_) if resolved.spec.name == "select" => Queued::Shard(request),
+            // Only one that will succeed: what follows it is placed by its database.
+            Handler::Local(_) if resolved.spec.name == "select" => {
+                match self.database(request.arg(1)) {
+                    Ok(_) => Queued::Shard(request),
+                    Err(text) => Queued::Refused(request, respond::error_bytes(text)),
+                }
+            }
             Handler::Local(run)
                 if matches!(resolved.spec.name, "config|set" | "acl|setuser" | "acl|deluser") =>
             {
@@ -233,9 +244,7 @@ impl WorkerCore {
             transaction.queue.clear();
             return self.reject(index, resolved.index, "ERR the transaction is too large");
         }
-        if resolved.spec.name == "select" {
-            transaction.db = queued.selected().or(transaction.db);
-        }
+        transaction.db = queued.selected().or(transaction.db);
         transaction.heavy |= is_heavy_in_transaction(resolved.spec)
             || is_long_write(transaction.queue.len(), transaction.bytes);
         transaction.queue.push(queued);
@@ -250,6 +259,13 @@ impl WorkerCore {
         resolved: Resolved,
         request: &RawRequest,
     ) -> Result<(), &'static str> {
+        // A rule for the database would give these a shard too.
+        let is_about_all = matches!(resolved.spec.name, "flushall" | "swapdb")
+            || (matches!(resolved.handler, Handler::ScriptCache)
+                && spread_of_cache(resolved.spec).is_some());
+        if is_about_all && self.upstream.map().has_several_shards() {
+            return Err(respond::CROSSSLOT);
+        }
         let place = match self.route(db, resolved.spec, request) {
             Route::One { shard, slot } => (shard, slot),
             Route::Keyless | Route::Invalid => match *self.upstream.map().serving_shards() {
@@ -270,7 +286,7 @@ impl WorkerCore {
         if shard == place.0 { Ok(()) } else { Err(respond::CROSSSLOT) }
     }
 
-    /// Slots have moved since the commands of a client's transaction were queued.
+    /// Slots have moved since the commands of a client's transaction were queued, or some were left out.
     pub(super) fn place_transaction_again(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = &mut client.transaction else { return };
@@ -353,12 +369,19 @@ impl WorkerCore {
         let generation = client.generation;
         let Some(transaction) = &mut client.transaction else { return };
         if let Some(Queued::Node(.., answer)) = transaction.queue.get_mut(position as usize) {
-            let former = answer.replace(Bytes::copy_from_slice(payload));
+            let bytes = transaction.bytes + payload.len().saturating_sub(ANSWER_BYTES);
+            let former = answer.replace(if bytes > TRANSACTION_BYTES_MAX {
+                respond::error_bytes("ERR the reply is too long")
+            } else {
+                transaction.bytes = bytes;
+                Bytes::copy_from_slice(payload)
+            });
             transaction.unanswered -= usize::from(former.is_none());
         }
         if !transaction.waits_for_nodes() {
             self.clients.unstall(vec![(index, generation)]);
         }
+        self.clients.weigh(index);
     }
 
     pub(crate) fn handle_exec(
@@ -446,6 +469,8 @@ impl WorkerCore {
                 transaction.queue[position] = Queued::Refused(request, error);
             }
         }
+        // Without a SELECT, keys may be elsewhere.
+        self.place_transaction_again(index);
     }
 
     /// The shard and lane of the record, or why there is none.
@@ -499,14 +524,13 @@ impl WorkerCore {
         payload: &[u8],
         record: &Bytes,
     ) {
-        let databases = self.databases();
         let Some(client) = self.clients.get_mut(index) else { return };
         let rest = client.exec_rest.take_if(|rest| rest.reply == reply);
         let Some((mut rest, elements)) = rest.zip(elements_of(payload)) else {
             self.clients.answer(index, reply, payload);
             return self.invalidate_exec_reads(index, record);
         };
-        if let Some(db) = rest.db.filter(|db| u32::from(*db) < databases) {
+        if let Some(db) = rest.db {
             client.db = db;
         }
         (rest.elements, rest.record) = (Bytes::copy_from_slice(elements), record.clone());
@@ -528,7 +552,7 @@ impl WorkerCore {
                 Part::Local(..) if rest.out.len() > TRANSACTION_BYTES_MAX => {
                     encode::error(&mut rest.out, "ERR not executed: the reply is too long")
                 }
-                Part::Local(..) if self.local_work > EXEC_STEPS_MAX => {
+                Part::Local(..) | Part::Change(..) if self.local_work > EXEC_STEPS_MAX => {
                     encode::error(&mut rest.out, "ERR not executed: the transaction takes too long")
                 }
                 Part::Local(run, request) => self.run_into(index, run, &request, &mut rest.out),
@@ -718,15 +742,14 @@ impl Queued {
         self
     }
 
-    /// The database of a SELECT.
+    /// The database, if this is a SELECT that the shard is to execute.
     fn selected(&self) -> Option<u16> {
-        std::str::from_utf8(self.request().arg(1)).ok()?.parse().ok()
+        let Self::Shard(request) = self else { return None };
+        request.arg(0).eq_ignore_ascii_case(b"select").then(|| number(request.arg(1)))?
     }
 
     /// What it takes until EXEC is answered.
     fn len_bytes(&self, account: &Account, rules: Option<&str>) -> usize {
-        /// For an answer of the nodes, which are all asked at once.
-        const ANSWER_BYTES: usize = 64 * 1024;
         match self {
             Self::Shard(request) if is_script(request) => account.script_body(request, rules).len(),
             Self::Node(request, ..) => request.raw.len() + ANSWER_BYTES,
@@ -738,15 +761,9 @@ impl Queued {
 
 impl ExecRest {
     fn of(reply: u32, transaction: Transaction) -> Self {
-        let mut db = None;
+        let db = transaction.queue.iter().rev().find_map(Queued::selected);
         let parts = transaction.queue.into_iter().map(|queued| match queued {
-            Queued::Shard(request) => {
-                if request.arg(0).eq_ignore_ascii_case(b"select") && request.len() == 2 {
-                    let selected = std::str::from_utf8(request.arg(1)).ok();
-                    db = selected.and_then(|text| text.parse().ok()).or(db);
-                }
-                Part::Shard
-            }
+            Queued::Shard(_) => Part::Shard,
             Queued::Local(run, request) => Part::Local(run, request),
             Queued::Change(run, request) => Part::Change(run, request),
             Queued::Refused(_, error) => Part::Known(error),

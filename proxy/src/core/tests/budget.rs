@@ -155,6 +155,19 @@ fn questions_in_a_transaction_count_with_their_answers() {
 }
 
 #[test]
+fn long_answers_to_questions_in_a_transaction_count_as_they_come() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("MULTI{}\nEXEC", "\nPUBSUB CHANNELS".repeat(20)));
+    let answer = format!("+{}\r\n", "c".repeat(1024 * KIB));
+    for asked in &world.received(0)[..10] {
+        world.reply(0, asked, &answer);
+    }
+    let (_, client) = world.core.clients.iter().next().unwrap();
+    assert!(client.transaction.as_ref().unwrap().len_bytes() > 10 * answer.len());
+}
+
+#[test]
 fn a_pause_can_be_ended_over_a_new_connection() {
     let mut world = World::with(topology(1, "secret"));
     let (first, second) = (world.client(), world.client());
@@ -320,11 +333,17 @@ fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
 
 #[test]
 fn the_local_commands_of_a_transaction_share_one_allowance() {
-    let mut world = World::new(1);
-    let client = world.client();
-    let slow = format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000));
-    world.send(client, &format!("MULTI\n{}EXEC", slow.repeat(20)));
-    assert!(world.told(client).ends_with("the transaction takes too long\r\n"));
+    for (slow, times) in [
+        (format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000)), 20),
+        (format!("ACL SETUSER u{} wrong\n", " +@read".repeat(900)), 20),
+        ("CLIENT LIST ID 0\n".to_owned(), 100_000),
+        ("LATENCY HISTOGRAM x\n".to_owned(), 4000),
+    ] {
+        let mut world = World::new(1);
+        let [client, ..] = [(); 90].map(|()| world.client());
+        world.send(client, &format!("MULTI\n{}EXEC", slow.repeat(times)));
+        assert!(world.told(client).ends_with("the transaction takes too long\r\n"), "{slow}");
+    }
 }
 
 #[test]

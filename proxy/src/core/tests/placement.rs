@@ -62,6 +62,60 @@ fn a_database_is_on_one_shard() {
     assert!(told.contains("SWAPDB is not possible"), "{told}");
 }
 
+/// With a rule for database 3: the link of its shard, and a key that is elsewhere in other databases.
+fn with_pinned_database() -> (World, usize, String) {
+    let mut world = with_settings(&[("colocation-rules", "database 3")]);
+    let client = world.client();
+    world.send(client, "SELECT 3\nGET a");
+    let link = received_somewhere(&mut world).0;
+    (world, link, key_of_shard((link as u32 + 1) % 3 + 1, 3))
+}
+
+#[test]
+fn a_select_that_fails_in_a_transaction_places_nothing() {
+    for (commands, is_pinned) in [
+        ("SELECT 3\nMULTI\nSELECT 99", true),
+        ("MULTI\nSELECT 3\nSELECT 99", true),
+        ("MULTI\nSELECT 03", false),
+    ] {
+        let (mut world, pinned, away) = with_pinned_database();
+        let link = if is_pinned { pinned } else { (pinned + 1) % 3 };
+        let client = world.client();
+        world.send(client, &format!("{commands}\nSET {away} 1\nEXEC\nGET {away}"));
+        let record = world.received_one(link);
+        world.reply(link, &record, "*2\r\n+OK\r\n+OK\r\n");
+        assert!(world.told(client).ends_with("out of range\r\n+OK\r\n"), "{commands}");
+        assert_eq!(received_somewhere(&mut world).0, link, "{commands}");
+    }
+}
+
+#[test]
+fn a_select_that_is_forbidden_before_exec_places_nothing() {
+    let (mut world, pinned, away) = with_pinned_database();
+    let client = world.client();
+    world.send(client, &format!("MULTI\nSELECT 3\nSET {away} 1"));
+    let mut changed = v1::Topology::clone(&world.core.topology);
+    changed.version += 1;
+    let users = &mut changed.spec.as_mut().unwrap().users;
+    users.insert("default".to_owned(), "on nopass ~* +@all -select".to_owned());
+    world.core.topology(Arc::new(changed), world.now());
+    world.send(client, "EXEC");
+    assert_eq!(received_somewhere(&mut world).0, (pinned + 1) % 3);
+}
+
+#[test]
+fn a_rule_for_a_database_lets_nothing_through_that_is_about_other_shards() {
+    let (mut world, _, away) = with_pinned_database();
+    let of_all = ["FLUSHALL", "SWAPDB 0 1", "FUNCTION LOAD x", "FUNCTION FLUSH", "SCRIPT FLUSH"];
+    let queued = of_all.map(|command| format!("SELECT 3\nMULTI\n{command}\nEXEC"));
+    for commands in queued.into_iter().chain([format!("COPY {away} {away} DB 0 DB 3")]) {
+        let client = world.client();
+        world.send(client, &commands);
+        assert!(world.told(client).contains("-CROSSSLOT"), "{commands}");
+    }
+    assert!(received(&mut world).iter().all(Vec::is_empty));
+}
+
 #[test]
 fn clients_do_not_change_rules_and_profiles() {
     let mut world = with_settings(&[]);

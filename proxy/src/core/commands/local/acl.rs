@@ -101,7 +101,7 @@ fn describe(selector: &Selector, out: &mut BytesMut) {
 }
 
 /// ACL SETUSER name [rule …]: what is to be stored; `None` when it is so already.
-fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserChange>, String> {
+fn changed_user(core: &mut WorkerCore, request: &RawRequest) -> Result<Option<UserChange>, String> {
     let name = text::of(request.arg(2)).into_owned();
     if name.bytes().any(|c| c.is_ascii_whitespace() || c == 0 || c == 0x0b) {
         return Err("ERR Usernames can't contain spaces or null characters".to_owned());
@@ -110,6 +110,9 @@ fn changed_user(core: &WorkerCore, request: &RawRequest) -> Result<Option<UserCh
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let check = |count| check_count(count).map_err(|reason| format!("ERR {reason}"));
     check(words.iter().map(|word| count_rules(word)).sum())?;
+    // A category is looked for in all commands.
+    let categories: usize = words.iter().map(|word| word.matches('@').take(1000).count()).sum();
+    core.local_work += 3000 * categories + 10 * core.users.stored_rules(&name).len();
     let rules = merge_selectors(&words).map_err(|first| {
         format!("ERR Unmatched parenthesis in acl selector starting at '{first}'.")
     })?;

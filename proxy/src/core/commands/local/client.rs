@@ -90,7 +90,7 @@ fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out
 }
 
 /// CLIENT LIST [TYPE type | ID id …]
-fn list(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn list(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let mut wanted: Option<BTreeSet<u64>> = None;
     let mut subscribers = None;
     if request.len() > 2 {
@@ -117,6 +117,7 @@ fn list(core: &WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut B
             return encode::error(out, respond::SYNTAX);
         }
     }
+    core.local_work += 4 * core.clients.len();
     let mut text = String::new();
     for (other, client) in core.clients.iter() {
         if wanted.as_ref().is_none_or(|ids| ids.contains(&client.id))

@@ -182,14 +182,12 @@ pub(super) fn select(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let Some(db) = number::<i64>(request.arg(1)) else {
-        return encode::error(out, respond::NOT_AN_INTEGER);
+    let db = match core.database(request.arg(1)) {
+        Ok(db) => db,
+        Err(text) => return encode::error(out, text),
     };
-    if db < 0 || db >= i64::from(core.databases()) {
-        return encode::error(out, respond::DB_OUT_OF_RANGE);
-    }
     if let Some(client) = core.clients.get_mut(index) {
-        client.db = db as u16;
+        client.db = db;
     }
     encode::ok(out);
 }

@@ -125,6 +125,7 @@ pub(super) fn latency(
         },
         b"doctor" => encode::verbatim(out, b"txt", doctor(core).as_bytes(), resp3),
         b"histogram" => {
+            core.local_work += 10_000 + 100 * request.len() + 4 * core.clients.len();
             let mut stats = core.stats().clone();
             stats.merge(&core.others_stats);
             histogram(&stats, request, resp3, out);
