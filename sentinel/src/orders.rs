@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::v1;
 use holdfast_proto::v1::node_control_client::NodeControlClient;
 use holdfast_proto::v1::sentinel_client::SentinelClient;
@@ -39,6 +40,10 @@ const STORE: Duration = Duration::from_secs(90);
 /// Of reading a whole backup.
 const VERIFY: Duration = Duration::from_secs(6 * 3600);
 
+fn node(channel: Channel) -> NodeControlClient<Channel> {
+    NodeControlClient::new(channel).max_decoding_message_size(MESSAGE_LEN_BYTES_MAX)
+}
+
 /// Connections by address; they are made on first use and stay.
 pub(crate) struct Orders {
     secret: Bytes,
@@ -59,7 +64,7 @@ impl Orders {
         let (secret, order_, shard) = (self.secret.clone(), order.order.clone(), order.shard);
         let request = v1::OrderRequest { secret, shard: shard.0, order: Some(order_) };
         self.ask(Role::Node, addr, order.patience(), request, |channel, request| async move {
-            NodeControlClient::new(channel).order(request).await
+            node(channel).order(request).await
         })
         .await
     }
@@ -71,7 +76,7 @@ impl Orders {
     ) -> Result<v1::NodeRestartReplicaReply, Status> {
         let request = v1::NodeRestartReplicaRequest { secret: self.secret.clone(), shard: shard.0 };
         self.ask(Role::Node, addr, RESTART, request, |channel, request| async move {
-            NodeControlClient::new(channel).restart_replica(request).await
+            node(channel).restart_replica(request).await
         })
         .await
     }
@@ -79,8 +84,8 @@ impl Orders {
     /// The newest topology that a node has heard.
     pub(crate) async fn known_topology(&self, addr: &str) -> Result<v1::Topology, Status> {
         let request = v1::KnownTopologyRequest { secret: self.secret.clone() };
-        self.ask(Role::Node, addr, INTRODUCTION, request, |channel, request| async move {
-            NodeControlClient::new(channel).known_topology(request).await
+        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
+            node(channel).known_topology(request).await
         })
         .await
     }
@@ -93,7 +98,7 @@ impl Orders {
     ) -> Result<v1::ServedIndexReply, Status> {
         let request = v1::ServedIndexRequest { secret: self.secret.clone(), shard: shard.0 };
         self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
-            NodeControlClient::new(channel).served_index(request).await
+            node(channel).served_index(request).await
         })
         .await
     }
@@ -110,7 +115,7 @@ impl Orders {
         let request =
             v1::StoreShardRequest { secret, backup, shard: shard.0, min_index, slots_epoch };
         self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
-            NodeControlClient::new(channel).store_shard(request).await
+            node(channel).store_shard(request).await
         })
         .await
     }
@@ -122,7 +127,7 @@ impl Orders {
     ) -> Result<v1::ArchiveLogReply, Status> {
         let request = v1::ArchiveLogRequest { secret: self.secret.clone(), ..request };
         self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
-            NodeControlClient::new(channel).archive_log(request).await
+            node(channel).archive_log(request).await
         })
         .await
     }
@@ -137,7 +142,7 @@ impl Orders {
         let (secret, backup) = (self.secret.clone(), Some(backup));
         let request = v1::StoreManifestRequest { secret, backup, databases, keep: Some(keep) };
         self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
-            NodeControlClient::new(channel).store_manifest(request).await
+            node(channel).store_manifest(request).await
         })
         .await
     }
@@ -150,7 +155,7 @@ impl Orders {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
         let request = v1::VerifyBackupRequest { secret, backup };
         self.ask(Role::Node, addr, VERIFY, request, |channel, request| async move {
-            NodeControlClient::new(channel).verify_backup(request).await
+            node(channel).verify_backup(request).await
         })
         .await
     }

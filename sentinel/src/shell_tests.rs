@@ -254,7 +254,9 @@ impl NodeControl for FakeNode {
         &self,
         _: Request<v1::KnownTopologyRequest>,
     ) -> Result<Response<v1::Topology>, Status> {
-        unused()
+        let users = [("joe".to_owned(), "x".repeat(5 << 20))].into();
+        let spec = Some(v1::ClusterSpec { users, ..Default::default() });
+        Ok(Response::new(v1::Topology { spec, ..Default::default() }))
     }
 
     async fn verify_backup(
@@ -406,4 +408,18 @@ async fn strangers_are_refused() {
     let refused = service.status(Request::new(wrong)).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
     drop(sentinel);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_can_tell_of_megabytes_of_users() {
+    let (sentinel, service) = start_sentinel();
+    let shard =
+        FakeShard { term: 1, leader: 0, silent_since: None, forgotten: vec![], refusals: 0 };
+    let founded = || sentinel.group.published().metadata.is_founded();
+    until("the cluster is founded", Duration::from_secs(3), founded).await;
+    let _node = start_node(&Arc::new(Mutex::new(shard)), &service).await;
+    let node = || sentinel.group.published().topology.nodes.first().cloned();
+    until("the node is known", Duration::from_secs(3), || node().is_some()).await;
+    let known = sentinel.orders.known_topology(&node().unwrap().control_addr).await.unwrap();
+    assert!(known.encoded_len() > 5 << 20);
 }
