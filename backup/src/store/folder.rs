@@ -2,10 +2,11 @@
 
 use super::{Failure, Object};
 use bytes::Bytes;
-use holdfast_platform::{durable, room};
+use holdfast_platform::{durable, random, room};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
+use tokio::sync::Semaphore;
 
 const READ_BYTES: usize = 1024 * 1024;
 /// A log on the same disk would wait behind one large sync.
@@ -14,6 +15,10 @@ const SYNC_EVERY_BYTES: u64 = 4 << 20;
 const LEFT_BYTES_MAX: u64 = 10 << 30;
 /// At the end of the names of files that are being written.
 const PARTIAL: &str = "partial";
+
+/// Threads that may wait for the disk. One that hangs keeps them, also when their callers have given up, and the process
+/// needs its others.
+static THREADS: Semaphore = Semaphore::const_new(64);
 
 /// Where a file is; objects have names, so they are never the root itself.
 fn folder_of(path: &Path) -> &Path {
@@ -29,10 +34,27 @@ fn has_room(left: u64, total: u64, wanted: u64) -> bool {
     left >= wanted.saturating_add((total / 10).min(LEFT_BYTES_MAX))
 }
 
+/// What processes have left that ended while they wrote this file. One that is still at it fails.
+fn remove_attempts_at(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder_of(path))? {
+        let other = entry?.path();
+        let is_partial = other.extension().is_some_and(|last| last == PARTIAL);
+        if is_partial && other.with_extension("").with_extension("") == path {
+            fs::remove_file(other)?;
+        }
+    }
+    Ok(())
+}
+
 /// Runs what waits for a disk.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
+    let permit = THREADS.acquire().await;
+    let work = move || {
+        let _permit = permit;
+        work()
+    };
     let done =
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|end| Err(io::Error::other(end)));
     done.map_err(|error| match error.kind() {
@@ -63,6 +85,9 @@ impl Folder {
 
     /// Begins an object, unless the disk is nearly full.
     pub(super) async fn upload(&self, name: &str, len: u64) -> Result<Upload, Failure> {
+        let path = self.path(name);
+        // A store that cannot be listed keeps them.
+        let _ = blocking(move || remove_attempts_at(&path)).await;
         let upload = self.begin(name).await?;
         let folder = folder_of(&upload.path).to_owned();
         match blocking(move || Ok(room::on_disk_of(&folder))).await? {
@@ -82,7 +107,8 @@ impl Folder {
             fs::create_dir_all(folder).map_err(|error| {
                 io::Error::other(format!("create {}: {error}", folder.display()))
             })?;
-            let partial = path.with_added_extension(PARTIAL);
+            // A name of its own: an attempt that was given up while the disk hung goes on beside the next one.
+            let partial = path.with_added_extension(format!("{:x}.{PARTIAL}", random::number()));
             let file = Some(File::create(&partial)?);
             Ok(Upload { file, partial, path })
         })
@@ -189,8 +215,14 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        // It is gone if the upload was finished.
-        let _ = fs::remove_file(&self.partial);
+        let (file, partial) = (self.file.take(), std::mem::take(&mut self.partial));
+        // Not on this thread, which has others to answer. It is gone if the upload was finished.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(blocking(move || {
+                drop(file);
+                fs::remove_file(partial)
+            }));
+        }
     }
 }
 
@@ -228,5 +260,26 @@ mod tests {
         assert!(!has_room(12 * GIB, 1000 * GIB, 3 * GIB));
         assert!(has_room(3 * GIB, 20 * GIB, GIB / 2) && !has_room(2 * GIB, 20 * GIB, GIB / 2));
         assert!(!has_room(5, 0, u64::MAX));
+    }
+
+    #[tokio::test]
+    async fn two_attempts_at_one_object_do_not_mix_and_leave_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = Folder { root: root.path().into() };
+        let files = || fs::read_dir(root.path()).unwrap().count();
+        let mut late = folder.upload("a.rdb", 0).await.unwrap();
+        let mut next = folder.upload("a.rdb", 0).await.unwrap();
+        assert_eq!(files(), 1);
+        next.write("whole".into()).await.unwrap();
+        late.write("late".into()).await.unwrap();
+        assert!(late.finish().await.is_err());
+        next.finish().await.unwrap();
+        assert_eq!(folder.get("a.rdb").await.unwrap(), "whole");
+
+        drop(folder.upload("b.rdb", 0).await.unwrap());
+        assert_eq!(files(), 2, "who gives up does not wait for the disk");
+        while files() > 1 {
+            tokio::task::yield_now().await;
+        }
     }
 }

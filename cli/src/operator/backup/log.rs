@@ -89,8 +89,8 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         say!("{}", serde_json::json!({ "restorable_ms": spans, "found": found }));
         return Ok(());
     }
-    for span in &spans {
-        // The first entries of a log have no time.
+    // The first entries of a log have no time.
+    for span in spans.iter().filter(|span| span.until_ms > 0) {
         let from = if span.from_ms == 0 {
             "the founding".to_owned()
         } else {
