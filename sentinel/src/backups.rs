@@ -70,7 +70,8 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     // Neither the archived log nor a shard's last backup leads across a resharding.
     let is_kept =
         settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
-    let gap_ms = gap_ms.max(if is_kept { group.topology.resharded_ms } else { 0 });
+    let useless_ms = group.topology.resharded_ms.max(backups.replacement_due_ms(now_ms));
+    let gap_ms = gap_ms.max(if is_kept { useless_ms } else { 0 });
     let after_gap = || Some(gap_ms).filter(|ms| *ms > 0).and_then(|ms| backups.wanted(ms, now_ms));
     let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
         return;

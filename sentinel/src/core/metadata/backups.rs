@@ -146,6 +146,14 @@ impl Backups {
         attempts().next_back().is_none_or(rested).then_some(BeginBackup { nonce, due_ms })
     }
 
+    /// Since when a backup is wanted in place of one that a drill has found damaged; 0: none is.
+    pub fn replacement_due_ms(&self, now_ms: u64) -> u64 {
+        // What damages every backup must not fill the store.
+        let due_ms = self.verified_ms.max(self.last_good_ms + 4 * HOUR_MS);
+        let is_wanted = self.is_damaged() && self.last_good_ms < self.verified_ms;
+        if is_wanted && due_ms <= now_ms { due_ms } else { 0 }
+    }
+
     /// A clock that was far ahead for a while does not end the schedule.
     fn is_done(&self, due_ms: u64, now_ms: u64) -> bool {
         (due_ms..now_ms.saturating_add(24 * HOUR_MS)).contains(&self.scheduled_until_ms)
@@ -458,5 +466,19 @@ mod tests {
             });
         let backups = Backups { backups: backups.into(), ..Default::default() };
         assert_eq!([0, 1, 3].map(|days| backups.kept_from_ms(days)), [51, 41, 2].map(at));
+    }
+
+    #[test]
+    fn a_damaged_backup_is_replaced_but_not_again_and_again() {
+        let due = |made: u64, damage: &str| {
+            let (last_good_ms, damage) = (made * HOUR_MS, damage.to_owned());
+            let verified_ms = 10 * HOUR_MS;
+            let backups = Backups { last_good_ms, verified_ms, damage, ..Backups::default() };
+            [12, 20].map(|now| backups.replacement_due_ms(now * HOUR_MS) / HOUR_MS)
+        };
+        assert_eq!(
+            [due(1, ""), due(1, "cut"), due(9, "cut"), due(11, "cut")],
+            [[0, 0], [10, 10], [0, 13], [0, 0]]
+        );
     }
 }
