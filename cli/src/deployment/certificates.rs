@@ -49,8 +49,9 @@ pub(crate) fn create_for<'a>(
         let certificate = server_params(subject, names)?
             .signed_by(&key, &authority)
             .with_context(|| format!("sign the certificate of {subject}"))?;
-        super::files::write_public(&files.cert, certificate.pem().as_bytes())?;
         super::files::write_secret(&files.key, key.serialize_pem().as_bytes())?;
+        // Last: who finds it takes the rest to be there.
+        super::files::write_public(&files.cert, certificate.pem().as_bytes())?;
     }
     Ok(())
 }

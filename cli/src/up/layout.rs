@@ -5,13 +5,16 @@ use super::UpArgs;
 use crate::deployment::configs::{Deployment, NodeSite, ProxySite, SentinelSite, Site};
 use crate::deployment::files;
 use anyhow::{Context, bail};
-use holdfast_backup::StoreConfig;
+use holdfast_backup::{BackupError, Store, StoreConfig};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 /// In the data folder.
 const BACKUP_KEY: &str = "backup.key";
+const FILE: &str = "cluster.json";
+
+const DEFAULT_PORT: u16 = 6379;
 
 /// The cluster's shape, secrets and ports.
 #[derive(Serialize, Deserialize, Clone)]
@@ -61,19 +64,54 @@ pub(crate) struct ProxyPorts {
 
 impl Layout {
     /// Reads the layout of an existing cluster, or decides a new one from the arguments.
-    pub(crate) fn load_or_create(args: &UpArgs) -> anyhow::Result<Self> {
-        let path = args.data_dir.join("cluster.json");
-        if path.exists() {
+    pub(crate) fn of(args: &UpArgs) -> anyhow::Result<Self> {
+        let path = args.data_dir.join(FILE);
+        let mut layout = if path.exists() {
             let text = std::fs::read_to_string(&path)
                 .with_context(|| format!("read {}", path.display()))?;
             let layout: Self = serde_json::from_str(&text)
                 .with_context(|| format!("{} is not a cluster description", path.display()))?;
             layout.check_against(args)?;
-            return Ok(layout);
-        }
-        let layout = Self::new(args)?;
-        files::write_secret(&path, serde_json::to_string_pretty(&layout)?.as_bytes())?;
+            layout
+        } else if was_used(&args.data_dir) {
+            // A new secret would replace the last copies of the one that the sentinels' data are encrypted with.
+            bail!(
+                "{} is missing, but its folder has a cluster's files: put it back, or choose another --data-dir",
+                path.display()
+            );
+        } else {
+            let layout = Self::new(args)?;
+            if let Err(error @ BackupError::Url { .. }) =
+                Store::open(&layout.backup(&args.data_dir))
+            {
+                return Err(error).context("--backup-store");
+            }
+            layout
+        };
+        layout.take_client_ports(args)?;
         Ok(layout)
+    }
+
+    /// For the next `up`. Only if it differs: the disk may be full.
+    pub(crate) fn save(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let (path, text) = (data_dir.join(FILE), serde_json::to_string_pretty(self)?);
+        if std::fs::read_to_string(&path).is_ok_and(|saved| saved == text) {
+            return Ok(());
+        }
+        files::write_secret(&path, text.as_bytes())
+    }
+
+    /// These may change from one start to the next.
+    fn take_client_ports(&mut self, args: &UpArgs) -> anyhow::Result<()> {
+        for (index, ports) in (0..).zip(&mut self.proxies) {
+            let own = |first: u16| {
+                let port = first.checked_add(index).filter(|_| first > 0);
+                port.context("the proxies' ports must be 1 to 65535")
+            };
+            ports.tls = args.port.map_or(Ok(ports.tls), own)?;
+            ports.plain = args.plain_port.map(own).transpose()?.or(ports.plain);
+        }
+        Ok(())
     }
 
     fn new(args: &UpArgs) -> anyhow::Result<Self> {
@@ -101,8 +139,8 @@ impl Layout {
         let mut proxies = Vec::new();
         for index in 0..shape.proxies as u16 {
             proxies.push(ProxyPorts {
-                tls: args.port.checked_add(index).context("--port is too high")?,
-                plain: args.plain_port.map(|port| port + index),
+                tls: DEFAULT_PORT + index,
+                plain: None,
                 admin: ports.next()?,
             });
         }
@@ -226,6 +264,12 @@ impl Layout {
     }
 }
 
+/// Whether processes have been configured in this folder, or have run there.
+pub(crate) fn was_used(data_dir: &Path) -> bool {
+    let traces = ["cluster.toml", "conf/secret", "node-1/identity.json"];
+    traces.iter().any(|trace| data_dir.join(trace).exists())
+}
+
 /// `127.0.0.1:port`.
 pub(crate) fn local(port: u16) -> String {
     format!("127.0.0.1:{port}")
@@ -258,4 +302,39 @@ impl FreePorts {
 
 pub(crate) fn is_free(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args as _, FromArgMatches as _};
+
+    fn args(folder: &Path, words: &str) -> UpArgs {
+        let words = std::iter::once("up").chain(words.split_whitespace());
+        let matches = UpArgs::augment_args(clap::Command::new("up")).get_matches_from(words);
+        UpArgs { data_dir: folder.into(), ..UpArgs::from_arg_matches(&matches).unwrap() }
+    }
+
+    #[test]
+    fn a_start_that_is_refused_decides_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let taken = format!("--port {}", other.local_addr().unwrap().port());
+        for words in [&taken, "--databases 0", "--backup-store there", "--bind here", "--port 0"] {
+            assert!(crate::up::run(&args(folder.path(), words)).is_err(), "{words}");
+            assert!(!folder.path().join(FILE).exists(), "{words}");
+        }
+    }
+
+    #[test]
+    fn the_ports_of_clients_can_change_and_the_secret_cannot() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = |words| Layout::of(&args(folder.path(), words));
+        layout("--proxies 2 --port 7000").unwrap().save(folder.path()).unwrap();
+        assert_eq!(layout("").unwrap().client_ports(), [7000, 7001]);
+        let changed = layout("--port 8000 --plain-port 9000").unwrap();
+        assert_eq!(changed.client_ports(), [8000, 9000, 8001, 9001]);
+        std::fs::rename(folder.path().join(FILE), folder.path().join("cluster.toml")).unwrap();
+        assert!(layout("").is_err());
+    }
 }

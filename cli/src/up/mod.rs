@@ -54,9 +54,9 @@ pub(crate) struct UpArgs {
     /// none, rdb, aof-everysec or aof-always [default: aof-everysec].
     #[arg(long)]
     pub(crate) persistence: Option<String>,
-    /// The TLS port that clients connect to.
-    #[arg(long, default_value_t = 6379)]
-    pub(crate) port: u16,
+    /// The TLS port that clients connect to [default: the one of last time, or 6379].
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
     /// Also listen without TLS on this port.
     #[arg(long)]
     pub(crate) plain_port: Option<u16>,
@@ -120,6 +120,9 @@ impl UpArgs {
         if !(1..=64).contains(&shape.proxies) {
             bail!("--proxies must be 1 to 64");
         }
+        if self.databases.is_some_and(|databases| !(1..=1024).contains(&databases)) {
+            bail!("--databases must be 1 to 1024");
+        }
         if let Some(mode) = &self.persistence
             && !["none", "rdb", "aof-everysec", "aof-always"].contains(&mode.as_str())
         {
@@ -136,12 +139,15 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let data_dir = args.data_dir.canonicalize().context("find the data folder")?;
     let args = UpArgs { data_dir: data_dir.clone(), ..args.clone() };
     let _lock = lock(&data_dir)?;
-    let layout = Layout::load_or_create(&args)?;
+    let layout = Layout::of(&args)?;
     for port in layout.client_ports() {
         if !layout::is_free(port) {
             bail!("port {port} is in use; choose another with --port");
         }
     }
+    let deployment = layout.deployment(&args)?;
+    // Not before: what was refused must not bind the next attempt.
+    layout.save(&data_dir)?;
     let tls = data_dir.join("tls");
     if !tls.join(SERVER_CERT).exists() {
         std::fs::create_dir_all(&tls)?;
@@ -151,8 +157,14 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     }
     let logs = data_dir.join("logs");
     std::fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
-    files::make_backup_key(&layout.backup(&data_dir).key_file)?;
-    let deployment = layout.deployment(&args)?;
+    let key_file = layout.backup(&data_dir).key_file;
+    if !key_file.exists() && layout::was_used(&data_dir) {
+        let key_file = key_file.display();
+        status_line::show(format_args!(
+            "{key_file} is missing; the new one cannot read earlier backups: run `holdfast backup create`\n"
+        ));
+    }
+    files::make_backup_key(&key_file)?;
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
     write_cluster_file(&data_dir, &layout, &deployment)?;
     let sockets = (!args.tcp_only).then(|| make_socket_folder(&data_dir)).transpose()?;
