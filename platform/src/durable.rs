@@ -34,10 +34,10 @@ pub fn fail(what: &str, error: impl Display) -> ! {
     std::process::exit(exit_code(&error.to_string()))
 }
 
-/// Supervisors start nothing again after [`EXIT_CODE`], and a lack of descriptors is not the disk's fault. Libraries
-/// leave no more of an error than its text.
+/// Supervisors start nothing again after [`EXIT_CODE`], and a lack of descriptors or of permission is not the disk's fault.
+/// Libraries leave no more of an error than its text.
 fn exit_code(error: &str) -> i32 {
-    let lacks = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE];
+    let lacks = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE, rustix::io::Errno::ACCESS];
     if lacks.iter().any(|lack| error.contains(&lack.to_string())) { 1 } else { EXIT_CODE }
 }
 
@@ -126,5 +126,6 @@ mod tests {
     fn a_lack_of_descriptors_is_no_failure_of_the_disk() {
         let code = |errno| exit_code(&format!("the log: {}", io::Error::from(errno)));
         assert_eq!([rustix::io::Errno::MFILE, rustix::io::Errno::IO].map(code), [1, EXIT_CODE]);
+        assert_eq!(code(rustix::io::Errno::ACCESS), 1);
     }
 }

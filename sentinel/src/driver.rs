@@ -220,7 +220,11 @@ impl Driver {
                 self.peers.introduce(&v1::SentinelIntroduction { founded_ms, ..own });
             }
             Effect::Lost(reason) => must(self.leave(&reason), "give up the metadata log"),
-            Effect::Fail(reason) => durable::fail("follow the metadata log", reason),
+            // Not as for a disk that fails: a supervisor is to try again, since the secret may have been corrected.
+            Effect::Fail(reason) => {
+                tracing::error!("cannot {reason}; the process ends");
+                std::process::exit(1)
+            }
         }
     }
 
