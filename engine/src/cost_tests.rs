@@ -287,3 +287,26 @@ fn bitop_clears_what_short_strings_lack_only_once() {
     assert_eq!(client.run("STRLEN joined"), client.run("STRLEN long"));
     assert_eq!(client.run("BITCOUNT joined"), client.run("BITCOUNT none"));
 }
+
+#[test]
+fn xreadgroup_reads_no_other_keys_and_groups_than_it_seems_to() {
+    let mut client = Client::new();
+    client.run("XGROUP CREATE s g 0 MKSTREAM");
+    for (options, is_refused) in [
+        ("GROUP g streams", false),
+        ("NOACK GROUP g c", false),
+        ("NOACK GROUP g streams NOACK NOACK", true),
+        ("GROUP a c GROUP b c GROUP g c", true),
+    ] {
+        let reply = client.run(&format!("XREADGROUP {options} STREAMS s >"));
+        assert_eq!(reply.starts_with('-'), is_refused, "{options}: {reply}");
+    }
+}
+
+#[test]
+fn an_offset_out_of_range_is_an_error_that_a_script_can_catch() {
+    for command in ["setbit", "setrange"] {
+        let script = format!("redis.pcall('{command}','k','9999999999999',1)return(7)");
+        assert_eq!(Client::new().run(&format!("EVAL {script} 0")), ":7\r\n");
+    }
+}

@@ -12,6 +12,11 @@ pub const SETTING: &str = "colocation-rules";
 /// More would make routing slow: each key is compared with each prefix.
 const RULES_MAX: usize = 64;
 
+/// The rules of a topology as they are stored; `None`: there have never been any.
+pub fn text_in(topology: &crate::v1::Topology) -> Option<&str> {
+    topology.spec.as_ref()?.settings.get(SETTING).map(String::as_str)
+}
+
 /// What a rule is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
@@ -84,6 +89,20 @@ impl Placement {
             }
         }
         longest.map(|(_, slot)| slot)
+    }
+
+    /// The slot of all keys that `*` in a pattern of SORT may stand for, if they have one in common.
+    pub fn slot_of_pattern(&self, db: u16, pattern: &[u8]) -> Option<Slot> {
+        if let Some(slot) = self.slot_of_database(db) {
+            return Some(slot);
+        }
+        let fixed = &pattern[..memchr::memchr(b'*', pattern)?];
+        let slot = self.pinned_slot(db, fixed).or_else(|| Slot::of_pattern(pattern))?;
+        let takes_some_away = |rule: &Rule| {
+            matches!(&rule.subject, Subject::Prefix(prefix) if prefix.as_bytes().starts_with(fixed))
+                && rule.slot != slot
+        };
+        (!self.rules.iter().any(takes_some_away)).then_some(slot)
     }
 
     /// The slot of a whole database, if a rule pins it.
@@ -199,5 +218,15 @@ mod tests {
         let prefix_b = Subject::Prefix("b".to_owned());
         assert_eq!(old.differences(&new), [&Subject::Database(1), &prefix_b]);
         assert!(old.differences(&old).is_empty());
+    }
+
+    #[test]
+    fn a_pattern_has_a_slot_if_all_its_keys_have() {
+        let rules = "database 3 slot 3; prefix q: slot 1; prefix r: slot 1; prefix r:x slot 2";
+        let rules = Placement::parse(rules).unwrap();
+        let slot = |db, pattern: &str| rules.slot_of_pattern(db, pattern.as_bytes()).map(Slot::get);
+        assert_eq!(["q:*", "q:{b}*", "r:y*"].map(|it| slot(0, it)), [Some(1); 3]);
+        assert_eq!(["*", "q*", "r:*"].map(|it| slot(0, it)), [None; 3]);
+        assert_eq!((slot(3, "*"), slot(0, "{b}*")), (Some(3), Some(Slot::of_key(b"b").get())));
     }
 }

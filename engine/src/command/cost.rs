@@ -269,5 +269,9 @@ fn of_lcs(keys: &mut Keys<'_>, args: &[&[u8]]) -> u64 {
 
 fn end_of_growth(keys: &mut Keys<'_>, args: &[&[u8]], per_byte: u64) -> u64 {
     let offset = parse_i64(args[2]).and_then(|offset| u64::try_from(offset).ok()).unwrap_or(0);
+    // What is further out is refused.
+    if keys.level() >= 8 && offset / per_byte >= super::string::STRING_LEN_MAX as u64 {
+        return 0;
+    }
     (offset / per_byte).saturating_sub(string_len(keys, args[1]))
 }

@@ -112,6 +112,16 @@ impl<'a, 'b> Request<'a, 'b> {
                          instead.",
                     ));
                 }
+                // Routing, rights and prices find keys and groups by these words.
+                let is_keyword =
+                    |name: &&[u8]| is_option(name, "STREAMS") || is_option(name, "GROUP");
+                let misleads =
+                    request.group.is_some() || args[at + 1..at + 3].iter().any(is_keyword);
+                if at > 1 && misleads && ctx.keys.level() >= 8 {
+                    return Err(CommandError::Text(
+                        "ERR GROUP must be given once, and as the first option if its names are keywords",
+                    ));
+                }
                 request.group = Some((args[at + 1], args[at + 2]));
                 at += 2;
             } else if is_option(option, "NOACK") {

@@ -342,13 +342,28 @@ impl Host {
             let keys = keys.iter().flat_map(|keys| keys.iter());
             let named = keys.map(|position| (self.db, args[position.index as usize]));
             let is_own = |(db, key)| slots.binary_search(&self.slot_of(db, key)).is_ok();
-            if !named.chain(key_in_other_database(spec, args)).all(is_own) {
+            if !named.chain(key_in_other_database(spec, args)).all(is_own)
+                || self.sorts_by_other_slots(slots, spec, args)
+            {
                 return Err(refused(
                     "Script attempted to access a non local key in a cluster node",
                 ));
             }
         }
         Ok(spec)
+    }
+
+    fn sorts_by_other_slots(&self, slots: &[Slot], spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let is_own = |pattern: &[u8]| {
+            let slot = match &self.rules {
+                Some(rules) => rules.slot_of_pattern(self.db, pattern),
+                None => Slot::of_pattern(pattern),
+            };
+            !pattern.contains(&b'*') || slot.is_some_and(|slot| slots.binary_search(&slot).is_ok())
+        };
+        matches!(spec.name, "sort" | "sort_ro")
+            && self.level() >= 8
+            && !table::sort_options(args).all(|(_, pattern)| is_own(pattern))
     }
 
     fn slot_of(&self, db: u16, key: &[u8]) -> Slot {

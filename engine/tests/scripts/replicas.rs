@@ -461,6 +461,11 @@ fn the_slots_of_a_scripts_keys_are_found_by_the_rules_that_come_with_it() {
     assert!(!may("{t}a", &["select 3", "set {t}a 1"]));
     assert!(!may("{t}a", &["move {t}a 3"]) && !may("{t}a", &["copy {t}a {t}b db 1 db 3"]));
     assert!(!may("{t}a", &["swapdb 0 1"]));
+    assert!(
+        may("bull:l", &["sort bull:l by none get # get bull:*"])
+            && may("{t}l", &["sort {t}l by {t}*"])
+    );
+    assert!(!may("{t}l", &["sort {t}l by *"]) && !may("{t}l", &["sort_ro {t}l get bull:{t}*"]));
 }
 
 #[test]

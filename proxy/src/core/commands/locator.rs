@@ -66,13 +66,15 @@ impl Locator<'_> {
     fn goes_elsewhere(&self, db: u16, slot: Slot, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let (target, key) = match spec.name {
             "sort" | "sort_ro" => {
-                let pinned = self.rules.slot_of_database(db).is_some();
                 let map = self.map;
                 let is_there = |pattern| {
-                    let named = Slot::of_pattern(pattern).and_then(|named| map.shard_of(named));
+                    let named = self
+                        .rules
+                        .slot_of_pattern(db, pattern)
+                        .and_then(|named| map.shard_of(named));
                     !pattern.contains(&b'*') || named == map.shard_of(slot)
                 };
-                return !pinned && !command::sort_options(args).all(|(_, p)| is_there(p));
+                return !command::sort_options(args).all(|(_, p)| is_there(p));
             }
             "move" => (args.get(2), args[1]),
             "copy" => {
