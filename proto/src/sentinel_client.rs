@@ -179,10 +179,17 @@ impl SentinelClient {
         proxy_id: u64,
         failovers: Vec<v1::ProxyFailoverReport>,
         tls: Option<v1::InternalTls>,
+        colocation_rules: Option<String>,
     ) -> Result<v1::ProxyHeartbeatReply, ClientError> {
         let secret = self.shared.secret.clone();
-        let request =
-            v1::ProxyHeartbeatRequest { proxy_id, failovers, secret, tls, knows_moves: true };
+        let request = v1::ProxyHeartbeatRequest {
+            proxy_id,
+            failovers,
+            secret,
+            tls,
+            knows_moves: true,
+            colocation_rules,
+        };
         self.change(request, |mut stub, r| async move { stub.proxy_heartbeat(r).await }).await
     }
 

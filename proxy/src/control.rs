@@ -6,6 +6,7 @@ use crate::core::registration::{self, Registration};
 use crate::core::{Change, ChangeError, Stats};
 use crate::siblings;
 use crate::worker::{FromWorker, ToWorker};
+use holdfast_proto::placement;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
 use std::sync::Arc;
@@ -234,8 +235,9 @@ impl ControlLoop {
         let proxy_id = self.registration.proxy_id();
         let required = self.proof.mtls.is_required();
         let tls = self.proof.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required });
+        let rules = placement::text_in(&self.topology.borrow()).unwrap_or_default().to_owned();
         tokio::spawn(async move {
-            match sentinels.proxy_heartbeat(proxy_id, failovers, tls).await {
+            match sentinels.proxy_heartbeat(proxy_id, failovers, tls, Some(rules)).await {
                 Ok(v1::ProxyHeartbeatReply { known }) => {
                     let _ = told.send(registration::Input::Beaten { proxy_id, known });
                 }

@@ -343,6 +343,7 @@ impl Api for Service {
             self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note(Role::Proxy, id, request.tls);
+        self.sentinel.observer().note_proxy_rules(ProxyId(id), request.colocation_rules);
         if !request.knows_moves {
             self.sentinel.observer().note_old_proxy(ProxyId(id));
         }
@@ -418,7 +419,10 @@ impl Api for Service {
             own.for_each(|own| OPERATOR.clone_into(&mut own.waits_for));
         }
         let resharding = self.sentinel.observer().resharding();
+        let proxies_behind_rules =
+            self.sentinel.observer().view().proxies_behind_rules().map(|id| id.0).collect();
         Ok(Response::new(v1::StatusReply {
+            proxies_behind_rules,
             resharding,
             topology: Some(self.topology()),
             nodes: self.node_statuses(),

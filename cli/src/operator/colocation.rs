@@ -13,6 +13,7 @@ use anyhow::bail;
 use holdfast_proto::placement::{self, Placement, Subject};
 use holdfast_proto::resp::reply::Value;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum ColocationCommand {
@@ -64,9 +65,26 @@ pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> a
             }
             let setting = (placement::SETTING.to_owned(), new.describe());
             cluster.access()?.set_settings(BTreeMap::from([setting])).await?;
+            if !has_one_shard {
+                wait_for_proxies(cluster).await?;
+            }
         }
     }
     Ok(())
+}
+
+/// Until each has confirmed the rules or is retired, which takes a minute.
+async fn wait_for_proxies(cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let (access, begun) = (cluster.access()?, Instant::now());
+    while begun.elapsed() < Duration::from_secs(90) {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        if access.status().await.is_ok_and(|status| status.proxies_behind_rules.is_empty()) {
+            return Ok(());
+        }
+    }
+    bail!(
+        "the rules are set, but not all proxies have confirmed them: keep the clients of these keys away"
+    )
 }
 
 /// A key that the subject concerns, if there is one.

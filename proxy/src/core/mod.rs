@@ -261,10 +261,15 @@ impl WorkerCore {
     /// Takes over newer metadata.
     pub fn topology(&mut self, topology: Arc<v1::Topology>, now: Now) {
         self.set_now(now);
-        let rules = &self.settings.colocation_rules;
-        self.upstream.topology(&topology, |map, request| Locator { rules, map }.holds(request));
+        let former = self.settings.colocation_rules.clone();
         self.topology = topology;
         self.take_settings();
+        let rules = &self.settings.colocation_rules;
+        self.upstream
+            .topology(&self.topology, |map, request| Locator { rules, map }.holds(request));
+        if *rules != former {
+            self.follow_rules();
+        }
         self.take_users();
         self.finish_proposals();
         self.settle();

@@ -201,6 +201,11 @@ impl Observer {
         self.view.old_proxies.insert(proxy);
     }
 
+    /// See [`ClusterView::proxy_rules`].
+    pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: Option<String>) {
+        self.view.proxy_rules.insert(proxy, rules);
+    }
+
     /// When a proxy was last heard, by the leader.
     pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
         self.leader.as_ref()?.1.proxy_heard(proxy)

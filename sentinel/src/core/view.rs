@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clocks::TOLERANCE;
-use holdfast_proto::v1;
+use holdfast_proto::{placement, v1};
 
 use super::audits::{Audits, Difference};
 use super::metadata::copies::places;
@@ -94,6 +94,8 @@ pub struct ClusterView {
     pub knowing_returned_places: BTreeSet<SentinelId>,
     /// Whose builds would give other worker ids from behaviour level 4 on.
     pub below_level_4: BTreeSet<SentinelId>,
+    /// The co-location rules that proxies have said they go by; `None`: its build does not say.
+    pub proxy_rules: BTreeMap<ProxyId, Option<String>>,
 }
 
 impl NodeView {
@@ -173,6 +175,7 @@ impl ClusterView {
         }
         self.topology = Arc::clone(topology);
         self.old_proxies.retain(|id| topology.proxies.iter().any(|proxy| proxy.id() == *id));
+        self.proxy_rules.retain(|id, _| topology.proxies.iter().any(|proxy| proxy.id() == *id));
         self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id() == *id));
         for node in &topology.nodes {
             self.nodes.entry(node.id()).or_insert_with(|| NodeView::unheard(now));
@@ -232,6 +235,18 @@ impl ClusterView {
         let replica = shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
         let status = replica.and_then(|replica| self.status(replica.node(), shard.id(), raft_id));
         status.is_some_and(|status| status.put_back)
+    }
+
+    /// Proxies that may still go by former co-location rules. A shard cannot tell: it would take their writes of keys that
+    /// others look for elsewhere. One that stays silent is retired.
+    pub fn proxies_behind_rules(&self) -> impl Iterator<Item = ProxyId> {
+        let rules = placement::text_in(&self.topology);
+        self.topology.proxies.iter().map(v1::ProxyInfo::id).filter(move |id| {
+            match self.proxy_rules.get(id) {
+                Some(said) => said.as_ref().is_some_and(|said| said != rules.unwrap_or_default()),
+                None => rules.is_some(),
+            }
+        })
     }
 
     /// How many voters have nearly all that the primary has; 0 without a primary.

@@ -128,6 +128,21 @@ impl WorkerCore {
         None
     }
 
+    /// The co-location rules have changed: for what clients have begun that is as if slots had moved.
+    pub(in crate::core) fn follow_rules(&mut self) {
+        let rules = &self.settings.colocation_rules;
+        self.upstream.follow_rules(|map, request| Locator { rules, map }.holds(request));
+        let all: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
+        for index in all {
+            let Some(client) = self.clients.get_mut(index) else { continue };
+            client.watch_broken |= client.watches.take().is_some();
+            if let Some(handle) = client.blocked {
+                self.upstream.unblock_if_outdated(handle);
+            }
+            self.place_transaction_again(index);
+        }
+    }
+
     /// Such a read or message is held up when the slot of that write moves, and those sent after the write's reply
     /// are not.
     pub(super) fn reads_behind_write(&self, index: ClientIndex, resolved: &Resolved) -> bool {

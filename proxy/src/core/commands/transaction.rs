@@ -526,13 +526,13 @@ impl WorkerCore {
     ) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let rest = client.exec_rest.take_if(|rest| rest.reply == reply);
+        if let Some(db) = rest.as_ref().and_then(|rest| rest.db).filter(|_| was_executed(payload)) {
+            client.db = db;
+        }
         let Some((mut rest, elements)) = rest.zip(elements_of(payload)) else {
             self.clients.answer(index, reply, payload);
             return self.invalidate_exec_reads(index, record);
         };
-        if let Some(db) = rest.db {
-            client.db = db;
-        }
         (rest.elements, rest.record) = (Bytes::copy_from_slice(elements), record.clone());
         self.begin_rest_of_exec(index, rest);
     }
@@ -826,6 +826,13 @@ fn is_help(request: &RawRequest) -> bool {
 /// Calls commands of its own.
 fn is_script(request: &RawRequest) -> bool {
     command::lookup(request.arg(0)).is_some_and(super::is_script)
+}
+
+/// By the shard's answer to a transaction, whose replies may have been too long or lost.
+fn was_executed(payload: &[u8]) -> bool {
+    const WITHOUT_REPLY: &[u8] = b"-ERR the command was executed, but";
+    let start = payload.get(..WITHOUT_REPLY.len()).unwrap_or_default();
+    elements_of(payload).is_some() || start.eq_ignore_ascii_case(WITHOUT_REPLY)
 }
 
 /// What follows the header of an array reply; `None` for a null or an error.

@@ -117,6 +117,30 @@ fn a_rule_for_a_database_lets_nothing_through_that_is_about_other_shards() {
 }
 
 #[test]
+fn what_clients_have_begun_follows_a_new_rule() {
+    let (with_rule, pinned, away) = with_pinned_database();
+    let former = (pinned + 1) % 3;
+    let mut world = with_settings(&[]);
+    let [queues, watches, waits, other] = [(); 4].map(|()| world.client());
+    world.send(queues, &format!("SELECT 3\nMULTI\nSET {away} 1"));
+    world.send(watches, &format!("SELECT 3\nWATCH {away}\nMULTI"));
+    let asked = world.received_one(former);
+    world.answer(former, asked.tag(), AnswerStatus::Reply, &[0; 12]);
+    for (client, db) in [(waits, 3), (other, 0)] {
+        world.send(client, &format!("SELECT {db}\nBLPOP {away} 0"));
+        let sent = world.received_one(former);
+        world.answer(former, sent.tag(), AnswerStatus::Blocked, b"");
+    }
+    world.core.topology(Arc::clone(&with_rule.core.topology), world.now());
+    let Received::Write { header, .. } = world.received_one(former) else { panic!() };
+    assert_eq!(header.op, holdfast_proto::frame::RecordOp::Unblock);
+    world.send(watches, "EXEC");
+    assert!(world.told(watches).ends_with("*-1\r\n"));
+    world.send(queues, "EXEC");
+    assert_eq!(received_somewhere(&mut world).0, pinned);
+}
+
+#[test]
 fn clients_do_not_change_rules_and_profiles() {
     let mut world = with_settings(&[]);
     let client = world.client();

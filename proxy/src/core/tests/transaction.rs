@@ -219,3 +219,17 @@ fn without_shards_a_transaction_without_keys_is_not_served() {
     let told = format!("+OK\r\n+QUEUED\r\n-{}\r\n", respond::SLOT_NOT_SERVED);
     assert_eq!(world.told(client), told);
 }
+
+#[test]
+fn a_select_holds_if_only_the_reply_to_its_transaction_is_missing() {
+    for (answer, db) in
+        [("*-1", "db=0"), ("-ERR the command was executed, but its reply is too long", "db=1")]
+    {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, "MULTI\nSELECT 1\nGET a\nEXEC\nCLIENT INFO");
+        let record = world.received_one(0);
+        world.reply(0, &record, &format!("{answer}\r\n"));
+        assert!(world.told(client).contains(db), "{answer}");
+    }
+}

@@ -136,6 +136,9 @@ impl Mover {
             self.weights = None;
             return None;
         }
+        if let Some(proxy) = view.proxies_behind_rules().next() {
+            return self.wait(now, format!("{proxy} has not confirmed the co-location rules"));
+        }
         let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
         if let Some(obstacle) =
             weights::obstacle(view, &part.unwrap_or(v1::SlotTransfer { bytes: 0, ..*next }))

@@ -131,6 +131,20 @@ fn a_move_waits_for_a_target_that_is_full_and_says_why() {
 }
 
 #[test]
+fn proxies_have_to_confirm_rules_once_there_are_any() {
+    let behind = |view: &ClusterView| Vec::from_iter(view.proxies_behind_rules().map(|id| id.0));
+    let mut view = cluster(1);
+    let proxies = (1..=4).map(|id| v1::ProxyInfo { id, ..Default::default() });
+    topology_mut(&mut view).proxies = proxies.collect();
+    view.proxy_rules.extend([(ProxyId(1), None), (ProxyId(2), Some(String::new()))]);
+    assert!(behind(&view).is_empty());
+    let settings = &mut topology_mut(&mut view).spec.as_mut().unwrap().settings;
+    settings.insert("colocation-rules".to_owned(), "database 3".to_owned());
+    view.proxy_rules.insert(ProxyId(3), Some("database 3".to_owned()));
+    assert_eq!(behind(&view), [2, 4]);
+}
+
+#[test]
 fn a_move_is_small_but_has_a_slot() {
     let transfer = v1::SlotTransfer { first: 10, last: 99, ..Default::default() };
     let last =
