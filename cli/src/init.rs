@@ -6,7 +6,7 @@ use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, Files, SERVER_CERT, SERVER_KEY};
 use crate::deployment::configs::{self, Deployment, NodeSite, ProxySite, SentinelSite, Site};
 use crate::deployment::files;
-use crate::deployment::hand_out::hand_out;
+use crate::deployment::hand_out::{hand_out, handed_out_secret};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_backup::StoreConfig;
@@ -86,9 +86,13 @@ pub(crate) struct InitArgs {
 
 /// In the folder: what `init` was asked for.
 const MADE_WITH: &str = "init.json";
+/// In the folder while it is written: nothing there has been used yet.
+const UNFINISHED: &str = "unfinished";
 
 pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     write(args)?;
+    // It is not there after an earlier run.
+    let _ = std::fs::remove_file(args.dir.join(UNFINISHED));
     if let Some(folder) = &args.hand_out {
         hand_out(&args.dir, folder)?;
         say!("each process's own files are in {}", folder.display());
@@ -103,9 +107,20 @@ fn write(args: &InitArgs) -> anyhow::Result<()> {
         say!("{} exists: nothing to do", cluster_file.display());
         return Ok(());
     }
+    let unfinished = args.dir.join(UNFINISHED);
+    let own = Some(args.dir.join("secret")).filter(|it| it.exists() && !unfinished.exists());
+    if let Some(secret) = own.or_else(|| handed_out_secret(args.hand_out.as_ref()?)) {
+        bail!(
+            "{} is missing, but {} belongs to a cluster, whose data and backups cannot be read without the files there: \
+             put back what is missing, or choose other folders",
+            cluster_file.display(),
+            secret.display()
+        );
+    }
     let deployment = args.deployment()?;
     let tls = args.dir.join("tls");
     std::fs::create_dir_all(&tls).with_context(|| format!("create {}", tls.display()))?;
+    files::write_public(&unfinished, b"")?;
     args.certify(&tls, &deployment)?;
     files::make_backup_key(&args.dir.join(BACKUP_KEY))?;
     let written = configs::write(&args.dir, &deployment)?;
@@ -162,7 +177,10 @@ impl InitArgs {
         }
         let first = cluster.uris.first().and_then(|uri| Uri::parse(uri).ok()?.password);
         let asked = self.password.as_ref().filter(|password| !password.is_empty());
-        if asked.is_some() && asked != first.as_ref() {
+        // Earlier builds did not encode it.
+        let is_plain =
+            |asked| cluster.uris.iter().any(|uri| uri.contains(&format!("//default:{asked}@")));
+        if asked.is_some_and(|asked| Some(asked) != first.as_ref() && !is_plain(asked)) {
             wrong.push("--password was another one".to_owned());
         }
         if !wrong.is_empty() {
@@ -182,6 +200,9 @@ impl InitArgs {
         }
         if !(1..=64).contains(&self.shards) {
             bail!("--shards must be 1 to 64");
+        }
+        if !(1..=1024).contains(&self.databases) {
+            bail!("--databases must be 1 to 1024");
         }
         if self.replicas == 0 || self.replicas as usize > self.nodes.len() {
             bail!("--replicas must be 1 to the number of nodes ({})", self.nodes.len());
@@ -361,10 +382,12 @@ mod tests {
     #[test]
     fn a_second_run_changes_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        run(&args(dir.path(), &["--password", "one"])).unwrap();
+        run(&args(dir.path(), &["--password", "o/n?e%41"])).unwrap();
         let before = std::fs::read(dir.path().join("sentinel-1.toml")).unwrap();
-        run(&args(dir.path(), &["--password", "one"])).unwrap();
+        run(&args(dir.path(), &["--password", "o/n?e%41"])).unwrap();
         run(&args(dir.path(), &[])).unwrap();
+        let file = ClusterFile::load(&dir.path().join(ClusterFile::NAME)).unwrap();
+        assert_eq!(Uri::parse(&file.uris[0]).unwrap().password.unwrap(), "o/n?e%41");
         for (other, named) in
             [(["--password", "two"], "--password"), (["--shards", "4"], "--shards was 1")]
         {
@@ -372,6 +395,24 @@ mod tests {
             assert!(refused.contains(named), "{refused}");
         }
         assert_eq!(std::fs::read(dir.path().join("sentinel-1.toml")).unwrap(), before);
+    }
+
+    #[test]
+    fn no_run_destroys_a_secret_or_a_key() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, out) = (root.path().join("config"), root.path().join("out"));
+        let handing = args(&dir, &["--hand-out", out.to_str().unwrap()]);
+        let read = |file| std::fs::read_to_string(out.join("node-1").join(file)).unwrap();
+        run(&handing).unwrap();
+        let before = [read("secret"), read(BACKUP_KEY)];
+        std::fs::write(out.join("node-1/backup.key"), format!("newer\n{}", before[1])).unwrap();
+        run(&handing).unwrap();
+        assert_eq!(read("backup.key.replaced"), "newer\n");
+        std::fs::remove_file(dir.join(ClusterFile::NAME)).unwrap();
+        assert!(run(&args(&dir, &[])).is_err());
+        std::fs::remove_dir_all(&dir).unwrap();
+        assert!(run(&handing).is_err());
+        assert_eq!([read("secret"), read(BACKUP_KEY)], before);
     }
 
     /// Three machines with a sentinel, a node and a proxy each.
@@ -409,7 +450,9 @@ mod tests {
     #[test]
     fn impossible_shapes_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        for more in [["--replicas", "4"], ["--shards", "65"], ["--sentinel", "s4"]] {
+        for more in
+            [["--replicas", "4"], ["--shards", "65"], ["--databases", "0"], ["--sentinel", "s4"]]
+        {
             assert!(run(&args(dir.path(), &more)).is_err(), "{more:?}");
         }
         assert!(run(&args(dir.path(), &["--proxy", "nowhere"])).is_err());

@@ -61,7 +61,9 @@ impl Authority {
         let certificate = authority_params(&key).self_signed(&key)?.pem();
         let path = folder.join(TRUSTED);
         let former = match std::fs::read_to_string(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                Self::open(folder).map(|former| former.certificate).unwrap_or_default()
+            }
             read => read.with_context(|| format!("read {}", path.display()))?,
         };
         // In this order a crash leaves no signer that is not trusted.

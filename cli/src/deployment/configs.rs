@@ -6,6 +6,7 @@ use super::files;
 use anyhow::Context;
 use holdfast_backup::StoreConfig;
 use holdfast_platform::mtls::{Mode, MtlsConfig};
+use holdfast_sentinel::reports::percent_encode;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -158,7 +159,7 @@ impl Deployment {
     pub(crate) fn uris(&self) -> Vec<String> {
         let uri = |proxy: &ProxySite| {
             let address = proxy.site.address(proxy.announce_port.unwrap_or(proxy.tls));
-            format!("rediss://default:{}@{address}", self.password)
+            format!("rediss://default:{}@{address}", percent_encode(&self.password))
         };
         self.proxies.iter().map(uri).collect()
     }

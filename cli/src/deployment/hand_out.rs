@@ -1,9 +1,10 @@
 //! A folder for each process, with what it needs of a deployment's files and nothing else.
 
 use super::files;
+use crate::output::say;
 use anyhow::Context;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const OF_ALL: [&str; 2] = ["secret", "internal-ca.crt"];
 const BY_ROLE: [(&str, &[&str]); 3] = [
@@ -25,6 +26,14 @@ pub(crate) fn hand_out(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// One of the copies, if a deployment was handed out into this folder.
+pub(crate) fn handed_out_secret(to: &Path) -> Option<PathBuf> {
+    let folders = fs::read_dir(to).ok()?.flatten();
+    let of_process =
+        folders.filter(|it| process(&format!("{}.toml", it.file_name().display())).is_some());
+    of_process.map(|folder| folder.path().join("secret")).find(|secret| secret.exists())
+}
+
 /// Whose configuration file this is, and what its role needs.
 fn process(file: &str) -> Option<(&str, &[&str])> {
     let name = file.strip_suffix(".toml")?;
@@ -40,5 +49,21 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let content = fs::read(from).with_context(|| format!("read {}", from.display()))?;
     let folder = to.parent().expect("it lies in a process's folder");
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+    if to.ends_with("secret") || to.ends_with("backup.key") {
+        keep_other_keys(to, &String::from_utf8_lossy(&content))?;
+    }
     files::write_secret(to, &content)
+}
+
+/// The lines of a file that its new content lacks may be the last copies of keys that data are encrypted with.
+fn keep_other_keys(path: &Path, new: &str) -> anyhow::Result<()> {
+    let aside = path.with_added_extension("replaced");
+    let [old, kept] = [path, &aside].map(|file| fs::read_to_string(file).unwrap_or_default());
+    let others = old.lines().filter(|line| !new.contains(line) && !kept.contains(line));
+    let others: String = others.flat_map(|line| [line, "\n"]).collect();
+    if !others.is_empty() {
+        files::write_secret(&aside, (kept + &others).as_bytes())?;
+        say!("{} had other keys: they are kept in {}", path.display(), aside.display());
+    }
+    Ok(())
 }

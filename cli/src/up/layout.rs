@@ -6,7 +6,9 @@ use crate::deployment::configs::{Deployment, NodeSite, ProxySite, SentinelSite, 
 use crate::deployment::files;
 use anyhow::{Context, bail};
 use holdfast_backup::{BackupError, Store, StoreConfig};
+use holdfast_sentinel::reports::percent_encode;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
@@ -109,7 +111,20 @@ impl Layout {
                 port.context("the proxies' ports must be 1 to 65535")
             };
             ports.tls = args.port.map_or(Ok(ports.tls), own)?;
-            ports.plain = args.plain_port.map(own).transpose()?.or(ports.plain);
+            if let Some(first) = args.plain_port {
+                ports.plain = (first > 0).then(|| own(first)).transpose()?;
+            }
+        }
+        let sentinels =
+            self.sentinels.iter().flat_map(|it| [it.api, it.peer, it.metrics, it.dashboard]);
+        let nodes = self
+            .nodes
+            .iter()
+            .flat_map(|it| [it.link, it.peer, it.heartbeat, it.control, it.metrics]);
+        let admin = self.proxies.iter().map(|it| it.admin);
+        let mut taken: BTreeSet<u16> = sentinels.chain(nodes).chain(admin).collect();
+        if let Some(port) = self.client_ports().into_iter().find(|port| !taken.insert(*port)) {
+            bail!("port {port} would be used twice; choose another with --port or --plain-port");
         }
         Ok(())
     }
@@ -251,7 +266,11 @@ impl Layout {
 
     /// The URI of one proxy.
     pub(crate) fn uri(&self, proxy: usize) -> String {
-        format!("rediss://default:{}@127.0.0.1:{}", self.password, self.proxies[proxy].tls)
+        format!(
+            "rediss://default:{}@127.0.0.1:{}",
+            percent_encode(&self.password),
+            self.proxies[proxy].tls
+        )
     }
 
     pub(crate) fn sentinel_addrs(&self) -> Vec<String> {
@@ -334,6 +353,9 @@ mod tests {
         assert_eq!(layout("").unwrap().client_ports(), [7000, 7001]);
         let changed = layout("--port 8000 --plain-port 9000").unwrap();
         assert_eq!(changed.client_ports(), [8000, 9000, 8001, 9001]);
+        changed.save(folder.path()).unwrap();
+        assert_eq!(layout("--plain-port 0").unwrap().client_ports(), [8000, 8001]);
+        assert!(layout("--plain-port 8001").is_err());
         std::fs::rename(folder.path().join(FILE), folder.path().join("cluster.toml")).unwrap();
         assert!(layout("").is_err());
     }

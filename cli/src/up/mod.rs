@@ -57,7 +57,7 @@ pub(crate) struct UpArgs {
     /// The TLS port that clients connect to [default: the one of last time, or 6379].
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// Also listen without TLS on this port.
+    /// Also listen without TLS on this port; 0: on none [default: as last time].
     #[arg(long)]
     pub(crate) plain_port: Option<u16>,
     /// First port tried for the cluster's own connections.
@@ -137,7 +137,9 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     std::fs::create_dir_all(&args.data_dir)
         .with_context(|| format!("create {}", args.data_dir.display()))?;
     let data_dir = args.data_dir.canonicalize().context("find the data folder")?;
-    let args = UpArgs { data_dir: data_dir.clone(), ..args.clone() };
+    // An empty one is a variable that was not set, not the wish to let everybody in.
+    let password = args.password.clone().filter(|password| !password.is_empty());
+    let args = UpArgs { data_dir: data_dir.clone(), password, ..args.clone() };
     let _lock = lock(&data_dir)?;
     let layout = Layout::of(&args)?;
     for port in layout.client_ports() {
@@ -150,6 +152,12 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     layout.save(&data_dir)?;
     let tls = data_dir.join("tls");
     if !tls.join(SERVER_CERT).exists() {
+        if tls.join(CA_CERT).exists() && layout::was_used(&data_dir) {
+            bail!(
+                "{} has no {SERVER_CERT}: put it back, or remove the folder to get a new authority, which clients do not trust yet",
+                tls.display()
+            );
+        }
         std::fs::create_dir_all(&tls)?;
         let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
         names.extend(args.certificate_name.iter().cloned());
@@ -349,6 +357,9 @@ fn announce(
     }
     say!("  REDIS_URL={uri}");
     say!("  CA         {}", ca.display());
+    if let Some(plain) = layout.proxies[0].plain {
+        say!("  no TLS     port {plain}");
+    }
     match maxmemory >> 20 {
         0 => say!("  maxmemory  no limit"),
         mib => say!("  maxmemory  {mib} MiB of data"),

@@ -39,7 +39,7 @@ pub(super) async fn run(
 async fn to_file(source: &Source, state: &State, path: &Path) -> anyhow::Result<u64> {
     let (source, state, path) = (source.clone(), state.clone(), path.to_owned());
     let written = move || {
-        let partial = path.with_extension("rdb.partial");
+        let partial = path.with_added_extension(format!("{}.partial", std::process::id()));
         let written = File::create(&partial)
             .map_err(Into::into)
             .and_then(|file| write(&source, &state, file))
