@@ -75,6 +75,22 @@ impl Workers {
         self.carry_out(&bytes::Bytes::from_static(b"*1\r\n$4\r\nPING\r\n")).await;
     }
 
+    /// Returns when the workers have been told the co-location rules of `present`, or later ones. Nothing has waited
+    /// for a proxy that was retired, so it must not write before.
+    async fn reach_rules(
+        &self,
+        mut watched: watch::Receiver<Arc<v1::Topology>>,
+        present: &v1::Topology,
+    ) {
+        let Some(rules) = placement::text_in(present) else { return };
+        let has_them = |known: &Arc<v1::Topology>| {
+            placement::text_in(known) == Some(rules) || known.rank() >= present.rank()
+        };
+        if let Ok(found) = watched.wait_for(has_them).await {
+            self.tell_all(|| ToWorker::Topology(Arc::clone(&found)));
+        }
+    }
+
     /// A client that did not come through a socket: of the process's own.
     pub(crate) fn connect(&self, client: DuplexStream) {
         self.tell(0, ToWorker::Client(client));
@@ -217,9 +233,11 @@ impl ControlLoop {
                     let (admin_addr, tls) = (self.admin_addr.clone(), self.tls);
                     let request =
                         v1::RegisterProxyRequest { client_addr, admin_addr, tls, ..request };
+                    let (all, watched) = (self.workers.clone(), self.topology.clone());
                     tokio::spawn(async move {
-                        let v1::RegisterProxyReply { proxy_id, workers, .. } =
+                        let v1::RegisterProxyReply { proxy_id, workers, topology, .. } =
                             register(&sentinels, request).await;
+                        all.reach_rules(watched, &topology.unwrap_or_default()).await;
                         tracing::info!(proxy_id, ?workers, "registered again");
                         let _ = told.send(registration::Input::Registered { proxy_id, workers });
                     });
@@ -260,4 +278,27 @@ async fn propose(sentinels: &SentinelClient, change: Change) -> Result<u64, Chan
         ClientError::Refused(status) => ChangeError::Refused(status.message().to_owned()),
         ClientError::Unavailable { .. } => ChangeError::Unavailable,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Waker};
+
+    #[tokio::test]
+    async fn new_sessions_wait_for_the_present_rules() {
+        let topology = |version, rules: &str| {
+            let settings = [(placement::SETTING.to_owned(), rules.to_owned())].into();
+            let spec = Some(v1::ClusterSpec { settings, ..Default::default() });
+            Arc::new(v1::Topology { version, spec, ..Default::default() })
+        };
+        let (worker, mut told) = mpsc::unbounded_channel();
+        let (workers, present) = (Workers::new(vec![worker]), topology(9, "database 3"));
+        let (sentinels, watched) = watch::channel(topology(1, ""));
+        let mut reached = std::pin::pin!(workers.reach_rules(watched, &present));
+        assert!(reached.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        sentinels.send_replace(topology(2, "database 3"));
+        reached.await;
+        assert!(matches!(told.try_recv(), Ok(ToWorker::Topology(it)) if it.version == 2));
+    }
 }

@@ -76,10 +76,14 @@ pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> a
 /// Until each has confirmed the rules or is retired, which takes a minute.
 async fn wait_for_proxies(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, begun) = (cluster.access()?, Instant::now());
+    let mut hint_after = Some(Duration::from_secs(3));
     while begun.elapsed() < Duration::from_secs(90) {
         tokio::time::sleep(Duration::from_millis(200)).await;
         if access.status().await.is_ok_and(|status| status.proxies_behind_rules.is_empty()) {
             return Ok(());
+        }
+        if hint_after.take_if(|after| begun.elapsed() > *after).is_some() && !cluster.json {
+            say!("a proxy is silent, or has just been restarted: this takes up to a minute");
         }
     }
     bail!(

@@ -292,7 +292,7 @@ impl Group {
         if self.serves {
             // Not the beginning of this turn: the process may have been paused since.
             self.follow_clock(clock::monotonic(), shell);
-            self.retire(retired);
+            self.retire(retired, shell);
         }
         self.publish_status();
         self.tick_awaited();
@@ -474,9 +474,10 @@ impl Group {
     }
 
     /// Every primary proposes all retirements anew: they do nothing the second time.
-    fn retire(&mut self, retired: &Ranges) {
+    fn retire(&mut self, retired: &Ranges, shell: &Shell) {
         self.ticks_serving = self.ticks_serving.saturating_add(1);
-        if self.ticks_serving < RETIRE_AFTER_TICKS {
+        // A retired proxy may go by former rules, and slots no longer wait for it.
+        if self.ticks_serving < RETIRE_AFTER_TICKS && !shell.has_rules {
             return;
         }
         let new: Vec<(u64, u64)> = retired.without(&self.retiring).take(RETIRE_AT_ONCE).collect();

@@ -73,6 +73,8 @@ pub(crate) struct Shell {
     pub(crate) places: BTreeMap<(ShardId, RaftId), NodeId>,
     /// The cluster's behaviour level, or the highest that this build knows.
     pub(crate) level: u16,
+    /// The cluster has co-location rules, or has had some.
+    pub(crate) has_rules: bool,
 }
 
 impl Shell {
@@ -90,6 +92,7 @@ impl Shell {
             replies: Replies::default(),
             places: BTreeMap::new(),
             level: 1,
+            has_rules: false,
         }
     }
 
@@ -329,6 +332,7 @@ impl ConsensusLoop {
             .map(|(s, r)| ((ShardId(s.id), RaftId(r.raft_id)), NodeId(r.node)))
             .collect();
         self.retired = group::retired(topology);
+        self.shell.has_rules = holdfast_proto::placement::text_in(topology).is_some();
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.clamp(1, holdfast_engine::LEVEL);
     }
