@@ -125,7 +125,7 @@ fn what_clients_have_begun_follows_a_new_rule() {
     world.send(queues, &format!("SELECT 3\nMULTI\nSET {away} 1"));
     world.send(watches, &format!("SELECT 3\nWATCH {away}\nMULTI"));
     let asked = world.received_one(former);
-    world.answer(former, asked.tag(), AnswerStatus::Reply, &[0; 12]);
+    world.answer(former, asked.tag(), AnswerStatus::WatchVersions, &[0; 12]);
     for (client, db) in [(waits, 3), (other, 0)] {
         world.send(client, &format!("SELECT {db}\nBLPOP {away} 0"));
         let sent = world.received_one(former);
