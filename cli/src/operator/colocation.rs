@@ -78,6 +78,7 @@ async fn wait_for_proxies(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, begun) = (cluster.access()?, Instant::now());
     let mut hint_after = Some(Duration::from_secs(3));
     while begun.elapsed() < Duration::from_secs(90) {
+        // Proxies confirm with their heartbeats, and only the status tells of those.
         tokio::time::sleep(Duration::from_millis(200)).await;
         if access.status().await.is_ok_and(|status| status.proxies_behind_rules.is_empty()) {
             return Ok(());
