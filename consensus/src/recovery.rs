@@ -46,7 +46,8 @@ impl Replica {
         tracing::info!(shard = %self.cfg.shard, raft_id = %self.cfg.raft_id, number = recovery.number, held = self.held, "recovery begins");
         self.recovery = recovery;
         self.held = false;
-        self.incoming = None;
+        // The log may go on from before what was offered.
+        (self.incoming, self.offered) = (None, 0);
         self.hand_over_order = None;
         // No leadership outlives it, and nobody is left to whom anything was promised.
         let term = self.raw.raft.term;

@@ -487,8 +487,8 @@ fn a_joint_state_is_left_even_if_the_leader_changes_in_it() {
     }
 }
 
-#[test]
-fn a_follower_behind_the_log_gets_a_snapshot() {
+/// It has just been offered a checkpoint.
+fn follower_behind_the_log() -> (Cluster, RaftId) {
     let mut world = World::calm(15);
     world.tune = |cfg| {
         cfg.log_tail_bytes = 1000;
@@ -514,8 +514,22 @@ fn a_follower_behind_the_log_gets_a_snapshot() {
     let commit = cluster.status(leader).commit_index;
     let lags = |cluster: &mut Cluster| !cluster.status(behind).is_up_to_date(commit);
     assert!(cluster.run_until(ms(5000), lags), "however few entries it lacks");
+    (cluster, behind)
+}
+
+#[test]
+fn a_checkpoint_from_before_a_recovery_is_not_waited_for() {
+    let (mut cluster, behind) = follower_behind_the_log();
+    let recovery = Recovery { number: 1, ..Recovery::default() };
+    cluster.with(behind, |replica, now| replica.recover(now, recovery));
+    assert!(!cluster.status(behind).needs_checkpoint);
+}
+
+#[test]
+fn a_follower_behind_the_log_gets_a_snapshot() {
+    let (mut cluster, behind) = follower_behind_the_log();
     converge(&mut cluster);
-    assert!(!lags(&mut cluster));
+    assert!(!cluster.status(behind).needs_checkpoint);
     assert_eq!(cluster.machines[&behind].state.len(), 30);
     // And it restarts from it.
     cluster.kill(behind);
