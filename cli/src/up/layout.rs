@@ -211,7 +211,7 @@ impl Layout {
     /// What the processes' configuration files are to say.
     pub(crate) fn deployment(&self, args: &UpArgs) -> anyhow::Result<Deployment> {
         let here = || Site { host: "127.0.0.1".to_owned(), listen: Ipv4Addr::LOCALHOST.into() };
-        let bind: IpAddr = args.bind.parse().context("--bind must be an IP address")?;
+        let listen = args.listen()?;
         let data = |role: &str, at: usize| args.data_dir.join(format!("{role}-{}", at + 1));
         let sentinel = |(at, ports): (usize, &SentinelPorts)| SentinelSite {
             site: here(),
@@ -232,7 +232,7 @@ impl Layout {
             metrics: ports.metrics,
         };
         let proxy = |ports: &ProxyPorts| ProxySite {
-            site: Site { host: "127.0.0.1".to_owned(), listen: bind },
+            site: Site { host: args.host().to_string(), listen },
             tls: ports.tls,
             plain: ports.plain,
             announce_port: None,
@@ -265,12 +265,9 @@ impl Layout {
     }
 
     /// The URI of one proxy.
-    pub(crate) fn uri(&self, proxy: usize) -> String {
-        format!(
-            "rediss://default:{}@127.0.0.1:{}",
-            percent_encode(&self.password),
-            self.proxies[proxy].tls
-        )
+    pub(crate) fn uri(&self, host: IpAddr, proxy: usize) -> String {
+        let address = SocketAddr::new(host, self.proxies[proxy].tls);
+        format!("rediss://default:{}@{address}", percent_encode(&self.password))
     }
 
     pub(crate) fn sentinel_addrs(&self) -> Vec<String> {
@@ -358,5 +355,15 @@ mod tests {
         assert!(layout("--plain-port 8001").is_err());
         std::fs::rename(folder.path().join(FILE), folder.path().join("cluster.toml")).unwrap();
         assert!(layout("").is_err());
+    }
+
+    #[test]
+    fn the_uri_names_an_address_that_is_listened_on() {
+        let folder = tempfile::tempdir().unwrap();
+        for (bind, host) in [("0.0.0.0", "127.0.0.1"), ("10.1.2.3", "10.1.2.3"), ("::1", "[::1]")] {
+            let args = args(folder.path(), &format!("--password p --bind {bind}"));
+            let uri = Layout::of(&args).unwrap().uri(args.host(), 0);
+            assert_eq!(uri, format!("rediss://default:p@{host}:6379"));
+        }
     }
 }

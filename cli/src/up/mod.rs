@@ -21,6 +21,7 @@ use holdfast_proto::v1;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -72,7 +73,7 @@ pub(crate) struct UpArgs {
     /// Further names or addresses that the proxies' certificate is good for.
     #[arg(long)]
     pub(crate) certificate_name: Vec<String>,
-    /// Address that the proxies listen on.
+    /// Address that the proxies listen on. Their certificate names the one of the first start.
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: String,
     /// Mutual TLS between the processes: off, accept or require.
@@ -96,6 +97,16 @@ pub(crate) struct Shape {
 }
 
 impl UpArgs {
+    fn listen(&self) -> anyhow::Result<IpAddr> {
+        self.bind.parse().context("--bind must be an IP address")
+    }
+
+    /// Where this machine reaches the proxies.
+    fn host(&self) -> IpAddr {
+        let only = self.listen().ok().filter(|address| !address.is_unspecified());
+        only.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    }
+
     pub(crate) fn shape(&self) -> anyhow::Result<Shape> {
         let replicas = self.replicas.unwrap_or(3);
         let shape = Shape {
@@ -161,6 +172,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
         std::fs::create_dir_all(&tls)?;
         let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
         names.extend(args.certificate_name.iter().cloned());
+        names.extend(Some(args.host().to_string()).filter(|host| !names.contains(host)));
         certificates::create(&tls, &names)?;
     }
     let logs = data_dir.join("logs");
@@ -174,7 +186,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     }
     files::make_backup_key(&key_file)?;
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
-    write_cluster_file(&data_dir, &layout, &deployment)?;
+    write_cluster_file(&args, &layout, &deployment)?;
     let sockets = (!args.tcp_only).then(|| make_socket_folder(&data_dir)).transpose()?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -310,15 +322,16 @@ fn lock(data_dir: &Path) -> anyhow::Result<File> {
 
 /// What the operator's commands need to find the cluster.
 fn write_cluster_file(
-    data_dir: &Path,
+    args: &UpArgs,
     layout: &Layout,
     deployment: &configs::Deployment,
 ) -> anyhow::Result<()> {
+    let data_dir = &args.data_dir;
     let file = ClusterFile {
         cluster_id: layout.cluster_id.clone(),
         secret: layout.secret.clone(),
         sentinels: layout.sentinel_addrs(),
-        uris: (0..layout.proxies.len()).map(|proxy| layout.uri(proxy)).collect(),
+        uris: (0..layout.proxies.len()).map(|proxy| layout.uri(args.host(), proxy)).collect(),
         dashboards: deployment.dashboards(),
         internal_tls: deployment.internal_tls(&deployment.config_dir, Authority::OPERATOR),
         ca_cert: data_dir.join("tls").join(CA_CERT),
@@ -340,7 +353,7 @@ fn announce(
     let maxmemory: u64 =
         spec.settings.get("maxmemory").and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
     let ca = args.data_dir.join("tls").join(CA_CERT);
-    let uri = layout.uri(0);
+    let uri = layout.uri(args.host(), 0);
     let port = layout.proxies[0].tls;
     say!(
         "holdfast is up ({} shards x {} replicas on {} nodes, {} sentinels, {} proxies; {:.1} s)\n",
@@ -353,7 +366,7 @@ fn announce(
     );
     say!("  URI        {uri}");
     for proxy in 1..layout.proxies.len() {
-        say!("             {}", layout.uri(proxy));
+        say!("             {}", layout.uri(args.host(), proxy));
     }
     say!("  REDIS_URL={uri}");
     say!("  CA         {}", ca.display());
@@ -370,8 +383,9 @@ fn announce(
         None => say!("  dashboard  http://{dashboard} (holdfast operators create)"),
     }
     say!(
-        "  try        redis-cli --tls --cacert {} -h 127.0.0.1 -p {port} -a {} --no-auth-warning\n",
+        "  try        redis-cli --tls --cacert {} -h {} -p {port} -a {} --no-auth-warning\n",
         ca.display(),
+        args.host(),
         layout.password,
     );
     say!("Ctrl-C stops the cluster; its data stays in {}.", args.data_dir.display());
