@@ -106,11 +106,13 @@ pub enum Bug {
     BacklogKept = 72,
     /// A replica whose folder was put back takes part like any other.
     OldFolderVotes = 73,
+    /// A shard believes the slot that a proxy has found by former co-location rules.
+    RulesUnknown = 74,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -159,6 +161,7 @@ impl Bug {
         Self::CommitTwice,
         Self::BacklogKept,
         Self::OldFolderVotes,
+        Self::RulesUnknown,
     ];
 }
 

@@ -9,9 +9,13 @@ use std::ops::RangeInclusive;
 
 /// The behaviour level from which on slots move.
 pub const LEVEL: u16 = 2;
+/// The one from which on a shard keeps the co-location rules of its last move, and checks outdated requests by them.
+pub const RULES_LEVEL: u16 = 9;
 
 /// The error for a command whose keys are on several shards.
 pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+/// The error for a command that was routed by a map, or by rules, which hold no more.
+pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
 
 /// Bytes of a stamp.
 pub const STAMP_LEN: usize = 9;

@@ -46,8 +46,12 @@ impl Engine {
         let keys = match read.op {
             ReadOp::NameSlow => return Gate::Open,
             ReadOp::Publish => Gate::Open,
-            ReadOp::Command => self.migration.gate_of_keys(epoch, Some(body)),
-            ReadOp::WatchVersions | ReadOp::Snapshot => self.migration.gate_of_keys(epoch, None),
+            ReadOp::Command => self
+                .migration
+                .gate_of_keys(epoch, || self.migration.keeps_to(read.slot, read.db, body)),
+            ReadOp::WatchVersions | ReadOp::Snapshot => {
+                self.migration.gate_of_keys(epoch, || false)
+            }
         };
         keys.max(self.gate_of_slot(read.slot))
     }
@@ -75,12 +79,13 @@ impl Migration {
             return Some(body);
         }
         let (body, epoch) = unstamp(body);
-        (self.gate_of_keys(epoch, is_command.then_some(body)) == Gate::Open).then_some(body)
+        let keeps_to_slot = || is_command && self.keeps_to(header.slot, header.db, body);
+        (self.gate_of_keys(epoch, keeps_to_slot) == Gate::Open).then_some(body)
     }
 
     #[inline]
-    fn gate_of_keys(&self, epoch: u64, command: Option<&[u8]>) -> Gate {
-        if (epoch == self.epoch && self.frozen.is_none()) || command.is_some_and(has_one_key) {
+    fn gate_of_keys(&self, epoch: u64, keeps_to_slot: impl FnOnce() -> bool) -> Gate {
+        if (epoch == self.epoch && self.frozen.is_none()) || keeps_to_slot() {
             Gate::Open
         } else if epoch < self.epoch {
             Gate::Closed
@@ -88,16 +93,18 @@ impl Migration {
             Gate::Later
         }
     }
-}
 
-/// Whether a command touches nothing but the key that its slot was found by.
-fn has_one_key(body: &[u8]) -> bool {
-    let mut args = SmallVec::new();
-    let spec = parse_array(body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
-    // MOVE names a database that a co-location rule may keep elsewhere.
-    spec.is_some_and(|spec| {
-        (spec.first_key, spec.last_key) == (1, 1)
-            && !spec.flags.has(flag::MOVABLEKEYS)
-            && spec.name != "move"
-    })
+    /// Whether a command touches nothing but one key of this slot. Its proxy may have found the slot by former rules.
+    fn keeps_to(&self, slot: Slot, db: u16, body: &[u8]) -> bool {
+        let mut args = SmallVec::new();
+        let spec = parse_array(body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+        // MOVE names a database that a co-location rule may keep elsewhere.
+        let has_one_key = spec.is_some_and(|spec| {
+            (spec.first_key, spec.last_key) == (1, 1)
+                && !spec.flags.has(flag::MOVABLEKEYS)
+                && spec.name != "move"
+        });
+        let by_rules = self.rules.as_ref().zip(args.get(1));
+        has_one_key && by_rules.is_none_or(|(rules, key)| rules.slot_of(db, key) == slot)
+    }
 }

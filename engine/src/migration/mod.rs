@@ -19,7 +19,8 @@ pub(crate) use export::Export;
 pub use gate::Gate;
 
 use crate::blocking::Waiter;
-use holdfast_proto::migration::{SlotSet, slots};
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::migration::{RULES_LEVEL, SlotSet, slots};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
@@ -53,11 +54,20 @@ pub(crate) struct Migration {
     settled: u64,
     frozen: Option<Frozen>,
     import: Option<Import>,
+    /// The co-location rules by which keys were last frozen or given away; `None` before level 9.
+    rules: Option<Placement>,
 }
 
 impl Default for Migration {
     fn default() -> Self {
-        Self { owned: SlotSet::all(), epoch: 0, settled: 0, frozen: None, import: None }
+        Self {
+            owned: SlotSet::all(),
+            epoch: 0,
+            settled: 0,
+            frozen: None,
+            import: None,
+            rules: None,
+        }
     }
 }
 
@@ -127,6 +137,12 @@ impl Selection {
 }
 
 impl Migration {
+    fn note_rules(&mut self, level: u16, of: &Selection) {
+        if level >= RULES_LEVEL && !bugs::active(Bug::RulesUnknown) {
+            self.rules = Some(of.rules.clone());
+        }
+    }
+
     /// Whether a step belongs to a move that may still be under way.
     fn check(&self, step: &v1::MoveStep) -> Result<(), MoveError> {
         let current = step.id > self.settled && step.slots_epoch == self.epoch;

@@ -7,8 +7,10 @@ use crate::checkpoint::LoadError;
 use crate::checkpoint::sections::{Section, write_waiter};
 use crate::config::EngineConfig;
 use crate::digest::Digest;
+use crate::rdb::decode::Source;
 use crate::rdb::encode::{length, plain_string};
 use holdfast_proto::migration::SlotSet;
+use holdfast_proto::placement::Placement;
 use holdfast_proto::v1;
 
 impl Migration {
@@ -21,12 +23,21 @@ impl Migration {
         if let Some(import) = &self.import {
             plain_string(&import.stream, out);
         }
+        self.write_rules(out);
+    }
+
+    /// Last, since earlier levels have none.
+    fn write_rules(&self, out: &mut Vec<u8>) {
+        if let Some(rules) = &self.rules {
+            plain_string(rules.describe().as_bytes(), out);
+        }
     }
 
     pub(crate) fn digest(&self, digest: &mut Digest) {
         if !self.is_unused() {
             let mut bytes = Vec::new();
             self.write_but_stream(&mut bytes);
+            self.write_rules(&mut bytes);
             digest.bytes(&bytes);
             digest.number(
                 self.import.as_ref().map_or(0, |import| import.crc.clone().finalize().into()),
@@ -60,8 +71,7 @@ impl Migration {
         let (epoch, settled) = (input.number()?, input.number()?);
         let owned: Vec<_> =
             (0..input.0.count(2)?).map(|_| read_range(&mut input)).collect::<Result<_, _>>()?;
-        let mut state =
-            Self { owned: SlotSet::of(&owned), epoch, settled, frozen: None, import: None };
+        let mut state = Self { owned: SlotSet::of(&owned), epoch, settled, ..Self::default() };
         if let Some(of) = read_move(&mut input)? {
             let at_ms = input.number()?;
             let waiters =
@@ -72,6 +82,10 @@ impl Migration {
             let import = state.import.insert(Import::new(of, input.number()? as i64));
             import.sealed = input.0.byte()? != 0;
             import.append(input.0.string()?, cfg)?;
+        }
+        if input.0.source.remaining() > Some(0) {
+            let rules = Placement::parse(&String::from_utf8_lossy(input.0.string()?));
+            state.rules = Some(rules.map_err(|_| LoadError::Section)?);
         }
         Ok(state)
     }

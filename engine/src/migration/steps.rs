@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use crate::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
-use holdfast_proto::migration::{self, CROSSSLOT, SlotSet};
+use holdfast_proto::migration::{self, CROSSSLOT, OUTDATED, RULES_LEVEL, SlotSet};
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -40,13 +40,21 @@ impl Engine {
         let (torn, waiters): (Vec<_>, _) =
             concerned.into_iter().partition(|waiter| leaving(waiter, &selection).contains(&false));
         for waiter in torn {
-            // As the command would be answered if it came after the move.
+            // As the command would be answered if it came after the move. But its keys may stay together: its lane is
+            // elsewhere only because the rules have changed while it waited.
+            let has_parted = self.space.level < RULES_LEVEL
+                || leaving(&waiter, &selection)[1..].windows(2).any(|pair| pair[0] != pair[1]);
             let start = out.buf.len();
-            Reply::new(&mut out.buf, waiter.resp3).error(CROSSSLOT);
+            Reply::new(&mut out.buf, waiter.resp3).error(if has_parted {
+                CROSSSLOT
+            } else {
+                OUTDATED
+            });
             self.answer_waiter(&waiter, start, out);
         }
         // The target does not know who tracks these keys.
         self.space.effects.all_changed();
+        self.migration.note_rules(self.space.level, &selection);
         self.migration.frozen = Some(Frozen { of, at_ms: self.time_ms, waiters });
         Ok(())
     }
@@ -116,6 +124,7 @@ impl Engine {
     }
 
     fn release(&mut self, lost: &Selection) {
+        self.migration.note_rules(self.space.level, lost);
         for (db, slot) in lost.tables(&self.space) {
             let Some(table) = self.space.dbs[usize::from(db)].slot(slot) else { continue };
             let mut keys: Vec<Box<[u8]>> = Vec::new();
@@ -145,5 +154,5 @@ fn leaving(waiter: &Waiter, selection: &Selection) -> SmallVec<[bool; 8]> {
         parse_array(&waiter.command, &mut args).ok().and_then(|_| command::lookup(args.first()?));
     let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
     let keys = keys.iter().map(|key| selection.contains(waiter.db, args[key.index as usize]));
-    keys.chain([selection.slots.contains(waiter.name.slot)]).collect()
+    std::iter::once(selection.slots.contains(waiter.name.slot)).chain(keys).collect()
 }

@@ -381,3 +381,23 @@ fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     seen.push(version(&mut shard));
     assert!(seen.windows(2).all(|pair| pair[0] != pair[1]), "{seen:?}");
 }
+
+#[test]
+fn a_proxy_that_has_missed_a_rule_does_not_reach_the_keys_that_leave_by_it() {
+    let rules = format!("prefix {{s}}ruled slot {}", slot().get());
+    let ruled = |action| v1::MoveStep { rules: rules.clone(), ..step(action) };
+    let mut source = Shard::new(1);
+    source.run("BLPOP {s}ruled:queue 0");
+    let check = |source: &mut Shard| {
+        source.restart();
+        assert_eq!(source.run_at(0, "SET {s}ruled 1"), "Moving");
+        assert_eq!(source.run_at(0, "SET {s}other 1"), "+OK");
+    };
+    source.take(&ruled(FREEZE)).unwrap();
+    assert!(source.answers().starts_with("-TRYAGAIN"), "its only key has not parted from any");
+    check(&mut source);
+    let owned = SlotSet::all().without(&[slot()].into_iter().collect()).ranges();
+    let settle = ruled(Action::Settle(v1::SettleSlots { owned }));
+    source.take(&v1::MoveStep { slots_epoch: 1, ..settle }).unwrap();
+    check(&mut source);
+}

@@ -1,5 +1,5 @@
 //! Makes a log that has something of everything: all families of commands with their mistakes, scripts,
-//! transactions, blocked commands, what the primary adds by itself, several workers.
+//! transactions, blocked commands, what the primary adds by itself, several workers, slots that leave.
 
 use super::grammar::{Args, Family, Generator, families};
 use super::rng::Rng;
@@ -8,7 +8,10 @@ use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, LEVEL};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
-use holdfast_proto::slot::Slot;
+use holdfast_proto::slot::{SLOT_COUNT, Slot};
+use holdfast_proto::v1::move_step::Action;
+use holdfast_proto::{migration, v1};
+use prost::Message;
 use std::fs;
 use std::path::Path;
 
@@ -20,6 +23,9 @@ pub(super) const TIME_MS: u64 = 2_000_000_000_000;
 const WORKERS: usize = 3;
 /// Entries between two outcomes.
 const NOTED_EVERY: usize = 60;
+/// The slots from here on are given away in the middle, after they were frozen for so many commands.
+const FIRST_MOVED: u32 = 8192;
+const FROZEN_FOR: usize = 30;
 
 const SCRIPTS: &str = include_str!("../scripts/scripts.txt");
 
@@ -65,8 +71,13 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
             primary.do_duties();
             primary.log.note(&primary.replica.outcome());
         }
+        if number == commands / 2 + FROZEN_FOR {
+            let owned = vec![v1::SlotRange { first: 0, last: FIRST_MOVED - 1 }];
+            primary.move_slots(Action::Settle(v1::SettleSlots { owned }), 1);
+        }
         if number == commands / 2 {
             primary.end_entry();
+            primary.move_slots(Action::Freeze(v1::FreezeSlots {}), 0);
             let (at, answers) = (primary.log.bytes.len(), primary.replica.answers);
             checkpoint = Some(Checkpoint { file: primary.replica.checkpoint(), at, answers });
         }
@@ -92,17 +103,38 @@ struct Primary {
 
 impl Primary {
     fn next_command(&mut self) {
-        let (op, body) = match self.rng.below(20) {
+        let (op, mut body) = match self.rng.below(20) {
             0 => (RecordOp::Exec, self.transaction()),
             1 | 2 => (RecordOp::Command, encoded(&self.script())),
             _ => (RecordOp::Command, encoded(&self.command())),
         };
+        let epoch = self.replica.engine.slots_epoch();
+        body.extend((epoch > 0).then(|| migration::stamp(epoch)).into_iter().flatten());
         let worker = WorkerId(1 + self.rng.below(WORKERS) as u64);
         let seq = &mut self.seqs[worker.0 as usize - 1];
         *seq += 1;
         let seq = *seq;
         let flags = if worker.0 == 2 { flags::RESP3 } else { 0 };
         self.add(op, flags, worker, seq, seq, &body);
+    }
+
+    fn move_slots(&mut self, action: Action, slots_epoch: u64) {
+        let step = v1::MoveStep {
+            id: 1,
+            first: FIRST_MOVED,
+            last: u32::from(SLOT_COUNT) - 1,
+            slots_epoch,
+            rules: format!("prefix s slot 0; prefix h slot {FIRST_MOVED}"),
+            action: Some(action),
+            ..Default::default()
+        };
+        self.add(RecordOp::MoveSlots, 0, WorkerId::SHARD, 0, 0, &step.encode_to_vec());
+        self.end_entry();
+        assert_eq!(self.replica.engine.slots_epoch(), slots_epoch);
+        // What the frozen shard has refused has no place in its lane.
+        for (worker, seq) in (1..).map(WorkerId).zip(&mut self.seqs) {
+            *seq = self.replica.engine.lane_next(Slot::default(), worker).unwrap() - 1;
+        }
     }
 
     fn command(&mut self) -> Args {

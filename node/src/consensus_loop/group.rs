@@ -476,7 +476,7 @@ impl Group {
     /// Every primary proposes all retirements anew: they do nothing the second time.
     fn retire(&mut self, retired: &Ranges, shell: &Shell) {
         self.ticks_serving = self.ticks_serving.saturating_add(1);
-        // A retired proxy may go by former rules, and slots no longer wait for it.
+        // A retired proxy may go by former rules, and nothing waits for it any more.
         if self.ticks_serving < RETIRE_AFTER_TICKS && !shell.has_rules {
             return;
         }

@@ -16,7 +16,7 @@ pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of r
 pub(crate) const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
 pub(crate) const CROSSSLOT: &str = holdfast_proto::migration::CROSSSLOT;
 /// What comes of a request that was routed by a map which holds no more. Mostly the proxy routes it again itself.
-pub(crate) const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
+pub(crate) const OUTDATED: &str = holdfast_proto::migration::OUTDATED;
 pub(crate) const NO_SNAPSHOT: &str =
     "TRYAGAIN Keys on several shards kept changing while they were read";
 pub(crate) const SWAPDB_RESHARDING: &str = "TRYAGAIN SWAPDB is not possible during a resharding";

@@ -237,8 +237,8 @@ impl ClusterView {
         status.is_some_and(|status| status.put_back)
     }
 
-    /// Proxies that may still go by former co-location rules. A shard cannot tell: it would take their writes of keys that
-    /// others look for elsewhere. One that stays silent is retired.
+    /// Proxies that may still go by former co-location rules. Until its next move a shard cannot tell: it would take their
+    /// writes of keys that others look for elsewhere. One that stays silent is retired.
     pub fn proxies_behind_rules(&self) -> impl Iterator<Item = ProxyId> {
         let rules = placement::text_in(&self.topology);
         self.topology.proxies.iter().map(v1::ProxyInfo::id).filter(move |id| {

@@ -10,7 +10,7 @@ use super::scatter::{ReplyPlace, Spread};
 use super::script::spread_of_cache;
 use super::{Locator, Resolved};
 use crate::core::clients::Stall;
-use crate::core::index::ClientIndex;
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, Owner, Request, is_single_key};
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
@@ -49,14 +49,22 @@ pub(super) fn goes_alone(resolved: &Resolved, request: &RawRequest) -> bool {
 impl Locator<'_> {
     /// Whether a request may be executed as it is on the shard that it is now for.
     pub(crate) fn holds(&self, request: &mut Request) -> bool {
-        let body = request.body.clone();
+        let mut flags = request.flags;
+        let holds = self.holds_on(request.shard, request, &mut flags);
+        request.flags = flags;
+        holds
+    }
+
+    /// The same of any shard. `needed` gets the flags that it must have there.
+    fn holds_on(&self, shard: ShardIndex, request: &Request, needed: &mut u8) -> bool {
+        let body = &request.body;
         let mut args = SmallVec::new();
         let mut rest = match request.kind {
             Kind::Read(ReadOp::WatchVersions) => {
                 let is_here = |key: &&[u8]| {
-                    self.map.shard_of(self.rules.slot_of(request.db, key)) == Some(request.shard)
+                    self.map.shard_of(self.rules.slot_of(request.db, key)) == Some(shard)
                 };
-                return parse_array(&body, &mut args).is_ok() && args.iter().all(is_here);
+                return parse_array(body, &mut args).is_ok() && args.iter().all(is_here);
             }
             // Its versions are of the former epoch.
             Kind::Read(ReadOp::Snapshot) => return false,
@@ -68,14 +76,14 @@ impl Locator<'_> {
         let mut db = request.db;
         while let Ok(len) = parse_array(rest, &mut args) {
             rest = &rest[len..];
-            if !self.holds_command(request, &mut db, &args) {
+            if !self.holds_command(shard, needed, &mut db, &args) {
                 return false;
             }
         }
         true
     }
 
-    fn holds_command(&self, request: &mut Request, db: &mut u16, args: &[&[u8]]) -> bool {
+    fn holds_command(&self, on: ShardIndex, needed: &mut u8, db: &mut u16, args: &[&[u8]]) -> bool {
         let (has_rules, args) = (split_rules(args).0.is_some(), split_caller(args).1);
         let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return true };
         match handler_of(spec) {
@@ -90,7 +98,7 @@ impl Locator<'_> {
                 if self.map.has_several_shards()
                     && (has_rules || !self.is_pinned(*db, spec, args)) =>
             {
-                request.flags |= flags::OWN_SLOTS;
+                *needed |= flags::OWN_SLOTS;
             }
             Handler::Script
             | Handler::Data
@@ -99,7 +107,7 @@ impl Locator<'_> {
             _ => return spread_of(spec).is_none(),
         }
         match self.route(*db, spec, args) {
-            Route::One { shard, .. } => shard == request.shard,
+            Route::One { shard, .. } => shard == on,
             Route::Keyless | Route::Invalid => true,
             Route::Many | Route::Unserved => false,
         }
@@ -216,8 +224,15 @@ impl WorkerCore {
             {
                 encode::null_array(&mut reply, request.flags & flags::RESP3 != 0);
             }
+            None if self.holds_elsewhere(request) => encode::error(&mut reply, respond::OUTDATED),
             None => encode::error(&mut reply, respond::CROSSSLOT),
         }
         self.deliver(request, AnswerStatus::Reply, &reply);
+    }
+
+    /// Its keys are still together, though not with its lane: the rules have changed since it was routed.
+    fn holds_elsewhere(&self, request: &Request) -> bool {
+        let locator = Locator { rules: &self.settings.colocation_rules, map: self.upstream.map() };
+        locator.map.serving_shards().iter().any(|&shard| locator.holds_on(shard, request, &mut 0))
     }
 }

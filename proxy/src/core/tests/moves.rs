@@ -197,3 +197,16 @@ fn all_of_a_pipeline_is_answered_a_deadline_after_its_last_step() {
         assert_eq!(world.told(client).lines().count(), replies);
     }
 }
+
+#[test]
+fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
+    let (mut world, client, [key, _]) = resharding();
+    world.send(client, &format!("INCR {key}"));
+    let mut topology = (*world.core.topology).clone();
+    let rules = ("colocation-rules".to_owned(), "database 0 slot 16383".to_owned());
+    topology.spec.as_mut().unwrap().settings.extend([rules]);
+    world.core.topology(Arc::new(topology), world.now());
+    refuse_all(&mut world);
+    confirm_void(&mut world);
+    assert!(world.told(client).starts_with("-TRYAGAIN"));
+}

@@ -74,7 +74,7 @@ impl Upstream {
         }
     }
 
-    /// A shard knows nothing of rules: it would let the command wait where its keys are no longer.
+    /// A shard hears of rules only with a move: it would let the command wait where its keys are no longer.
     pub(crate) fn unblock_if_outdated(&mut self, handle: Handle) {
         if self.requests.resolve(handle).is_some_and(|request| request.outdated) {
             self.unblock(handle, UnblockReason::Error);

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::migration::RULES_LEVEL;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
@@ -136,7 +137,9 @@ impl Mover {
             self.weights = None;
             return None;
         }
-        if let Some(proxy) = view.proxies_behind_rules().next() {
+        if view.topology.level < RULES_LEVEL.into()
+            && let Some(proxy) = view.proxies_behind_rules().next()
+        {
             return self.wait(now, format!("{proxy} has not confirmed the co-location rules"));
         }
         let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
