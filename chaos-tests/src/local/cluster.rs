@@ -14,7 +14,7 @@ use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::mtls::Mode;
 use holdfast_proto::resp::reply::Value;
-use holdfast_proto::v1;
+use holdfast_proto::{placement, v1};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -41,6 +41,8 @@ pub struct Shape {
     pub shards: u32,
     pub replicas: u32,
     pub persistence: String,
+    /// The co-location rules that it is founded with.
+    pub rules: Option<String>,
     /// Whether the processes speak mutual TLS.
     pub internal_tls: bool,
     /// The programs between which upgrades go to and fro.
@@ -273,11 +275,14 @@ impl<'a> Configs<'a> {
 
     fn sentinel(&self, index: usize, name: &str, folder: &Path) -> serde_json::Value {
         // Some faults are to last longer than it takes a spare to step in.
-        let settings = if self.shape.nodes > self.shape.replicas as usize {
+        let mut settings = if self.shape.nodes > self.shape.replicas as usize {
             json!({ "replace-copy-after": "2", "replace-vote-after": "4" })
         } else {
             json!({})
         };
+        if let Some(rules) = &self.shape.rules {
+            settings[placement::SETTING] = json!(rules);
+        }
         json!({
             "id": index + 1,
             "cluster-id": self.cluster_id,

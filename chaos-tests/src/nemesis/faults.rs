@@ -43,6 +43,8 @@ pub enum FaultKind {
     DiskError,
     /// Each fsync of a node takes long.
     DiskSlow,
+    /// Each write to a node's disk waits until it is over.
+    DiskFrozen,
     /// A node's clock is put off.
     ClockOffset,
     /// A node's clock runs too fast or too slow.
@@ -93,7 +95,7 @@ const CLOCK_RATE_PPM_MAX: u64 = 20_000;
 
 impl FaultKind {
     /// All that a run may do without taking more than a minority.
-    pub const MIX: [Self; 32] = [
+    pub const MIX: [Self; 33] = [
         Self::Kill,
         Self::PowerCut,
         Self::MachineLost,
@@ -126,6 +128,7 @@ impl FaultKind {
         Self::DiskLost,
         Self::Replan,
         Self::Drain,
+        Self::DiskFrozen,
     ];
 
     pub(super) fn lane(self) -> &'static str {
@@ -165,6 +168,7 @@ impl FaultKind {
             Self::DiskFull
                 | Self::DiskError
                 | Self::DiskSlow
+                | Self::DiskFrozen
                 | Self::ClockOffset
                 | Self::ClockRate
                 | Self::FailPoint
@@ -439,6 +443,7 @@ impl Lane {
         let name = self.pick_node()?;
         let fault = match kind {
             FaultKind::DiskFull => "full".to_owned(),
+            FaultKind::DiskFrozen => "frozen".to_owned(),
             FaultKind::DiskError => "fail-sync".to_owned(),
             FaultKind::DiskSlow => format!("slow-sync {}", self.random.between(50, 2500)),
             FaultKind::ClockOffset => {

@@ -52,6 +52,7 @@ impl Run {
         let alone = bug == Bug::LeadAfterRemoval;
         let kinds = match bug {
             Bug::DeadlyRecordRetried | Bug::BacklogKept => &[PlanKind::Deadly],
+            Bug::RulesUnknown => &[PlanKind::Rules],
             Bug::VoteBeforeCopy | Bug::NoMassGuard => &[PlanKind::Moves],
             _ if matches!(known(bug), Self::Cluster(PlanKind::Reshard, _)) => &[PlanKind::Reshard],
             _ => kinds,
@@ -95,7 +96,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
 /// The run that noticed each bug when the table in docs/simulation.md was made. The quick gate tries it
 /// first; any change of the code may make it another one, so the gate then goes on with others.
 const fn known(bug: Bug) -> Run {
-    use PlanKind::{Deadly, Moves, Plain, Reshard, Rush, Staged};
+    use PlanKind::{Deadly, Moves, Plain, Reshard, Rules, Rush, Staged};
     use Run::{Cluster, Replicas};
     match bug {
         Bug::PromiseBeforePersisted | Bug::LeaseKeptInHandOver | Bug::EmptySentinelVotes => {
@@ -131,6 +132,7 @@ const fn known(bug: Bug) -> Run {
         Bug::NoMassGuard => Cluster(Moves, 57),
         Bug::LanesLeftBehind => Cluster(Reshard, 63),
         Bug::FrozenSlotServes | Bug::MoveNotInCheckpoint => Cluster(Reshard, 2),
+        Bug::RulesUnknown => Cluster(Rules, 4),
         Bug::CommitTwice => Cluster(Reshard, 17),
         Bug::TimerThaws | Bug::TailNotSent | Bug::CommitBeforeSeal | Bug::ActivateBeforeCommit => {
             Cluster(Reshard, 0)

@@ -46,6 +46,9 @@ pub struct SimArgs {
     /// Shards come and go, and slots move.
     #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly", "moves"])]
     reshard: bool,
+    /// The same under co-location rules, which are set under load.
+    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly", "moves", "reshard"])]
+    rules: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -111,6 +114,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.deadly, PlanKind::Deadly),
         (args.moves, PlanKind::Moves),
         (args.reshard, PlanKind::Reshard),
+        (args.rules, PlanKind::Rules),
     ];
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }

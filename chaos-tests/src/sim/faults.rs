@@ -148,6 +148,7 @@ impl World {
             Fault::Replace { shard, node } => return self.order_replacement(shard, node),
             Fault::Drain { node, duty } => return self.order_drain(node, duty),
             Fault::Copies { copies } => return self.order_copies(copies),
+            Fault::Rules { choice } => return self.order_rules(choice),
             Fault::Reshard { choice } => return self.order_resharding(choice),
             Fault::MachineLost { node } => return self.lose_machine(node),
             Fault::Scene(ref scene) => return self.play(scene),

@@ -26,6 +26,7 @@ mod orders;
 pub mod plan;
 mod read_order;
 mod resharding;
+mod rules;
 mod scenes;
 pub mod search;
 mod sentinels;

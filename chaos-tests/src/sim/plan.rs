@@ -208,6 +208,10 @@ pub enum Fault {
     Reshard {
         choice: u64,
     },
+    /// An operator sets co-location rules, if there is only one shard: the keys that they concern exist.
+    Rules {
+        choice: u64,
+    },
     /// The machine and its disk are gone for good.
     MachineLost {
         node: usize,
@@ -252,6 +256,7 @@ impl Fault {
             Self::Replace { .. } => "replacement",
             Self::Drain { .. } => "drain",
             Self::Reshard { .. } => "resharding",
+            Self::Rules { .. } => "co-location rules",
             Self::Copies { .. } => "number of copies",
             Self::MachineLost { .. } => "machine lost",
             Self::Scene(scene) => scene.name(),
@@ -329,11 +334,13 @@ pub enum PlanKind {
     Moves,
     /// [`Plan::reshard`].
     Reshard,
+    /// [`Plan::rules`].
+    Rules,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -343,6 +350,7 @@ impl PlanKind {
         Self::Deadly,
         Self::Moves,
         Self::Reshard,
+        Self::Rules,
     ];
     /// Those that look for deliberate bugs.
     pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
@@ -359,6 +367,7 @@ impl PlanKind {
             Self::Deadly => Plan::deadly(seed),
             Self::Moves => Plan::moves(seed),
             Self::Reshard => Plan::reshard(seed),
+            Self::Rules => Plan::rules(seed),
         };
         plan.lose_sentinels();
         plan
@@ -376,6 +385,7 @@ impl PlanKind {
             Self::Deadly => " --deadly",
             Self::Moves => " --moves",
             Self::Reshard => " --reshard",
+            Self::Rules => " --rules",
         }
     }
 }

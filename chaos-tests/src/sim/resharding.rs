@@ -14,6 +14,7 @@ use holdfast_sentinel::core::resharding::weights::Weights;
 
 use super::clients::TAGS;
 use super::plan::{BEGIN, Cut, Fault, Plan, Proc, ms};
+use super::rules::slots_of_keys;
 use super::world::World;
 
 const SHARDS_MAX: usize = 3;
@@ -68,7 +69,7 @@ impl Plan {
     }
 }
 
-fn slot_of_tag(tag: u64) -> u32 {
+pub(super) fn slot_of_tag(tag: u64) -> u32 {
     Slot::of_key(format!("{{t{tag}}}").as_bytes()).get().into()
 }
 
@@ -200,9 +201,8 @@ impl World {
         let has_keys =
             processes.filter_map(|process| process.engine(target.id())).any(|(engine, _)| {
                 engine.slots_epoch() == target.slots_epoch
-                    && engine
-                        .slot_sizes(0)
-                        .any(|(slot, _)| (part.first..=part.last).contains(&(slot as u32)))
+                    && slots_of_keys(engine, &topology)
+                        .any(|slot| (part.first..=part.last).contains(&slot.get().into()))
             });
         if has_keys {
             self.oracle
@@ -222,12 +222,10 @@ impl World {
         let processes = || self.machines.iter().filter_map(|machine| machine.process.as_ref());
         topology.shards.iter().filter(|shard| shard.slots_epoch > 0).find_map(|shard| {
             let owned = SlotSet::of(&shard.slots);
-            let is_owned =
-                |slot: usize| Slot::new(slot as u16).is_some_and(|slot| owned.contains(slot));
             let mut engines = processes().filter_map(|process| process.engine(shard.id()));
             let right = engines.all(|(engine, _)| {
                 engine.slots_epoch() == shard.slots_epoch
-                    && engine.slot_sizes(0).all(|(slot, _)| is_owned(slot))
+                    && slots_of_keys(engine, &topology).all(|slot| owned.contains(slot))
             });
             (!right)
                 .then(|| format!("a replica of shard {} has other slots than it owns", shard.id))

@@ -20,7 +20,7 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
         // Those take several times as long.
-        let seeds = if kind == PlanKind::Reshard { 3 } else { 4 };
+        let seeds = if matches!(kind, PlanKind::Reshard | PlanKind::Rules) { 3 } else { 4 };
         let found = search(0, seeds, 1, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert_eq!(found.seeds, seeds);

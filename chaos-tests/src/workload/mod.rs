@@ -72,6 +72,13 @@ const ACTIVE_PER_MODEL: usize = 3;
 /// Lists of a group for transactions.
 const LISTS_PER_GROUP: u64 = 3;
 
+/// Rules for the objects whose number begins with an odd digit: so many that some move in every resharding.
+pub fn colocation_rules() -> String {
+    let names = "register counter list set hash expiring {transactions queue0 queue1 pipeline";
+    let rules = |name| [1, 3, 5, 7, 9].map(|digit| format!("prefix {name}:{digit}"));
+    names.split(' ').flat_map(rules).collect::<Vec<_>>().join("; ")
+}
+
 /// Something that a client should not have to see.
 #[derive(Clone, Debug, Serialize)]
 pub struct Incident {

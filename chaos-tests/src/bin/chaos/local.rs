@@ -4,8 +4,8 @@ use crate::shared::{self, Defaults, LoadArgs};
 use anyhow::Context;
 use holdfast_chaos_tests::local::cluster::{LocalCluster, Shape};
 use holdfast_chaos_tests::local::network;
-use holdfast_chaos_tests::restore;
 use holdfast_chaos_tests::run::{RunOptions, run as run_on};
+use holdfast_chaos_tests::{restore, workload};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,6 +25,9 @@ pub(crate) struct LocalArgs {
     proxies: usize,
     #[arg(long, default_value = "aof-everysec")]
     persistence: String,
+    /// Keep about half of the objects under co-location rules.
+    #[arg(long)]
+    rules: bool,
     /// End with a FLUSHALL amid the work, and judge what comes back in new clusters of so many shards, like 1,2,5.
     #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
     restore: Vec<u32>,
@@ -53,14 +56,16 @@ impl LocalArgs {
             shards: self.shards,
             replicas: 3.min(self.nodes as u32),
             persistence: self.persistence.clone(),
+            rules: self.rules.then(workload::colocation_rules),
             internal_tls: !self.no_internal_tls,
             backup: None,
         }
     }
 
     fn options(&self) -> anyhow::Result<RunOptions> {
+        let rules = if self.rules { " --rules" } else { "" };
         let own = format!(
-            "--shards {} --nodes {} --sentinels {} --proxies {} --persistence {}",
+            "--shards {} --nodes {} --sentinels {} --proxies {} --persistence {}{rules}",
             self.shards, self.nodes, self.sentinels, self.proxies, self.persistence,
         );
         let defaults =
