@@ -46,14 +46,16 @@ impl Workers {
 
     /// Has every worker carry out a command of another proxy's client.
     pub(crate) async fn carry_out(&self, request: &bytes::Bytes) -> Vec<bytes::Bytes> {
-        let mut answers = Vec::new();
-        for worker in self.0.iter() {
+        // All are told at once: who has asked may give up, which ends this future.
+        let ask = |worker| {
             let (reply, answer) = oneshot::channel();
-            if worker.send(ToWorker::Ask { request: request.clone(), reply }).is_ok()
-                && let Ok(answer) = answer.await
-            {
-                answers.push(answer);
-            }
+            self.tell(worker, ToWorker::Ask { request: request.clone(), reply });
+            answer
+        };
+        let asked: Vec<_> = (0..self.0.len()).map(ask).collect();
+        let mut answers = Vec::new();
+        for answer in asked {
+            answers.extend(answer.await);
         }
         answers
     }

@@ -9,6 +9,7 @@
 //! A token made of the cluster's secret opens it ([`holdfast_proto::internal`]). A proxy that does not answer soon is left out: it
 //! is most likely gone, and its clients with it.
 
+use crate::core::SILENCE;
 use axum::http::{Request, StatusCode, header::AUTHORIZATION};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::http;
@@ -32,7 +33,7 @@ pub(crate) struct Proof {
     pub(crate) mtls: Mtls,
 }
 
-/// The answers of the workers of all other proxies.
+/// The answers of the workers of all other proxies, and [`SILENCE`] for each that gives none in time.
 pub(crate) async fn ask(
     path: &'static str,
     topology: &v1::Topology,
@@ -58,8 +59,10 @@ pub(crate) async fn ask(
     while let Some(done) = calls.join_next().await {
         match done {
             Ok(Ok(Ok(body))) => answers.extend(split(body)),
-            Ok(Ok(Err(error))) => tracing::debug!(%error, "another proxy does not answer"),
-            _ => tracing::debug!("another proxy does not answer in time"),
+            Ok(Ok(Err(error))) if error.kind() != std::io::ErrorKind::TimedOut => {
+                tracing::debug!(%error, "another proxy does not answer")
+            }
+            _ => answers.push(SILENCE),
         }
     }
     answers

@@ -226,10 +226,14 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
             ToWorker::Stats(reply) => {
                 let _ = reply.send(shell.core.borrow_mut().stats().clone());
             }
+            ToWorker::Ask { request, reply }
+                if reply.is_closed() && crate::core::only_reads(&request) => {}
             ToWorker::Ask { request, reply } => {
                 let answer = shell.core.borrow_mut().answer_worker(&request, clock::now());
                 let _ = reply.send(answer);
                 shell.settle(None);
+                // It may have taken long, and many more may wait.
+                tokio::task::yield_now().await;
             }
             ToWorker::Monitoring { worker, on } => {
                 monitoring.retain(|known| *known != worker);

@@ -25,6 +25,7 @@ mod tests;
 mod upstream;
 
 pub use commands::{Change, ChangeError, Redirected};
+pub(crate) use commands::{SILENCE, only_reads};
 pub use drain::Drain;
 pub use rates::SharedLimits;
 pub use respond::TOO_MANY_CLIENTS;

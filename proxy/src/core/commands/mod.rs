@@ -29,7 +29,7 @@ pub(crate) use census::Census;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
-pub(crate) use other_workers::WorkersAsk;
+pub(crate) use other_workers::{SILENCE, WorkersAsk, only_reads};
 pub(crate) use profile::refused;
 pub use proposals::{Change, ChangeError};
 pub(crate) use proposals::{ChangePlace, Proposal};
@@ -304,10 +304,15 @@ impl WorkerCore {
         if self.config.worker_count > 1 && self.asked_for_target(index, request) {
             return self.clients.mark(index);
         }
-        if (self.config.worker_count > 1 || self.topology.proxies.len() > 1)
-            && let Some(how) = other_workers::merge_of(request)
+        if let Some(how) = self.concerns_others(request)
+            && let Some(client) = self.clients.get_mut(index)
         {
-            self.ask_workers(index, request, run, how);
+            let reply = client.expect_reply();
+            if let Err(refusal) = self.ask_workers(index, Some(reply), request, run, how) {
+                self.clients.answer(index, reply, &refusal);
+            }
+            // The client waits for the others anyway.
+            self.local_work = 0;
             // Nobody weighs the others' answers, and they go on when the client has left.
             self.stall_for_last_reply(index);
             return self.clients.mark(index);

@@ -3,20 +3,28 @@
 
 use super::local::{LocalCommand, is_word};
 use crate::core::index::ClientIndex;
-use crate::core::{Action, Now, Stats, WorkerCore};
+use crate::core::{Action, Now, Stats, WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{Args, RawRequest, encode};
 
+/// Commands under way from which on those that only read are refused: the others work for them also when their
+/// clients have left.
+const ASKS_MAX: usize = 32;
+
+/// Stands among the answers for a proxy that may live, and has given none in time.
+pub(crate) const SILENCE: Bytes = Bytes::new();
+
 /// A command that waits for the other workers.
 pub(crate) struct WorkersAsk {
-    pub(crate) client: ClientIndex,
-    pub(crate) generation: u32,
-    pub(crate) reply: u32,
-    pub(crate) resp3: bool,
-    pub(crate) how: Merge,
-    pub(crate) own: Bytes,
+    pub(super) client: ClientIndex,
+    pub(super) generation: u32,
+    /// `None`: it is a part of EXEC.
+    pub(super) reply: Option<u32>,
+    pub(super) resp3: bool,
+    pub(super) how: Merge,
+    pub(super) own: Bytes,
 }
 
 /// How the workers' answers become one.
@@ -32,8 +40,20 @@ pub(crate) enum Merge {
     Concat,
 }
 
+impl Merge {
+    fn only_reads(self) -> bool {
+        matches!(self, Self::Join | Self::Concat)
+    }
+}
+
+/// Whether a command of another worker's client may be left out once nobody waits for its answer.
+pub(crate) fn only_reads(raw: &Bytes) -> bool {
+    let request = Args::parse(raw).map(|args| RawRequest { raw: raw.clone(), args });
+    request.is_ok_and(|request| merge_of(&request).is_some_and(Merge::only_reads))
+}
+
 /// Does the command concern the clients of every worker?
-pub(crate) fn merge_of(request: &RawRequest) -> Option<Merge> {
+fn merge_of(request: &RawRequest) -> Option<Merge> {
     if request.len() < 2 {
         return None;
     }
@@ -60,34 +80,38 @@ pub(crate) fn merge_of(request: &RawRequest) -> Option<Merge> {
 }
 
 impl WorkerCore {
-    /// Runs the command here and asks the other workers; the client waits for all.
-    pub(crate) fn ask_workers(
+    /// How the answers become one, if there are other workers and the command concerns them.
+    pub(super) fn concerns_others(&self, request: &RawRequest) -> Option<Merge> {
+        let has_others = self.config.worker_count > 1 || self.topology.proxies.len() > 1;
+        has_others.then(|| merge_of(request)).flatten()
+    }
+
+    /// Runs the command here and asks the other workers. An error is its whole answer.
+    pub(super) fn ask_workers(
         &mut self,
         index: ClientIndex,
+        reply: Option<u32>,
         request: &RawRequest,
         run: LocalCommand,
         how: Merge,
-    ) {
+    ) -> Result<(), Bytes> {
+        if how.only_reads() && self.workers_asks.len() >= ASKS_MAX {
+            return Err(respond::error_bytes(
+                "TRYAGAIN Too many commands about all clients are under way",
+            ));
+        }
         let mut own = BytesMut::new();
         run(self, index, request, &mut own);
-        // The client waits for the others anyway.
-        self.local_work = 0;
-        let Some(client) = self.clients.get_mut(index) else { return };
-        if own.first() == Some(&b'-') && how != Merge::Sum {
-            return client.reply_now(|out| out.extend_from_slice(&own));
-        }
-        let ask = WorkersAsk {
-            client: index,
-            generation: client.generation,
-            reply: client.expect_reply(),
-            resp3: client.resp3,
-            how,
-            own: own.freeze(),
-        };
+        let own = own.freeze();
+        let is_valid = own.first() != Some(&b'-') || how == Merge::Sum;
+        let Some(client) = self.clients.get(index).filter(|_| is_valid) else { return Err(own) };
+        let (generation, resp3) = (client.generation, client.resp3);
+        let ask = WorkersAsk { client: index, generation, reply, resp3, how, own };
         let resp3 = ask.resp3 && how == Merge::Concat;
         let ask = self.workers_asks.insert(ask);
         let request = if resp3 { in_resp3(request) } else { request.raw.clone() };
         self.actions.push(Action::AskWorkers { ask, request });
+        Ok(())
     }
 
     /// Another worker's client sent a command that [`Action::AskWorkers`] passed on.
@@ -111,12 +135,13 @@ impl WorkerCore {
         let Some(ask) = self.workers_asks.try_remove(ask) else { return };
         if self.clients.of_generation(ask.client, ask.generation).is_some() {
             let reply = merged(&ask, answers);
-            match ask.how {
+            match ask.reply {
+                None => self.exec_goes_on(ask.client, &reply),
                 // CLIENT PAUSE: the nodes know it, too.
-                Merge::Own => {
-                    self.answer_when_registered(ask.client, ask.reply, BytesMut::from(&reply[..]))
+                Some(number) if ask.how == Merge::Own => {
+                    self.answer_when_registered(ask.client, number, BytesMut::from(&reply[..]))
                 }
-                _ => self.clients.answer(ask.client, ask.reply, &reply),
+                Some(number) => self.clients.answer(ask.client, number, &reply),
             }
         }
         self.settle();
@@ -141,12 +166,19 @@ fn in_resp3(request: &RawRequest) -> Bytes {
 pub(crate) const RESP3: &[u8] = b"RESP3";
 
 fn merged(ask: &WorkersAsk, answers: &[Bytes]) -> Bytes {
-    let all = || std::iter::once(&ask.own).chain(answers).filter_map(|raw| reply::parse(raw).ok());
+    let given = || std::iter::once(&ask.own).chain(answers).filter(|raw| **raw != SILENCE);
+    let all = || given().filter_map(|raw| reply::parse(raw).ok());
     let mut out = BytesMut::new();
     match ask.how {
+        Merge::Own if answers.contains(&SILENCE) => {
+            encode::error(
+                &mut out,
+                "TRYAGAIN A proxy does not answer; only the others have done it",
+            );
+        }
         Merge::Own => return ask.own.clone(),
         Merge::Concat => {
-            let parts: Vec<&Bytes> = std::iter::once(&ask.own).chain(answers).collect();
+            let parts: Vec<&Bytes> = given().collect();
             return super::scatter::merge_join(&parts);
         }
         Merge::Join => {

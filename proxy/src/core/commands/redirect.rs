@@ -56,7 +56,14 @@ impl WorkerCore {
         client.stall = Stall::Reply(reply);
         let (generation, resp3, source) = (client.generation, client.resp3, client.id);
         let own = request.raw.clone();
-        let ask = WorkersAsk { client: index, generation, reply, resp3, how: Merge::Own, own };
+        let ask = WorkersAsk {
+            client: index,
+            generation,
+            reply: Some(reply),
+            resp3,
+            how: Merge::Own,
+            own,
+        };
         let ask = self.workers_asks.insert(ask);
         self.actions.push(Action::Redirect(Redirected::Ask { ask, source, target }));
         true
@@ -106,6 +113,8 @@ impl WorkerCore {
                 Err(text) => encode::error(&mut reply, &text),
             }
         }
-        self.clients.answer(ask.client, ask.reply, &reply);
+        if let Some(number) = ask.reply {
+            self.clients.answer(ask.client, number, &reply);
+        }
     }
 }

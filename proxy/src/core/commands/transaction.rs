@@ -99,6 +99,8 @@ pub(crate) struct ExecRest {
     record: Bytes,
     /// How often subscriptions had changed before.
     subscriptions: u64,
+    /// How many of its commands were for the other workers too.
+    asks: usize,
 }
 
 /// Where an element of the reply to EXEC comes from.
@@ -543,19 +545,32 @@ impl WorkerCore {
         self.go_on_with_exec(index, rest);
     }
 
-    /// Goes through the queue in its order, until the sentinels are to answer or all is answered.
+    /// Goes through the queue in its order, until others are to answer or all is answered.
     fn go_on_with_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
         /// See `WorkerCore::local_work`: about a tenth of a second.
         const EXEC_STEPS_MAX: usize = 32 << 20;
+        /// Each may wait a second for a proxy.
+        const EXEC_ASKS_MAX: usize = 16;
+        const TOO_LONG: &str = "ERR not executed: the transaction takes too long";
         while let Some(part) = rest.parts.pop_front() {
             match part {
                 Part::Local(..) if rest.out.len() > TRANSACTION_BYTES_MAX => {
                     encode::error(&mut rest.out, "ERR not executed: the reply is too long")
                 }
                 Part::Local(..) | Part::Change(..) if self.local_work > EXEC_STEPS_MAX => {
-                    encode::error(&mut rest.out, "ERR not executed: the transaction takes too long")
+                    encode::error(&mut rest.out, TOO_LONG)
                 }
-                Part::Local(run, request) => self.run_into(index, run, &request, &mut rest.out),
+                Part::Local(run, request) => match self.concerns_others(&request) {
+                    None => self.run_into(index, run, &request, &mut rest.out),
+                    Some(_) if rest.asks == EXEC_ASKS_MAX => encode::error(&mut rest.out, TOO_LONG),
+                    Some(how) => {
+                        rest.asks += 1;
+                        match self.ask_workers(index, None, &request, run, how) {
+                            Ok(()) => return self.suspend_exec(index, rest),
+                            Err(refusal) => rest.out.extend_from_slice(&refusal),
+                        }
+                    }
+                },
                 Part::Known(answer) => rest.out.extend_from_slice(&answer),
                 Part::Shard => {
                     let scanned = ReplyScanner::default().scan(&rest.elements);
@@ -570,9 +585,7 @@ impl WorkerCore {
                     let Some(client) = self.clients.get_mut(index) else { return };
                     client.change_place = None;
                     if rest.out.len() == len {
-                        client.stall = Stall::Reply(rest.reply);
-                        client.exec_rest = Some(rest);
-                        return self.charge_local_work(index, 0);
+                        return self.suspend_exec(index, rest);
                     }
                 }
             }
@@ -583,7 +596,15 @@ impl WorkerCore {
         self.invalidate_exec_reads(index, &record);
     }
 
-    /// The sentinels have answered a change that is part of an EXEC.
+    /// Until [`WorkerCore::exec_goes_on`].
+    fn suspend_exec(&mut self, index: ClientIndex, rest: Box<ExecRest>) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        client.stall = Stall::Reply(rest.reply);
+        client.exec_rest = Some(rest);
+        self.charge_local_work(index, 0);
+    }
+
+    /// The sentinels, or the other workers, have answered a part of an EXEC.
     pub(crate) fn exec_goes_on(&mut self, index: ClientIndex, answer: &[u8]) {
         let rest = self.clients.get_mut(index).and_then(|client| client.exec_rest.take());
         if let Some(mut rest) = rest {
@@ -771,7 +792,7 @@ impl ExecRest {
         });
         let parts = parts.collect();
         let (out, elements, record) = (BytesMut::new(), Bytes::new(), Bytes::new());
-        Self { reply, parts, db, out, elements, record, subscriptions: 0 }
+        Self { reply, parts, db, out, elements, record, subscriptions: 0, asks: 0 }
     }
 
     /// Is the shard's answer all there is to say and do?

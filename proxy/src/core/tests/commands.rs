@@ -322,6 +322,58 @@ fn other_workers_are_asked_about_their_clients() {
     assert!(list.contains("cmd=client") && list.ends_with("id=78\n\r\n"), "{list}");
 }
 
+/// Gives this answer to all that the other workers were asked; how much that was.
+fn others_answer(world: &mut World, answer: &[u8]) -> usize {
+    let asked = world.take_actions();
+    for action in &asked {
+        let Action::AskWorkers { ask, .. } = action else { panic!("{action:?}") };
+        world.core.workers_answered(*ask, &[Bytes::copy_from_slice(answer)], world.now());
+    }
+    asked.len()
+}
+
+fn one_of_two_workers() -> (World, ClientKey) {
+    let mut world = World::new(1);
+    world.core.config.worker_count = 2;
+    let client = world.client();
+    world.take_actions();
+    (world, client)
+}
+
+#[test]
+fn other_workers_are_asked_in_transactions_too() {
+    let (mut world, client) = one_of_two_workers();
+    world.send(client, "MULTI\nCLIENT UNPAUSE\nPING\nCLIENT KILL ID 77\nEXEC\nPING");
+    assert_eq!(others_answer(&mut world, b"+OK\r\n"), 1);
+    assert_eq!(others_answer(&mut world, b":1\r\n"), 1);
+    assert!(world.told(client).ends_with("*3\r\n+OK\r\n+PONG\r\n:1\r\n+PONG\r\n"));
+}
+
+#[test]
+fn an_order_that_a_proxy_may_have_missed_is_not_called_done() {
+    let (mut world, client) = one_of_two_workers();
+    for (command, told) in
+        [("CLIENT UNPAUSE", "-TRYAGAIN"), ("ACL LOG", "*0"), ("CLIENT LIST", "$")]
+    {
+        world.send(client, command);
+        others_answer(&mut world, &crate::core::SILENCE);
+        assert!(world.told(client).starts_with(told), "{command}");
+    }
+}
+
+#[test]
+fn few_lists_of_all_clients_are_under_way_at_a_time() {
+    let (mut world, operator) = one_of_two_workers();
+    for _ in 0..40 {
+        let client = world.client();
+        world.send(client, "CLIENT LIST");
+    }
+    world.send(operator, "CLIENT LIST\nCLIENT KILL ID 777");
+    assert_eq!(others_answer(&mut world, b":1\r\n"), 33);
+    let told = world.told(operator);
+    assert!(told.starts_with("-TRYAGAIN") && told.ends_with(":1\r\n"), "{told}");
+}
+
 /// The changes that the core asks the shell for.
 fn proposals(world: &mut World) -> Vec<(usize, Change)> {
     let mut changes = Vec::new();
