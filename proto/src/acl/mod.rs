@@ -165,7 +165,12 @@ impl User {
             Some(b'!') => self.remove_password(&checked_hash(&rule[1..])?)?,
             Some(b'(') => {
                 let inner = rule[1..].strip_suffix(')').ok_or(RuleError::Syntax)?;
-                self.selectors.push(Selector::parse(inner)?);
+                let selector = Selector::parse(inner)?;
+                // Users are kept as text, in which the selector would end there.
+                if selector.describe().contains(") ") {
+                    return Err(RuleError::Syntax);
+                }
+                self.selectors.push(selector);
             }
             _ => self.root.apply(rule)?,
         }

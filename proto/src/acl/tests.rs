@@ -162,3 +162,9 @@ fn a_first_argument_cannot_hold_further_rules() {
     assert!(selector.apply("+select|0").is_ok());
     assert!(selector.apply("+select|0 +@all ~*").is_err());
 }
+
+#[test]
+fn a_selector_that_would_be_read_back_as_other_rules_is_refused() {
+    assert!(User::default().apply("(~a) +select|b)").is_err());
+    assert!(User::default().apply("(~a(b)c +get)").is_ok());
+}
