@@ -118,7 +118,8 @@ const COOKIE_SECONDS: u32 = 30 * 24 * 3600;
 async fn sign_in(
     State(desk): State<Arc<Desk>>,
     headers: HeaderMap,
-    Body(SignIn { token }): Body<SignIn>,
+    // Anybody may send it, in chunks of a byte.
+    Body(SignIn { token }): Body<SignIn, 1024>,
 ) -> Result<Response, Problem> {
     if headers.contains_key(header::ORIGIN) && !is_same_origin(&headers) {
         let text = "the request comes from another site's page".to_owned();

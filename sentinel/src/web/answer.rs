@@ -69,17 +69,19 @@ pub(super) fn json(value: &impl Serialize) -> Response {
 }
 
 /// A request's body, which must be JSON of this form.
-pub(super) struct Body<T>(pub(super) T);
+pub(super) struct Body<T, const BYTES_MAX: usize = BODY_BYTES_MAX>(pub(super) T);
 
-impl<T: DeserializeOwned + Send, S: Sync> FromRequest<S> for Body<T> {
+impl<T: DeserializeOwned + Send, S: Sync, const BYTES_MAX: usize> FromRequest<S>
+    for Body<T, BYTES_MAX>
+{
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let body: body::Body = request.into_body();
-        let body = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await;
+        let body = timeout(BODY_TIMEOUT, to_bytes(body, BYTES_MAX)).await;
         let body = body.map_err(|_| Problem::bad("the body does not come"))?;
-        let body = body
-            .map_err(|_| Problem::bad(format!("the body is longer than {BODY_BYTES_MAX} bytes")))?;
+        let body =
+            body.map_err(|_| Problem::bad(format!("the body is longer than {BYTES_MAX} bytes")))?;
         serde_json::from_slice(&body).map(Self).map_err(|error| Problem::bad(error.to_string()))
     }
 }
