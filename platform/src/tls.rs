@@ -68,29 +68,42 @@ impl TlsSettings {
 
     /// Reads the certificate again whenever its files change, and when told to (SIGHUP).
     pub async fn follow(self, files: TlsFiles, mut told: Signal) {
-        let mut known = files.stamp();
+        let mut seen = Seen { stamp: files.stamp(), refused: false };
         loop {
             let asked = tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => false,
                 _ = told.recv() => true,
             };
-            let stamp = files.stamp();
-            if stamp == known && !asked {
-                continue;
-            }
-            match self.reload(&files) {
-                Ok(()) => tracing::info!(file = %files.cert.display(), "certificate reloaded"),
-                // Tried again at the next change: certificate and key are replaced one after the other.
-                Err(error) => {
-                    tracing::warn!(
-                        error = format!("{error:#}"),
-                        "certificate cannot be used; the old one stays"
-                    );
-                }
-            }
-            known = stamp;
+            self.look(&files, &mut seen, asked);
         }
     }
+
+    fn look(&self, files: &TlsFiles, seen: &mut Seen, asked: bool) {
+        let stamp = files.stamp();
+        let is_new = asked || stamp != seen.stamp;
+        if !is_new && !seen.refused {
+            return;
+        }
+        let result = self.reload(files);
+        *seen = Seen { stamp, refused: result.is_err() };
+        match result {
+            Ok(()) => tracing::info!(file = %files.cert.display(), "certificate reloaded"),
+            Err(error) if is_new => {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "certificate cannot be used; the old one stays"
+                );
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// The files at the last look.
+struct Seen {
+    stamp: Vec<Option<SystemTime>>,
+    /// They may become good without a new stamp: when their time comes, or their permissions change.
+    refused: bool,
 }
 
 impl TlsFiles {
@@ -214,5 +227,21 @@ mod tests {
         settings.reload(&files).unwrap();
         assert!(!Arc::ptr_eq(&settings.current(), &good));
         assert_eq!(settings.expiry(), files.validity().unwrap().end().to_owned());
+    }
+
+    #[test]
+    fn a_certificate_that_was_refused_is_tried_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
+        write(&files, 3000);
+        let settings = TlsSettings::load(&files).unwrap();
+        let (expiry, mut seen) = (settings.expiry(), Seen { stamp: Vec::new(), refused: false });
+        write(&files, 2021);
+        settings.look(&files, &mut seen, false);
+        write(&files, 3001);
+        seen.stamp = files.stamp();
+        settings.look(&files, &mut seen, false);
+        assert!(settings.expiry() > expiry);
     }
 }
