@@ -41,8 +41,9 @@ const SHRUNK_BYTES_MIN: u64 = 1 << 20;
 const FIRST_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// After a further one.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// After a checkpoint that ended the process; four times as long after each further one in a row, three times.
-const RETRY_AFTER_DEATH: Duration = Duration::from_secs(60);
+/// After a checkpoint that ended the process; four times as long after each further one in a row, four times.
+/// The first may have been a kill from outside, and new copies wait for it.
+const RETRY_AFTER_DEATH: Duration = Duration::from_secs(15);
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -83,7 +84,7 @@ pub(super) struct CheckpointJob {
 impl CheckpointJob {
     /// `deaths`: how many processes in a row ended while they made one.
     pub(super) fn new(folder: PathBuf, last_index: LogIndex, deaths: u32, room: Arc<Room>) -> Self {
-        let pause = deaths.checked_sub(1).map(|more| RETRY_AFTER_DEATH * 4u32.pow(more.min(3)));
+        let pause = deaths.checked_sub(1).map(|more| RETRY_AFTER_DEATH * 4u32.pow(more.min(4)));
         if let Some(pause) = pause {
             tracing::error!(
                 deaths,
