@@ -1,16 +1,24 @@
 //! An empty cluster while it is being filled, by a backup or by a file.
 //!
-//! The key [`MARK`] says with what. So something that was cut off can be begun again, and nobody takes half of it
+//! The key [`MARK`] says with what, and by whom. So something that was cut off can be begun again, and nobody takes half of it
 //! for the whole.
 
+use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
-use crate::load::{OUTAGE_MAX, RETRY_PAUSE, Target};
+use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{bail, ensure};
-use holdfast_proto::resp::reply::Value;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-const MARK: &str = "holdfast:restoring";
+pub(crate) const MARK: &str = "holdfast:restoring";
+/// In the mark, between what fills the cluster and who does it.
+const BY: &str = "; run ";
+/// Behind that, before the backup of what the cluster had.
+const IN_PLACE_OF: &str = "; in place of backup ";
+
+#[derive(Debug, thiserror::Error)]
+#[error("there is no room for it within maxmemory: {0} keys were evicted")]
+struct NoRoom(u64);
 
 /// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
 /// begun it, since clients may have written to it for days.
@@ -20,15 +28,22 @@ pub(crate) async fn run<T>(
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let was_empty = begin(target, what).await?;
-    match without_losses(cluster, target, load).await {
-        Ok(loaded) => end(target).await.map(|()| loaded),
-        Err(error) if !was_empty => Err(error.context("the cluster is filled in part only")),
-        Err(error) => Err(error.context(match target.call(&["FLUSHALL"]).await {
-            Ok(_) => "the cluster was emptied again",
-            Err(_) => "the cluster is filled in part only",
-        })),
-    }
+    let was_empty = is_empty(target, what).await?;
+    let mark = Mark::set(target, what, None, !was_empty).await?;
+    let error = match without_losses(cluster, target, load).await {
+        Ok(loaded) => return mark.remove().await.map(|()| loaded),
+        Err(error) => error,
+    };
+    // The mark may be among what was evicted.
+    let is_own = (error.is::<NoRoom>() && mark.claim.age().await < FENCE)
+        || mark.claim.check_now(target).await.is_ok();
+    Err(error.context(if !is_own {
+        "the cluster is left as it is"
+    } else if was_empty && target.call(&["FLUSHALL"]).await.is_ok() {
+        "the cluster was emptied again"
+    } else {
+        "the cluster is filled in part only"
+    }))
 }
 
 /// Fails if keys that were taken may be gone: a cluster that may evict takes any amount without an error, and a
@@ -38,9 +53,17 @@ pub(crate) async fn without_losses<T>(
     target: &Target,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let (loaded, evicted) = without_setbacks(cluster, target, load).await?;
-    ensure!(evicted == 0, "there is no room for it within maxmemory: {evicted} keys were evicted");
-    Ok(loaded)
+    let before = target.figure("evicted_keys").await?;
+    let loaded = without_setbacks(cluster, target, load).await;
+    let evicted = match &loaded {
+        Ok((_, evicted)) => *evicted,
+        Err(error) if error.is::<Lost>() => {
+            target.figure("evicted_keys").await?.saturating_sub(before)
+        }
+        Err(_) => 0,
+    };
+    ensure!(evicted == 0, NoRoom(evicted));
+    Ok(loaded?.0)
 }
 
 /// The same for a cluster that is in use, where evictions may be as usual: they are only counted.
@@ -113,28 +136,79 @@ pub(crate) async fn check_room(target: &Target, bytes: u64) -> anyhow::Result<()
     Ok(())
 }
 
-/// Marks an empty cluster, or finds the mark of the same thing. Says whether it was empty.
-async fn begin(target: &Target, what: &str) -> anyhow::Result<bool> {
+async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
+    let mark = target.call(&["GET", MARK]).await?;
+    Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
+}
+
+/// False if it has a part of the same thing; an error if it has anything else.
+async fn is_empty(target: &Target, what: &str) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;
-    match target.call(&["GET", MARK]).await? {
-        Value::Bulk(mark) if *mark == *what.as_bytes() => return Ok(false),
-        Value::Bulk(mark) => bail!(
-            "the cluster has a part of something else ({}); FLUSHALL removes it",
-            String::from_utf8_lossy(&mark)
-        ),
-        _ if keys > 0 => bail!("the cluster has {keys} keys already; it must be empty"),
-        _ => {}
+    match read_mark(target).await? {
+        Some(mark) if mark.rsplit_once(BY).map_or(&*mark, |(with, _)| with) == what => Ok(false),
+        Some(mark) => {
+            bail!("the cluster has a part of something else ({mark}); FLUSHALL removes it")
+        }
+        None if keys > 0 => bail!("the cluster has {keys} keys already; it must be empty"),
+        None => Ok(true),
     }
-    target.call(&["SET", MARK, what]).await?;
-    Ok(true)
 }
 
-/// Marks a cluster that was emptied just now, whatever clients have written since.
-pub(crate) async fn begin_anew(target: &Target, what: &str) -> anyhow::Result<()> {
-    target.call(&["SET", MARK, what]).await.map(drop)
+/// This process fills the cluster.
+pub(crate) struct Mark<'a> {
+    target: &'a Target,
+    claim: &'a Claim,
+    /// When it took over from another one.
+    taken: Option<Instant>,
 }
 
-/// Says that everything is there.
-pub(crate) async fn end(target: &Target) -> anyhow::Result<()> {
-    target.call(&["DEL", MARK]).await.map(drop)
+impl<'a> Mark<'a> {
+    /// Empties a cluster of which `backup` was made just now, and marks it. Says which backup has what it had: an earlier
+    /// one, if an attempt was cut off.
+    pub(crate) async fn replace(
+        target: &'a Target,
+        what: &str,
+        backup: &str,
+    ) -> anyhow::Result<(Self, String)> {
+        // A client may have made anything of the key.
+        let found = read_mark(target).await.unwrap_or_default();
+        let earlier =
+            found.as_ref().and_then(|mark| Some(mark.rsplit_once(IN_PLACE_OF)?.1.trim_end()));
+        if let Some(earlier) = earlier {
+            eprintln!(
+                "holdfast: what it had before the attempt that was cut off is in backup {earlier}"
+            );
+        }
+        let backup = earlier.unwrap_or(backup);
+        if found.is_some() {
+            // Who fills it with something else has to stop before it is emptied.
+            target.call(&["APPEND", MARK, " "]).await?;
+            tokio::time::sleep(FENCE).await;
+        }
+        target.call(&["FLUSHALL"]).await?;
+        Ok((Self::set(target, what, Some(backup), false).await?, backup.to_owned()))
+    }
+
+    async fn set(
+        target: &'a Target,
+        what: &str,
+        backup: Option<&str>,
+        takes_over: bool,
+    ) -> anyhow::Result<Self> {
+        let backup = backup.map(|backup| format!("{IN_PLACE_OF}{backup}")).unwrap_or_default();
+        let text = format!("{what}{BY}{}{backup}", claim::new_owner());
+        let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
+        target.call(&["SET", MARK, &text]).await?;
+        Ok(Self { target, claim, taken: takes_over.then(Instant::now) })
+    }
+
+    /// Says that everything is there.
+    pub(crate) async fn remove(self) -> anyhow::Result<()> {
+        if let Some(taken) = self.taken {
+            // Until nothing of the other process is under way.
+            tokio::time::sleep(FENCE.saturating_sub(taken.elapsed())).await;
+        }
+        self.claim.check_now(self.target).await?;
+        self.target.call(&["DEL", MARK]).await.map(drop)
+    }
 }

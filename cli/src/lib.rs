@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod bench;
+mod claim;
 pub mod client;
 pub mod cluster;
 mod daemon;

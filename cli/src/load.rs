@@ -1,13 +1,15 @@
 //! Brings keys into a running cluster over client connections, many at a time. A batch that was cut off is sent
 //! again whole: RESTORE … REPLACE may be repeated.
 
+use crate::claim::Claim;
 use crate::client::{CallError, ClientTls, Connection, Uri};
 use crate::cluster::{ClusterArgs, as_internal_user, redirect};
+use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::FileKey;
 use holdfast_proto::resp::reply::Value;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,7 +26,7 @@ const PIECE_BYTES: usize = 8 * 1024 * 1024;
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// A proxy holds requests for up to 10 s while a shard has no primary. Once so much has passed since a connection
 /// was lost, nothing that went over it is executed any more, and clients may write.
-const FENCE: Duration = Duration::from_secs(15);
+pub(crate) const FENCE: Duration = Duration::from_secs(15);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How errors begin that pass. The same key may be stored twice.
 pub(crate) const PASSING: [&[u8]; 3] = [b"CLUSTERDOWN", b"OUTCOMEUNKNOWN", b"TRYAGAIN"];
@@ -33,6 +35,7 @@ pub(crate) const PASSING: [&[u8]; 3] = [b"CLUSTERDOWN", b"OUTCOMEUNKNOWN", b"TRY
 pub(crate) struct Target {
     uris: Vec<Uri>,
     tls: Option<ClientTls>,
+    claim: OnceLock<Claim>,
 }
 
 impl Target {
@@ -53,17 +56,28 @@ impl Target {
         ensure!(!uris.is_empty(), "the cluster file names no proxy");
         let mut tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
         if cluster.via.is_empty() {
-            return Ok(Self { uris, tls });
+            return Ok(Self { uris, tls, claim: OnceLock::new() });
         }
         // The proxies share a certificate, so the first one's name does for all.
         let redirected = cluster.via.iter().map(|via| redirect(&uris[0], via, tls.as_mut()));
         let uris = redirected.collect::<anyhow::Result<Vec<Uri>>>()?;
-        Ok(Self { uris, tls })
+        Ok(Self { uris, tls, claim: OnceLock::new() })
     }
 
     /// Another server.
     pub(crate) fn one(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self { uris: vec![uri], tls }
+        Self { uris: vec![uri], tls, claim: OnceLock::new() }
+    }
+
+    /// From now on keys are loaded only while this holds.
+    pub(crate) fn claim(&self, claim: Claim) -> &Claim {
+        assert!(self.claim.get().is_none(), "a process fills a cluster once");
+        self.claim.get_or_init(|| claim)
+    }
+
+    async fn check_claim(&self) -> Result<(), Trouble> {
+        let Some(claim) = self.claim.get() else { return Ok(()) };
+        claim.check(self).await.map_err(Trouble::Lasting)
     }
 
     /// Connects to one of the proxies, to another one with each number.
@@ -77,18 +91,18 @@ impl Target {
     /// cluster or a proxy is away.
     pub(crate) async fn call<A: AsRef<[u8]>>(&self, words: &[A]) -> anyhow::Result<Value> {
         let name = lossy(words[0].as_ref());
-        self.insist(&name, async |connection| connection.call(words).await).await
+        self.insist(&name, |mut connection| async move { connection.call(words).await }).await
     }
 
     /// The same for whatever `ask` does with a connection.
-    async fn insist(
+    async fn insist<F: Future<Output = Result<Value, CallError>>>(
         &self,
         name: &str,
-        ask: impl AsyncFn(&mut Connection) -> Result<Value, CallError>,
+        ask: impl Fn(Connection) -> F,
     ) -> anyhow::Result<Value> {
         let (begun, mut number) = (Instant::now(), 0);
         loop {
-            let answer = async { Ok(ask(&mut self.connect(number).await?).await?) };
+            let answer = async { Ok(ask(self.connect(number).await?).await?) };
             let passing = match answer.await {
                 Ok(Value::Error(text)) if passes(&text) => anyhow!("{}", lossy(&text)),
                 Ok(Value::Error(text)) => bail!("{name}: {}", lossy(&text)),
@@ -116,7 +130,7 @@ impl Target {
 
     /// Keys of all databases; it waits until every shard has answered.
     pub(crate) async fn key_count(&self) -> anyhow::Result<u64> {
-        let count = async |connection: &mut Connection| {
+        let count = |mut connection: Connection| async move {
             let mut keys = 0;
             for database in 0u32.. {
                 let selected = connection.call(&["SELECT", &database.to_string()]).await?;
@@ -181,8 +195,6 @@ struct Batch {
     database: u32,
     keys: Vec<Key>,
     bytes: usize,
-    /// Its key goes in pieces, and some may be there.
-    begun: bool,
 }
 
 /// Takes keys, on a thread for blocking work.
@@ -210,6 +222,12 @@ pub(crate) fn start(target: &Arc<Target>, existing: Existing) -> (Loader, Worker
 impl Loader {
     /// Fails only if a connection has failed for good; [`Workers::finish`] says why.
     pub(crate) fn add(&mut self, key: &FileKey) -> anyhow::Result<()> {
+        if key.database == 0 && key.name() == MARK.as_bytes() {
+            eprintln!(
+                "holdfast: these data were saved while their cluster was being filled: keys may be missing"
+            );
+            return Ok(());
+        }
         if key.database != self.batch.database {
             self.send()?;
             self.batch.database = key.database;
@@ -284,10 +302,10 @@ async fn work(
     mut batches: mpsc::Receiver<Batch>,
 ) -> anyhow::Result<Option<Instant>> {
     let (mut connection, mut cut) = (None, None);
-    while let Some(mut batch) = batches.recv().await {
+    while let Some(batch) = batches.recv().await {
         let begun = Instant::now();
         loop {
-            match store(&target, existing, number, &mut connection, &mut batch).await {
+            match store(&target, existing, number, &mut connection, &batch).await {
                 Ok(()) => break,
                 Err(Trouble::Lasting(error)) => return Err(error),
                 Err(Trouble::Passing(error)) if begun.elapsed() >= OUTAGE_MAX => {
@@ -310,7 +328,7 @@ async fn store(
     existing: Existing,
     number: usize,
     kept: &mut Option<(Connection, u32)>,
-    batch: &mut Batch,
+    batch: &Batch,
 ) -> Result<(), Trouble> {
     let (connection, database) = match kept {
         Some(kept) => kept,
@@ -319,9 +337,10 @@ async fn store(
             kept.insert((connection, u32::MAX))
         }
     };
+    target.check_claim().await?;
     if batch.keys[0].value.len() > VALUE_BYTES_MAX {
         *database = batch.database;
-        return store_in_pieces(connection, existing, batch).await;
+        return store_in_pieces(target, connection, existing, batch).await;
     }
     let select = *database != batch.database;
     if select {
@@ -355,23 +374,21 @@ async fn store(
 /// The pieces gather as a list under the key's own name, where `RESTORE … JOIN` finds them. The payload's checksum
 /// says whether each came once.
 async fn store_in_pieces(
+    target: &Target,
     connection: &mut Connection,
     existing: Existing,
-    batch: &mut Batch,
+    batch: &Batch,
 ) -> Result<(), Trouble> {
     let Key { name, expires_ms, value } = &batch.keys[0];
     ask(connection, name, &[b"SELECT", batch.database.to_string().as_bytes()]).await?;
-    if existing == Existing::Stay
-        && !batch.begun
-        && ask(connection, name, &[b"EXISTS", name]).await? == Value::Integer(1)
-    {
+    if existing == Existing::Stay && is_taken(connection, name, &value[..PIECE_BYTES]).await? {
         return Ok(());
     }
-    batch.begun = true;
     ask(connection, name, &[b"DEL", name]).await?;
     let joined = async {
         for piece in value.chunks(PIECE_BYTES) {
             ask(connection, name, &[b"RPUSH", name, piece]).await?;
+            target.check_claim().await?;
         }
         let expires = expires_ms.to_string();
         ask(
@@ -383,9 +400,21 @@ async fn store_in_pieces(
     };
     let joined = joined.await;
     if let Err(Trouble::Lasting(_)) = joined {
+        target.check_claim().await?;
         ask(connection, name, &[b"DEL", name]).await?;
     }
     joined.map(drop)
+}
+
+/// Whether a key exists, and is not the pieces of an attempt that was cut off.
+async fn is_taken(connection: &mut Connection, key: &[u8], first: &[u8]) -> Result<bool, Trouble> {
+    Ok(match ask(connection, key, &[b"TYPE", key]).await?.as_bytes() {
+        Some(b"none") => false,
+        Some(b"list") => {
+            ask(connection, key, &[b"LINDEX", key, b"0"]).await?.as_bytes() != Some(first)
+        }
+        _ => true,
+    })
 }
 
 async fn ask(connection: &mut Connection, key: &[u8], words: &[&[u8]]) -> Result<Value, Trouble> {

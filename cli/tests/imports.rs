@@ -6,7 +6,7 @@ use crate::clusters::{command, json, options, ports, refused, run};
 use crate::content::{Redis, call, content, populate, texts};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -271,6 +271,54 @@ async fn after_a_power_cut_at_the_cut_over_nobody_is_invited_and_nothing_is_remo
     assert!(finished["note"].as_str().unwrap().contains("lost power"), "{finished}");
     let mut target = cluster.connect().await.unwrap();
     assert_eq!(texts(&call(&mut target, &["MGET", "count", "own"]).await), ["1", "1"]);
+}
+
+#[tokio::test]
+async fn a_cut_over_that_has_invited_nobody_is_taken_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    calls(&mut source, &format!("SET count 1 PXAT {FAR}")).await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    assert!(run(&cluster.folder, &["parameters", "set", "scripting=no"]).await.status.success());
+    catch_up(&cluster, &mut Import::start(&cluster, &[&redis.uri]), &mut source).await;
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "HSET holdfast:import phase finishing heard_ms 1").await;
+    calls(&mut source, "INCR count").await;
+
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    import.finish(&cluster).await;
+    assert_eq!(content(&mut target).await, content(&mut source).await);
+    assert_eq!(std::fs::read_dir(cluster.folder.join("work")).unwrap().count(), 1, "the errors");
+}
+
+#[tokio::test]
+async fn a_load_that_was_suspended_leaves_a_cluster_in_use_alone() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    call(&mut source, &["EVAL", "for i = 1, 200000 do redis.call('SET', i, i) end", "0"]).await;
+    calls(&mut source, "SAVE").await;
+    let file = folder.path().join("dump.rdb").display().to_string();
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let mut suspended = Import::start(&cluster, &[&file]);
+    let pid = Pid::from_child(&suspended.0);
+    until(&mut target, &["EXISTS", "holdfast:restoring"], "1").await;
+    kill_process(pid, Signal::STOP).unwrap();
+
+    calls(&mut source, "DEL 1; SAVE").await;
+    let error = refused(&cluster.folder, &["import", &file]).await;
+    assert!(error.contains("a part of something else"), "{error}");
+    // For so long it would go on without asking.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    calls(&mut target, "FLUSHALL; SET own 1").await;
+    kill_process(pid, Signal::CONT).unwrap();
+    assert!(!suspended.0.wait().unwrap().success());
+    assert_eq!(texts(&call(&mut target, &["GET", "own"]).await), ["1"]);
+    let keys = call(&mut target, &["DBSIZE"]).await.as_integer().unwrap();
+    assert!(keys <= 4001, "{keys}: more than the batches that were half sent");
 }
 
 #[tokio::test]

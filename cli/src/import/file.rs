@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use holdfast_engine::rdb::{FileItem, FileReader, Unsupported};
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -120,6 +121,21 @@ pub(super) async fn load(
         target.call(&words).await?;
     }
     Ok(())
+}
+
+/// Tells them from later files of the same names.
+pub(super) fn identity(files: &[PathBuf]) -> anyhow::Result<String> {
+    let mut names = Vec::new();
+    for path in files {
+        let found = path.metadata().with_context(|| path.display().to_string())?;
+        names.push(format!(
+            "{} of {} bytes, changed at {}",
+            path.display(),
+            found.len(),
+            found.mtime()
+        ));
+    }
+    Ok(format!("files {}", names.join("; ")))
 }
 
 fn len(files: &[PathBuf]) -> anyhow::Result<u64> {

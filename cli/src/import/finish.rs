@@ -11,9 +11,10 @@ use super::{ImportArgs, expiry, scan};
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
 use crate::fill::{self, Setbacks};
-use crate::load::call;
+use crate::load::{Target, call};
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// For how long the source refuses writes: so long have clients to change over.
@@ -62,8 +63,31 @@ async fn make_final(
     state.renew(caller).await?;
     let setbacks = setbacks_when_synced(caller, cluster).await?;
     setbacks.check_against(&state.setbacks).context("the import must begin anew")?;
+    // It may have been suspended, and the cut-over taken back.
+    state.renew(caller).await?;
     state.synced = true;
     Ok(())
+}
+
+/// Takes a cut-over back whose process ended before any client was invited: they are still with the source, whose pause
+/// ends. After a loss of power that cannot be known.
+pub(super) async fn take_back(
+    caller: &mut Caller,
+    states: Vec<State>,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<Vec<State>> {
+    let is_open = |state: &State| state.phase == Phase::Finishing && !state.synced;
+    if !states.first().is_some_and(is_open) {
+        return Ok(states);
+    }
+    let mut states = left_behind(caller, states).await?;
+    let (state, setbacks) = (&mut states[0], setbacks_when_synced(caller, cluster).await?);
+    if is_open(state) && setbacks.check_against(&state.setbacks).is_ok() {
+        state.phase = Phase::Following;
+        "not finished: the cut-over was interrupted; run `holdfast import finish` again"
+            .clone_into(&mut state.note);
+    }
+    Ok(states)
 }
 
 /// When all that is written now is either synced or lost.
@@ -234,10 +258,12 @@ pub(super) async fn complete(
         }
         state.synced = true;
     }
+    // Its scripts are to run also where those of clients may not.
+    let mut own = Caller::new(Arc::new(Target::unrestricted(cluster)?));
     loop {
         let before = fill::setbacks(cluster).await?;
         state.write(caller).await?;
-        expiry::settle(caller, state.field_expiry)
+        expiry::settle(&mut own, state.field_expiry)
             .await
             .context("give keys back when they expire")?;
         // A loss of power would undo that, and nobody would do it again.

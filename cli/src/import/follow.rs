@@ -8,6 +8,7 @@ use super::primaries::{self, SLOTS_MOVE, Source};
 use super::sender::FENCE;
 use super::state::{self, Phase, State};
 use super::{ImportArgs, events, finish};
+use crate::claim::{self, Claim};
 use crate::cluster::ClusterArgs;
 use crate::fill::{self, Setbacks};
 use crate::load::Target;
@@ -17,6 +18,7 @@ use futures_util::future::try_join_all;
 use holdfast_proto::placement::{Placement, SETTING};
 use holdfast_sentinel::core::plans::settings_of;
 use indicatif::{MultiProgress, ProgressBar};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Brings one primary's keys.
@@ -51,8 +53,11 @@ impl Follower {
 pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let target = Arc::new(Target::of(cluster).await?);
     let mut caller = Caller::new(Arc::clone(&target));
-    let mut states = State::read_all(&mut caller).await?;
+    let states = State::read_all(&mut caller).await?;
+    let mut states = finish::take_back(&mut caller, states, cluster).await?;
+    let former = states.first().map(|state| state.owner.clone()).unwrap_or_default();
     if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
+        remove_folder(&args.work_dir, &former);
         return finish::complete(&mut caller, state, cluster).await;
     }
     let sources = primaries::discover(uri, args.source_cacert.as_deref()).await?;
@@ -60,10 +65,16 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
     }
     let states = take_over(&mut caller, states, &sources, fill::setbacks(cluster).await?).await?;
+    let owner = &states[0].owner;
+    target.claim(Claim::new(&["HGET", &StreamId(0).state(), "owner"], owner.clone()));
+    remove_folder(&args.work_dir, &former);
     let spec = present_spec(cluster).await?;
     let rules = spec.settings.get(SETTING).map_or("", String::as_str);
     // Holds only what is still to be done, which would come again from the source.
-    let folder = tempfile::Builder::new().prefix("holdfast-import-").tempdir_in(&args.work_dir)?;
+    let folder = tempfile::Builder::new()
+        .prefix(&folder_name(owner))
+        .rand_bytes(0)
+        .tempdir_in(&args.work_dir)?;
     let (bars, mut followers) = (MultiProgress::new(), Vec::new());
     for (source, state) in sources.into_iter().zip(states) {
         let target = Arc::clone(&target);
@@ -84,6 +95,18 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         followers.push(Follower::Replica(Box::new(live)));
     }
     conduct(&mut caller, followers, args, cluster).await
+}
+
+fn folder_name(owner: &str) -> String {
+    format!("holdfast-import-{owner}")
+}
+
+/// That of a process which was cut off. Its name comes from a key that clients can write.
+fn remove_folder(work_dir: &Path, owner: &str) {
+    if hex::decode(owner).is_ok() {
+        // Mostly there is none.
+        let _ = std::fs::remove_dir_all(work_dir.join(folder_name(owner)));
+    }
 }
 
 async fn conduct(
@@ -173,10 +196,12 @@ async fn take_over(
         "the cluster has keys already; it must be empty"
     );
     let mut states = left_behind(caller, states).await?;
+    let is_cut_over = |state: &State| [Phase::Finishing, Phase::Finished].contains(&state.phase);
+    ensure!(!states.iter().any(is_cut_over), "another process has come to the cut-over meanwhile");
     // Whoever asked an earlier process for it does not expect a pause of the source now.
     state::forget_finish(caller).await?;
     states.resize_with(sources.len(), State::default);
-    let owner = hex::encode(holdfast_platform::random::bytes::<8>());
+    let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
         if state.known().is_none() || setbacks.check_against(&state.setbacks).is_err() {
             (state.phase, state.setbacks) = (Phase::Filling, setbacks.clone());

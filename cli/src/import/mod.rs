@@ -118,15 +118,8 @@ async fn load_files(
         found.databases - 1
     );
     let target = Arc::new(Target::of(cluster).await?);
-    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let begun = Instant::now();
-    fill::run(
-        cluster,
-        &target,
-        &format!("files {}", names.join(" ")),
-        file::load(files, &target, 0),
-    )
-    .await?;
+    fill::run(cluster, &target, &file::identity(files)?, file::load(files, &target, 0)).await?;
     let seconds = begun.elapsed().as_secs_f64();
     if cluster.json {
         let value = serde_json::json!({
@@ -203,11 +196,15 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
     match state.phase {
         _ if without_source => finish::without_source(&mut caller, cluster).await?,
         Phase::Following => state::want_finish(&mut caller).await?,
-        Phase::Finishing | Phase::Finished => {}
+        Phase::Finishing | Phase::Finished => eprintln!(
+            "holdfast: the cut-over began {} s ago, and what follows is from then. What the source has taken since \
+             its pause ended is not here: `holdfast compare` names the difference",
+            caller.time_ms().await?.saturating_sub(state.heard_ms) / 1000
+        ),
         Phase::Filling => bail!("the snapshot is still being loaded"),
         Phase::Broken => bail!("the import is broken: {}", state.note),
     }
-    let mut told = false;
+    let (mut told, mut hinted) = (false, false);
     let state = loop {
         // In this order: the reason is written before the wish is taken back.
         let is_wanted = state::is_to_finish(&mut caller).await?;
@@ -228,6 +225,12 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
             }
             Phase::Finishing if !state.synced && silent_ms > GONE_AFTER_MS => {
                 bail!("nobody does the import: run the same `holdfast import` again")
+            }
+            Phase::Finishing if silent_ms > GONE_AFTER_MS && !hinted => {
+                eprintln!(
+                    "holdfast: keys still get back when they expire; if `holdfast import` has ended, run it again"
+                );
+                hinted = true;
             }
             Phase::Following if !is_wanted => {
                 bail!("{}", state.note)

@@ -167,15 +167,15 @@ impl Filling<'_> {
         if self.scripting {
             self.target.call(&["FUNCTION", "FLUSH"]).await?;
         }
-        self.target.call(&["FLUSHALL"]).await?;
-        fill::begin_anew(&self.target, &state.identity()).await?;
+        let (mark, former) =
+            fill::Mark::replace(&self.target, &state.identity(), &former.id).await?;
         let loaded =
             fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
                 .await;
         let loaded = loaded.with_context(|| {
-            format!("the cluster is filled in part only; backup {} has what it had", former.id)
+            format!("the cluster may be filled in part only; backup {former} has what it had")
         })?;
-        fill::end(&self.target).await?;
+        mark.remove().await?;
         Ok(loaded)
     }
 

@@ -1,0 +1,68 @@
+//! Whose turn it is to fill a cluster. A process that was suspended (Ctrl-Z, a laptop's lid) may wake when another
+//! one has done its work and clients use the cluster.
+
+use crate::load::Target;
+use holdfast_platform::clock;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// For how long an answer is believed; far less than whoever takes over waits.
+const BELIEVED_FOR: Duration = Duration::from_secs(1);
+
+/// A command, and its answer for as long as it is this process's turn.
+pub(crate) struct Claim {
+    question: Vec<String>,
+    answer: String,
+    /// When it was last asked with that answer, by a clock that goes on while the machine sleeps.
+    confirmed: Mutex<Duration>,
+}
+
+/// The answer is another one.
+#[derive(Debug, thiserror::Error)]
+#[error("another process has taken over, or the cluster was flushed or has lost writes")]
+pub(crate) struct Lost;
+
+impl Claim {
+    /// One that was made just now.
+    pub(crate) fn new(question: &[&str], answer: String) -> Self {
+        let question = question.iter().map(|word| (*word).to_owned()).collect();
+        Self { question, answer, confirmed: Mutex::new(clock::monotonic()) }
+    }
+
+    /// Since it was last known to hold.
+    pub(crate) async fn age(&self) -> Duration {
+        let confirmed = *self.confirmed.lock().await;
+        clock::monotonic().saturating_sub(confirmed)
+    }
+
+    /// Fails with [`Lost`] unless it held a moment ago.
+    pub(crate) async fn check(&self, target: &Target) -> anyhow::Result<()> {
+        // The first answer may be from before a suspension.
+        for _ in 0..2 {
+            if self.age().await >= BELIEVED_FOR {
+                self.ask(target).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The same, however lately it was confirmed.
+    pub(crate) async fn check_now(&self, target: &Target) -> anyhow::Result<()> {
+        self.ask(target).await?;
+        self.check(target).await
+    }
+
+    async fn ask(&self, target: &Target) -> anyhow::Result<()> {
+        let mut confirmed = self.confirmed.lock().await;
+        let asked = clock::monotonic();
+        let answer = target.call(&self.question).await?;
+        anyhow::ensure!(answer.as_bytes() == Some(self.answer.as_bytes()), Lost);
+        *confirmed = asked;
+        Ok(())
+    }
+}
+
+/// A name that no other process has.
+pub(crate) fn new_owner() -> String {
+    hex::encode(holdfast_platform::random::bytes::<8>())
+}
