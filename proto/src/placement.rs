@@ -17,6 +17,14 @@ pub fn text_in(topology: &crate::v1::Topology) -> Option<&str> {
     topology.spec.as_ref()?.settings.get(SETTING).map(String::as_str)
 }
 
+impl crate::v1::RulesBasis {
+    /// As a topology has it.
+    pub fn of(topology: &crate::v1::Topology) -> Self {
+        let rules = text_in(topology).unwrap_or_default().to_owned();
+        Self { rules, has_one_shard: topology.shards.len() == 1 }
+    }
+}
+
 /// What a rule is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {

@@ -644,6 +644,16 @@ impl Api for Service {
             }
         }
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
+        if let Some(basis) = request.basis {
+            // A resharding that begins from here on has the record refused.
+            let present = v1::RulesBasis::of(&self.sentinel.group.published().topology);
+            if present != basis
+                && settings.get(holdfast_proto::placement::SETTING) != Some(&present.rules)
+            {
+                let text = "shards or rules have changed meanwhile: give the same command again";
+                return Err(Status::invalid_argument(text));
+            }
+        }
         self.propose_for(request.author, Command::SetSettings(SetSettings { settings })).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))

@@ -5,14 +5,13 @@
 //! those keys must be away meanwhile. With one shard none of that matters: every slot leads to it, and it
 //! stores keys by their names.
 
-use super::parameters::present;
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_proto::placement::{self, Placement, Subject};
 use holdfast_proto::resp::reply::Value;
-use std::collections::BTreeMap;
+use holdfast_proto::v1::RulesBasis;
 use std::time::{Duration, Instant};
 
 #[derive(clap::Subcommand)]
@@ -20,13 +19,18 @@ pub(crate) enum ColocationCommand {
     /// Show the rules.
     Show,
     /// Replace all rules: `"database 3; prefix bull:"`; an empty text removes them.
-    Set { rules: String },
+    Set {
+        rules: String,
+        /// Also if keys exist, which may not be found any more: to take back rules that were set while their clients wrote.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let spec = present(cluster).await?;
-    let text = spec.settings.get(placement::SETTING).map_or("", String::as_str);
-    let old = Placement::parse(text).map_err(anyhow::Error::msg)?;
+    let topology = cluster.access()?.topology().await?;
+    let basis = RulesBasis::of(&topology);
+    let old = Placement::parse(&basis.rules).map_err(anyhow::Error::msg)?;
     match command {
         ColocationCommand::Show if cluster.json => {
             let rules: Vec<_> = old
@@ -53,18 +57,18 @@ pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> a
                 }
             }
         }
-        ColocationCommand::Set { rules } => {
+        ColocationCommand::Set { rules, force } => {
             let new = Placement::parse(rules).map_err(anyhow::Error::msg)?;
-            let databases = spec.databases.max(1);
-            let has_one_shard = cluster.access()?.topology().await?.shards.len() == 1;
-            for subject in old.differences(&new).into_iter().filter(|_| !has_one_shard) {
+            let databases = topology.spec.unwrap_or_default().databases.max(1);
+            let has_one_shard = basis.has_one_shard;
+            for subject in old.differences(&new).into_iter().filter(|_| !has_one_shard && !force) {
                 let mut connection = cluster.connect().await?;
                 if let Some(key) = find_key(&mut connection, subject, databases).await? {
                     bail!("the rule concerns keys that exist, such as {key}: nothing is changed");
                 }
             }
             let setting = (placement::SETTING.to_owned(), new.describe());
-            cluster.access()?.set_settings(BTreeMap::from([setting])).await?;
+            cluster.access()?.client().set_settings_on(Some(basis), [setting]).await?;
             if !has_one_shard {
                 wait_for_proxies(cluster).await?;
             }
