@@ -120,6 +120,10 @@ fn write(args: &InitArgs) -> anyhow::Result<()> {
     let deployment = args.deployment()?;
     let tls = args.dir.join("tls");
     std::fs::create_dir_all(&tls).with_context(|| format!("create {}", tls.display()))?;
+    let _lock = files::lock(&args.dir)?;
+    if cluster_file.exists() {
+        bail!("another `holdfast init` has written {} meanwhile", cluster_file.display());
+    }
     files::write_public(&unfinished, b"")?;
     args.certify(&tls, &deployment)?;
     files::make_backup_key(&args.dir.join(BACKUP_KEY))?;

@@ -1,11 +1,13 @@
 //! Small file helpers: everything `up` writes appears whole or not at all.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::random;
-use std::fs::{self, File, OpenOptions};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use std::fs::{File, Permissions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 pub(crate) fn write_public(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
@@ -18,22 +20,32 @@ pub(crate) fn write_secret(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let shown = path.display();
-    let temporary = path.with_extension("tmp");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&temporary)
-        .with_context(|| format!("write {shown}"))?;
-    file.write_all(bytes).with_context(|| format!("write {shown}"))?;
-    file.sync_all().with_context(|| format!("write {shown}"))?;
-    fs::rename(&temporary, path).with_context(|| format!("write {shown}"))?;
-    let folder = path.parent().unwrap_or_else(|| Path::new("."));
-    File::open(folder)
-        .and_then(|folder| folder.sync_all())
-        .with_context(|| format!("write {shown}"))
+    let write = || {
+        let path = std::path::absolute(path)?;
+        let folder = path.parent().unwrap_or(&path);
+        // Of a name of its own: another process may write beside it.
+        let mut file = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(mode))
+            .tempfile_in(folder)?;
+        file.write_all(bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        File::open(folder)?.sync_all()
+    };
+    write().with_context(|| format!("write {}", path.display()))
+}
+
+/// Keeps other commands of this machine off a file or folder until what it returns is dropped.
+pub(crate) fn lock(path: &Path) -> anyhow::Result<File> {
+    let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+    // Other errors are of file systems without such locks.
+    let is_taken = flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
+    ensure!(
+        !is_taken,
+        "another `holdfast` command is at work with {}: let it end first",
+        path.display()
+    );
+    Ok(file)
 }
 
 /// Makes the key of the cluster's backups, unless there is one.
@@ -47,4 +59,33 @@ pub(crate) fn make_backup_key(path: &Path) -> anyhow::Result<()> {
 /// `N` random bytes as hexadecimal digits.
 pub(crate) fn random_hex<const N: usize>() -> String {
     to_hex(&random::bytes::<N>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_one_stem_that_are_written_at_once_stay_apart() {
+        let folder = tempfile::tempdir().unwrap();
+        std::thread::scope(|scope| {
+            for name in ["ca.crt", "ca.key"] {
+                let path = folder.path().join(name);
+                scope.spawn(move || {
+                    for _ in 0..50 {
+                        write_secret(&path, name.as_bytes()).unwrap();
+                        assert_eq!(std::fs::read_to_string(&path).unwrap(), name);
+                        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+                    }
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn a_folder_is_changed_by_one_command_at_a_time() {
+        let folder = tempfile::tempdir().unwrap();
+        let _first = lock(folder.path()).unwrap();
+        assert!(lock(folder.path()).unwrap_err().to_string().contains("at work"));
+    }
 }

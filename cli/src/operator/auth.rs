@@ -78,6 +78,17 @@ pub(super) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
         PasswordRotation { user: args.user.clone(), password: password.clone(), keep_until_ms };
     access.client().change_access(Step::Rotate(rotation)).await?;
     let uris = reports::uris(&access.topology().await?, &args.user, Some(&password));
+    // No reason to keep the new password from the operator.
+    if args.at_once
+        && let Ok(known) = access.client().access().await
+    {
+        for other in known.credentials.iter().filter(|other| other.user == args.user) {
+            eprintln!(
+                "holdfast: the password {} of this user still holds: see `holdfast credentials`",
+                other.name
+            );
+        }
+    }
     if cluster.json {
         let value = serde_json::json!({
             "user": args.user,

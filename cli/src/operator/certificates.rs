@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterArgs;
 use crate::deployment::authority::{self, Authority, TRUSTED};
+use crate::deployment::files;
 use crate::output::say;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
@@ -43,6 +44,7 @@ pub(super) fn run(command: &CertificatesCommand, cluster: &ClusterArgs) -> anyho
     let beside = cluster.file()?.internal_tls.map_or_else(|| cluster.path(), |tls| tls.ca_file);
     let beside = std::path::absolute(beside)?;
     let folder = beside.parent().context("the cluster's files are in no folder")?;
+    let _lock = files::lock(folder)?;
     let mut next = "copy each file to its process; `holdfast status` shows what is in use";
     let written = match command {
         CertificatesCommand::Issue { names, lifetime } => issue(folder, names, lifetime)?,

@@ -2,6 +2,7 @@
 
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::deployment::authority::role_of;
+use crate::deployment::files;
 use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use holdfast_platform::mtls::Role;
@@ -47,6 +48,8 @@ struct Process {
 pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, limit) = (cluster.access()?, Duration::from_secs(args.timeout.into()));
     let processes = if args.check { Vec::new() } else { processes(&cluster.path())? };
+    // Two would find the cluster whole at the same moment, and stop two nodes.
+    let _lock = (!args.check).then(|| files::lock(&cluster.path())).transpose()?;
     if args.restart.is_none() {
         processes.iter().try_for_each(Process::check_program).context("nothing is restarted")?;
     }

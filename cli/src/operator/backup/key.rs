@@ -2,7 +2,7 @@
 
 use super::source::StoreArgs;
 use crate::cluster::ClusterArgs;
-use crate::deployment::files::{random_hex, write_secret};
+use crate::deployment::files::{lock, random_hex, write_secret};
 use crate::output::say;
 use anyhow::Context;
 use holdfast_backup::KeyRing;
@@ -27,6 +27,7 @@ pub(super) fn rotate(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result
     let path = store.config(cluster)?.key_file;
     KeyRing::load(&path)?;
     let (path, owner) = (path.canonicalize()?, path.metadata()?);
+    let _lock = lock(path.parent().unwrap_or(&path))?;
     let text = format!("{}\n{}", random_hex::<32>(), std::fs::read_to_string(&path)?);
     write_secret(&path, text.as_bytes())?;
     // Nodes may run as another user than the operator.
