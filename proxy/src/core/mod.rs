@@ -455,6 +455,7 @@ impl WorkerCore {
             return;
         }
         self.dismiss(key.index);
+        self.leave_exec(key);
         self.clients.remove(key.index);
         self.settle();
     }

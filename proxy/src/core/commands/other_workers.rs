@@ -3,15 +3,16 @@
 
 use super::local::{LocalCommand, is_word};
 use crate::core::index::ClientIndex;
-use crate::core::{Action, Now, Stats, WorkerCore, respond};
+use crate::core::{Action, ClientKey, Now, Stats, WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{Args, RawRequest, encode};
+use std::collections::VecDeque;
 
-/// Commands under way from which on those that only read are refused: the others work for them also when their
-/// clients have left.
-const ASKS_MAX: usize = 32;
+/// Commands under way times clients. Beyond that those that only read are refused: the other workers, which have about as many
+/// clients, go through all of them also for one that has left.
+const ASKED_CLIENTS_MAX: usize = 256 * 1024;
 
 /// Stands among the answers for a proxy that may live, and has given none in time.
 pub(crate) const SILENCE: Bytes = Bytes::new();
@@ -25,6 +26,8 @@ pub(crate) struct WorkersAsk {
     pub(super) resp3: bool,
     pub(super) how: Merge,
     pub(super) own: Bytes,
+    /// The further orders of its transaction, once its client has left.
+    pub(super) then: VecDeque<Bytes>,
 }
 
 /// How the workers' answers become one.
@@ -41,7 +44,7 @@ pub(crate) enum Merge {
 }
 
 impl Merge {
-    fn only_reads(self) -> bool {
+    pub(super) fn only_reads(self) -> bool {
         matches!(self, Self::Join | Self::Concat)
     }
 }
@@ -95,7 +98,7 @@ impl WorkerCore {
         run: LocalCommand,
         how: Merge,
     ) -> Result<(), Bytes> {
-        if how.only_reads() && self.workers_asks.len() >= ASKS_MAX {
+        if how.only_reads() && self.workers_asks.len() * self.clients.len() >= ASKED_CLIENTS_MAX {
             return Err(respond::error_bytes(
                 "TRYAGAIN Too many commands about all clients are under way",
             ));
@@ -106,7 +109,8 @@ impl WorkerCore {
         let is_valid = own.first() != Some(&b'-') || how == Merge::Sum;
         let Some(client) = self.clients.get(index).filter(|_| is_valid) else { return Err(own) };
         let (generation, resp3) = (client.generation, client.resp3);
-        let ask = WorkersAsk { client: index, generation, reply, resp3, how, own };
+        let ask =
+            WorkersAsk { client: index, generation, reply, resp3, how, own, then: VecDeque::new() };
         let resp3 = ask.resp3 && how == Merge::Concat;
         let ask = self.workers_asks.insert(ask);
         let request = if resp3 { in_resp3(request) } else { request.raw.clone() };
@@ -117,6 +121,25 @@ impl WorkerCore {
     /// Another worker's client sent a command that [`Action::AskWorkers`] passed on.
     pub fn answer_worker(&mut self, raw: &Bytes, now: Now) -> Bytes {
         self.set_now(now);
+        let reply = self.run_for_nobody(raw);
+        self.settle();
+        reply
+    }
+
+    /// Has all workers carry out these orders of a client that has left, behind the one that is under way.
+    pub(super) fn order_for_departed(&mut self, key: ClientKey, mut then: VecDeque<Bytes>) {
+        let ClientKey { index: client, generation } = key;
+        let mut asks = self.workers_asks.iter_mut().map(|(_, ask)| ask);
+        if let Some(ask) = asks.find(|ask| (ask.client, ask.generation) == (client, generation)) {
+            ask.then = then;
+        } else if let Some(request) = then.pop_front() {
+            let (how, own) = (Merge::Own, self.run_for_nobody(&request));
+            let ask = WorkersAsk { client, generation, reply: None, resp3: false, how, own, then };
+            self.actions.push(Action::AskWorkers { ask: self.workers_asks.insert(ask), request });
+        }
+    }
+
+    fn run_for_nobody(&mut self, raw: &Bytes) -> Bytes {
         let mut reply = BytesMut::new();
         if let Ok(args) = Args::parse(raw) {
             let request = RawRequest { raw: raw.clone(), args };
@@ -125,7 +148,6 @@ impl WorkerCore {
                 self.local_work = 0;
             }
         }
-        self.settle();
         reply.freeze()
     }
 
@@ -143,6 +165,11 @@ impl WorkerCore {
                 }
                 Some(number) => self.clients.answer(ask.client, number, &reply),
             }
+        } else if !ask.then.is_empty() {
+            self.order_for_departed(
+                ClientKey { index: ask.client, generation: ask.generation },
+                ask.then,
+            );
         }
         self.settle();
     }

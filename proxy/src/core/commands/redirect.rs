@@ -63,6 +63,7 @@ impl WorkerCore {
             resp3,
             how: Merge::Own,
             own,
+            then: Default::default(),
         };
         let ask = self.workers_asks.insert(ask);
         self.actions.push(Action::Redirect(Redirected::Ask { ask, source, target }));

@@ -18,7 +18,7 @@ use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction, is_l
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner, Request};
-use crate::core::{WorkerCore, respond, stats};
+use crate::core::{ClientKey, WorkerCore, respond, stats};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{ReadOp, RecordOp, Watch, flags};
@@ -31,6 +31,8 @@ use std::collections::VecDeque;
 const TRANSACTION_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Counted ahead for an answer of the nodes, which are all asked at once.
 const ANSWER_BYTES: usize = 64 * 1024;
+/// Its commands for all workers: each may wait a second for a proxy.
+const FOR_WORKERS_MAX: usize = 64;
 /// Watched keys of a client; the record counts them in 16 bits.
 const WATCHES_MAX: usize = u16::MAX as usize;
 
@@ -57,6 +59,8 @@ pub(crate) struct Transaction {
     asked: bool,
     /// How many of these are not answered yet.
     unanswered: usize,
+    /// How many of its commands are for the other workers too.
+    for_workers: usize,
 }
 
 /// One queued command.
@@ -99,8 +103,6 @@ pub(crate) struct ExecRest {
     record: Bytes,
     /// How often subscriptions had changed before.
     subscriptions: u64,
-    /// How many of its commands were for the other workers too.
-    asks: usize,
 }
 
 /// Where an element of the reply to EXEC comes from.
@@ -238,11 +240,14 @@ impl WorkerCore {
             }
             _ => return self.reject(index, resolved.index, respond::NOT_IN_MULTI),
         };
+        let is_for_workers =
+            matches!(&queued, Queued::Local(_, request) if self.concerns_others(request).is_some());
         let (queued, rules) = (queued.detached(), self.rules_of_scripts());
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = &mut client.transaction else { return };
         transaction.bytes += queued.len_bytes(&client.account, rules.as_deref());
-        if transaction.bytes > TRANSACTION_BYTES_MAX {
+        transaction.for_workers += usize::from(is_for_workers);
+        if transaction.bytes > TRANSACTION_BYTES_MAX || transaction.for_workers > FOR_WORKERS_MAX {
             transaction.queue.clear();
             return self.reject(index, resolved.index, "ERR the transaction is too large");
         }
@@ -549,27 +554,20 @@ impl WorkerCore {
     fn go_on_with_exec(&mut self, index: ClientIndex, mut rest: Box<ExecRest>) {
         /// See `WorkerCore::local_work`: about a tenth of a second.
         const EXEC_STEPS_MAX: usize = 32 << 20;
-        /// Each may wait a second for a proxy.
-        const EXEC_ASKS_MAX: usize = 16;
-        const TOO_LONG: &str = "ERR not executed: the transaction takes too long";
         while let Some(part) = rest.parts.pop_front() {
             match part {
                 Part::Local(..) if rest.out.len() > TRANSACTION_BYTES_MAX => {
                     encode::error(&mut rest.out, "ERR not executed: the reply is too long")
                 }
                 Part::Local(..) | Part::Change(..) if self.local_work > EXEC_STEPS_MAX => {
-                    encode::error(&mut rest.out, TOO_LONG)
+                    encode::error(&mut rest.out, "ERR not executed: the transaction takes too long")
                 }
                 Part::Local(run, request) => match self.concerns_others(&request) {
                     None => self.run_into(index, run, &request, &mut rest.out),
-                    Some(_) if rest.asks == EXEC_ASKS_MAX => encode::error(&mut rest.out, TOO_LONG),
-                    Some(how) => {
-                        rest.asks += 1;
-                        match self.ask_workers(index, None, &request, run, how) {
-                            Ok(()) => return self.suspend_exec(index, rest),
-                            Err(refusal) => rest.out.extend_from_slice(&refusal),
-                        }
-                    }
+                    Some(how) => match self.ask_workers(index, None, &request, run, how) {
+                        Ok(()) => return self.suspend_exec(index, rest),
+                        Err(refusal) => rest.out.extend_from_slice(&refusal),
+                    },
                 },
                 Part::Known(answer) => rest.out.extend_from_slice(&answer),
                 Part::Shard => {
@@ -602,6 +600,20 @@ impl WorkerCore {
         client.stall = Stall::Reply(rest.reply);
         client.exec_rest = Some(rest);
         self.charge_local_work(index, 0);
+    }
+
+    /// A client leaves in the middle of its EXEC: a PAUSE is not to stay without its UNPAUSE.
+    pub(in crate::core) fn leave_exec(&mut self, key: ClientKey) {
+        let rest = self.clients.get_mut(key.index).and_then(|client| client.exec_rest.take());
+        let Some(rest) = rest.filter(|rest| !rest.out.is_empty()) else { return };
+        let order = |part| match part {
+            Part::Local(_, request) if !self.concerns_others(&request)?.only_reads() => {
+                Some(request.raw)
+            }
+            _ => None,
+        };
+        let orders = rest.parts.into_iter().filter_map(order).collect();
+        self.order_for_departed(key, orders);
     }
 
     /// The sentinels, or the other workers, have answered a part of an EXEC.
@@ -792,7 +804,7 @@ impl ExecRest {
         });
         let parts = parts.collect();
         let (out, elements, record) = (BytesMut::new(), Bytes::new(), Bytes::new());
-        Self { reply, parts, db, out, elements, record, subscriptions: 0, asks: 0 }
+        Self { reply, parts, db, out, elements, record, subscriptions: 0 }
     }
 
     /// Is the shard's answer all there is to say and do?

@@ -350,6 +350,17 @@ fn other_workers_are_asked_in_transactions_too() {
 }
 
 #[test]
+fn a_client_that_leaves_during_its_transaction_leaves_no_pause() {
+    let (mut world, client) = one_of_two_workers();
+    world.send(client, "MULTI\nCLIENT PAUSE 99999\nCLIENT LIST\nCLIENT UNPAUSE\nEXEC");
+    world.core.client_gone(client, world.now());
+    assert_eq!([(); 3].map(|()| others_answer(&mut world, b"+OK\r\n")), [1, 1, 0]);
+    let next = world.client();
+    world.send(next, "SET a 1");
+    assert_eq!(texts(&world.received(0)), ["SET a 1"]);
+}
+
+#[test]
 fn an_order_that_a_proxy_may_have_missed_is_not_called_done() {
     let (mut world, client) = one_of_two_workers();
     for (command, told) in
@@ -364,12 +375,12 @@ fn an_order_that_a_proxy_may_have_missed_is_not_called_done() {
 #[test]
 fn few_lists_of_all_clients_are_under_way_at_a_time() {
     let (mut world, operator) = one_of_two_workers();
-    for _ in 0..40 {
-        let client = world.client();
-        world.send(client, "CLIENT LIST");
+    let clients: Vec<_> = (1..1024).map(|_| world.client()).collect();
+    for client in &clients[..300] {
+        world.send(*client, "CLIENT LIST ID 1");
     }
-    world.send(operator, "CLIENT LIST\nCLIENT KILL ID 777");
-    assert_eq!(others_answer(&mut world, b":1\r\n"), 33);
+    world.send(operator, "CLIENT LIST\nCLIENT KILL ID 77777");
+    assert_eq!(others_answer(&mut world, b":1\r\n"), 256 + 1);
     let told = world.told(operator);
     assert!(told.starts_with("-TRYAGAIN") && told.ends_with(":1\r\n"), "{told}");
 }
