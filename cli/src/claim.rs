@@ -1,7 +1,7 @@
 //! Whose turn it is to fill a cluster. A process that was suspended (Ctrl-Z, a laptop's lid) may wake when another
 //! one has done its work and clients use the cluster.
 
-use crate::load::Target;
+use crate::load::{FENCE, Target};
 use holdfast_platform::clock;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -59,6 +59,24 @@ impl Claim {
         anyhow::ensure!(answer.as_bytes() == Some(self.answer.as_bytes()), Lost);
         *confirmed = asked;
         Ok(())
+    }
+}
+
+/// For work before there is a claim: it does not go on after this process has stood still.
+pub(crate) async fn unless_suspended<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let begun = clock::monotonic();
+        let done = tokio::time::timeout(BELIEVED_FOR, &mut work).await;
+        anyhow::ensure!(
+            clock::monotonic() < begun + FENCE,
+            "this command was suspended, and has removed nothing: give it again if it is still wanted"
+        );
+        if let Ok(result) = done {
+            return result;
+        }
     }
 }
 

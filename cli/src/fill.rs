@@ -163,12 +163,12 @@ pub(crate) struct Mark<'a> {
 }
 
 impl<'a> Mark<'a> {
-    /// Empties a cluster of which `backup` was made just now, and marks it. Says which backup has what it had: an earlier
+    /// Empties a cluster once `prepare` has named a backup of it, and marks it. Says which backup has what it had: an earlier
     /// one, if an attempt was cut off.
     pub(crate) async fn replace(
         target: &'a Target,
         what: &str,
-        backup: &str,
+        prepare: impl Future<Output = anyhow::Result<String>>,
     ) -> anyhow::Result<(Self, String)> {
         // A client may have made anything of the key.
         let found = read_mark(target).await.unwrap_or_default();
@@ -179,14 +179,18 @@ impl<'a> Mark<'a> {
                 "holdfast: what it had before the attempt that was cut off is in backup {earlier}"
             );
         }
-        let backup = earlier.unwrap_or(backup);
-        if found.is_some() {
-            // Who fills it with something else has to stop before it is emptied.
-            target.call(&["APPEND", MARK, " "]).await?;
-            tokio::time::sleep(FENCE).await;
-        }
+        let backup = claim::unless_suspended(async {
+            if found.is_some() {
+                // Who fills it with something else has to stop before it is emptied.
+                target.call(&["APPEND", MARK, " "]).await?;
+                tokio::time::sleep(FENCE).await;
+            }
+            prepare.await
+        })
+        .await?;
+        let backup = earlier.map_or(backup, str::to_owned);
         target.call(&["FLUSHALL"]).await?;
-        Ok((Self::set(target, what, Some(backup), false).await?, backup.to_owned()))
+        Ok((Self::set(target, what, Some(&backup), false).await?, backup))
     }
 
     async fn set(

@@ -14,6 +14,7 @@ use crate::fill::{self, Setbacks};
 use crate::load::{Target, call};
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use holdfast_platform::clock;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,24 +32,28 @@ pub(super) async fn cut_over(
     args: &ImportArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<bool> {
-    let mut paused = Vec::new();
+    let (mut paused, pause_ends) = (Vec::new(), clock::monotonic() + PAUSE);
     let mut verdict = attempt(caller, followers, args, cluster, &mut paused).await;
     let state = followers[0].state();
     if let Ok(Verdict::Complete(note)) = &verdict {
         (state.phase, state.note) = (Phase::Finishing, note.clone());
         match make_final(caller, state, cluster).await {
-            Ok(()) => return Ok(true),
+            Ok(()) if clock::monotonic() < pause_ends => {
+                state.synced = true;
+                return Ok(true);
+            }
+            Ok(()) => (state.phase, verdict) = (Phase::Following, Ok(Verdict::too_late())),
             Err(error) => verdict = Err(error),
         }
     }
-    for server in &mut paused {
-        // The pause ends by itself too.
+    for server in paused.iter_mut().filter(|_| clock::monotonic() < pause_ends) {
+        // The pause ends by itself too; a later one is another process's.
         let _ = server.call(&["CLIENT", "UNPAUSE"]).await;
     }
     if let Verdict::GoOn(reason) = verdict? {
         state.note = format!("not finished: {reason}");
     }
-    state.write(caller).await?;
+    state.renew(caller).await?;
     state::forget_finish(caller).await?;
     Ok(false)
 }
@@ -63,9 +68,6 @@ async fn make_final(
     state.renew(caller).await?;
     let setbacks = setbacks_when_synced(caller, cluster).await?;
     setbacks.check_against(&state.setbacks).context("the import must begin anew")?;
-    // It may have been suspended, and the cut-over taken back.
-    state.renew(caller).await?;
-    state.synced = true;
     Ok(())
 }
 
@@ -81,8 +83,16 @@ pub(super) async fn take_back(
         return Ok(states);
     }
     let mut states = left_behind(caller, states).await?;
-    let (state, setbacks) = (&mut states[0], setbacks_when_synced(caller, cluster).await?);
-    if is_open(state) && setbacks.check_against(&state.setbacks).is_ok() {
+    if !is_open(&states[0]) {
+        return Ok(states);
+    }
+    // One that was only suspended invites nobody from now on, or has done so when the states are read again.
+    caller.call(0, &["HSET", &StreamId(0).state(), "owner", ""]).await?;
+    let setbacks = setbacks_when_synced(caller, cluster).await?;
+    states = State::read_all(caller).await?;
+    if let Some(state) = states.first_mut().filter(|state| is_open(state))
+        && setbacks.check_against(&state.setbacks).is_ok()
+    {
         state.phase = Phase::Following;
         "not finished: the cut-over was interrupted; run `holdfast import finish` again"
             .clone_into(&mut state.note);
@@ -106,6 +116,12 @@ async fn setbacks_when_synced(
 enum Verdict {
     Complete(String),
     GoOn(String),
+}
+
+impl Verdict {
+    fn too_late() -> Self {
+        Self::GoOn("the source's pause has ended meanwhile".to_owned())
+    }
 }
 
 async fn attempt(
@@ -149,7 +165,7 @@ async fn attempt(
         return Ok(Verdict::GoOn(format!("{counts}; `holdfast compare` names the difference")));
     }
     let Some(left) = PAUSE.checked_sub(begun.elapsed() + SYNCED_AFTER) else {
-        return Ok(Verdict::GoOn("the source's pause has ended meanwhile".to_owned()));
+        return Ok(Verdict::too_late());
     };
     // Redis's and Valkey's name.
     followers[0].state().field_expiry = total("subexpiry") + total("keys_with_volatile_items") > 0;
@@ -261,8 +277,8 @@ pub(super) async fn complete(
     // Its scripts are to run also where those of clients may not.
     let mut own = Caller::new(Arc::new(Target::unrestricted(cluster)?));
     loop {
+        state.write_own(caller).await?;
         let before = fill::setbacks(cluster).await?;
-        state.write(caller).await?;
         expiry::settle(&mut own, state.field_expiry)
             .await
             .context("give keys back when they expire")?;
@@ -274,5 +290,5 @@ pub(super) async fn complete(
     // All but the first state, which `import finish` reads.
     scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
     state.phase = Phase::Finished;
-    state.write(caller).await
+    state.write_own(caller).await
 }

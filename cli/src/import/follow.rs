@@ -54,8 +54,8 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     let target = Arc::new(Target::of(cluster).await?);
     let mut caller = Caller::new(Arc::clone(&target));
     let states = State::read_all(&mut caller).await?;
-    let mut states = finish::take_back(&mut caller, states, cluster).await?;
     let former = states.first().map(|state| state.owner.clone()).unwrap_or_default();
+    let mut states = finish::take_back(&mut caller, states, cluster).await?;
     if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
         remove_folder(&args.work_dir, &former);
         return finish::complete(&mut caller, state, cluster).await;

@@ -196,6 +196,7 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
     match state.phase {
         _ if without_source => finish::without_source(&mut caller, cluster).await?,
         Phase::Following => state::want_finish(&mut caller).await?,
+        Phase::Finishing if !state.synced => {}
         Phase::Finishing | Phase::Finished => eprintln!(
             "holdfast: the cut-over began {} s ago, and what follows is from then. What the source has taken since \
              its pause ended is not here: `holdfast compare` names the difference",

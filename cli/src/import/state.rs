@@ -137,12 +137,17 @@ impl State {
 
     /// Writes it with a sign of life, unless another process has taken the import over.
     pub(super) async fn renew(&mut self, caller: &mut Caller) -> anyhow::Result<()> {
+        self.heard_ms = caller.time_ms().await?;
+        self.write_own(caller).await
+    }
+
+    /// The same without a sign of life.
+    pub(super) async fn write_own(&self, caller: &mut Caller) -> anyhow::Result<()> {
         let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
         ensure!(
             owner.as_bytes() == Some(self.owner.as_bytes()),
             "another process has taken the import over, or a client has flushed the cluster"
         );
-        self.heard_ms = caller.time_ms().await?;
         self.write(caller).await
     }
 

@@ -4,6 +4,7 @@ use super::backup::create;
 use super::backup::download;
 use super::backup::source::{Source, StoreArgs};
 use super::backup::state::{MomentArgs, State};
+use crate::claim;
 use crate::cluster::ClusterArgs;
 use crate::fill;
 use crate::load::{self, Existing, Target};
@@ -160,15 +161,17 @@ impl Filling<'_> {
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
     async fn replace(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
-        let file = download::to_nameless_file(source, state).await?;
+        let file = claim::unless_suspended(download::to_nameless_file(source, state)).await?;
         fill::check_room(&self.target, file.metadata()?.len()).await?;
-        let former = create::make(self.cluster).await.context("back up what is there now")?;
-        eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
+        let back_up = async {
+            let former = create::make(self.cluster).await.context("back up what is there now")?;
+            eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
+            Ok(former.id)
+        };
+        let (mark, former) = fill::Mark::replace(&self.target, &state.identity(), back_up).await?;
         if self.scripting {
             self.target.call(&["FUNCTION", "FLUSH"]).await?;
         }
-        let (mark, former) =
-            fill::Mark::replace(&self.target, &state.identity(), &former.id).await?;
         let loaded =
             fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
                 .await;
