@@ -375,6 +375,7 @@ fn an_order_that_a_proxy_may_have_missed_is_not_called_done() {
 #[test]
 fn few_lists_of_all_clients_are_under_way_at_a_time() {
     let (mut world, operator) = one_of_two_workers();
+    world.core.config.clients_max = None;
     let clients: Vec<_> = (1..1024).map(|_| world.client()).collect();
     for client in &clients[..300] {
         world.send(*client, "CLIENT LIST ID 1");
