@@ -261,7 +261,10 @@ impl Api for Service {
         let displaced = self.sentinel.observer().view().displaced(&node);
         if let Some(other) = displaced {
             let (id, mover) = (other.id, node.id);
-            self.propose(Command::RegisterNode(RegisterNode { node: Some(other) })).await?;
+            // That one may have moved too by now; this one would take a refusal for its own, and end.
+            let proposed =
+                self.propose(Command::RegisterNode(RegisterNode { node: Some(other) })).await;
+            proposed.map_err(|refusal| Status::unavailable(refusal.message()))?;
             let text = format!(
                 "node {mover} has moved to the address of node {id}: start that one at another address, or give it \
                  up with `holdfast node remove {id}`"
