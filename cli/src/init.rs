@@ -102,7 +102,7 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
 
 fn write(args: &InitArgs) -> anyhow::Result<()> {
     let cluster_file = args.dir.join(ClusterFile::NAME);
-    if cluster_file.exists() {
+    if cluster_file.try_exists()? {
         args.check_same(&ClusterFile::load(&cluster_file)?)?;
         say!("{} exists: nothing to do", cluster_file.display());
         return Ok(());

@@ -155,11 +155,10 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
             tracing::warn!(path = %path.display(), "a checkpoint's description is damaged");
             continue;
         };
-        let file = fs::metadata(rdb_path(folder, meta.index));
-        if file.is_ok_and(|file| file.len() == meta.len_bytes) {
-            metas.push(meta);
-        } else {
-            tracing::warn!(path = %path.display(), "a checkpoint's file is missing or cut");
+        match fs::metadata(rdb_path(folder, meta.index)) {
+            Ok(file) if file.len() == meta.len_bytes => metas.push(meta),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => tracing::warn!(path = %path.display(), "a checkpoint's file is missing or cut"),
         }
     }
     metas.sort_by_key(|meta| std::cmp::Reverse(meta.index));
@@ -204,7 +203,7 @@ pub(crate) fn remove_nameless(folder: &Path, recorded: Option<LogIndex>) -> io::
     for entry in entries {
         let path = entry?.path();
         if path.extension().is_some_and(|end| end == "rdb")
-            && !path.with_extension("json").exists()
+            && !path.with_extension("json").try_exists()?
             && recorded.is_none_or(|index| rdb_path(folder, index) != path)
         {
             tracing::info!(path = %path.display(), "removing a checkpoint that was not finished");

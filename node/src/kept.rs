@@ -81,7 +81,7 @@ impl Kept {
 pub(crate) fn put_aside(all: &Path, stored: &StoredState, folder: &Path) -> io::Result<PathBuf> {
     let aside = all.join(format!("damaged-replica-{:#}", stored.raft_id));
     // A process that ended before the log was removed may have done it.
-    if !aside.exists() {
+    if !aside.try_exists()? {
         fs::create_dir_all(folder)?;
         fs::create_dir_all(all)?;
         fs::rename(folder, &aside)?;

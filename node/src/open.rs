@@ -181,6 +181,14 @@ fn may_pass(error: &anyhow::Error) -> bool {
     error.chain().filter_map(|cause| cause.downcast_ref()).any(is_passing)
 }
 
+/// Whether the system has failed to read a file that is there: it may be whole.
+fn is_unread(error: &anyhow::Error) -> bool {
+    let is_of_system = |error: &std::io::Error| {
+        error.raw_os_error().is_some() && error.kind() != std::io::ErrorKind::NotFound
+    };
+    may_pass(error) || error.chain().filter_map(|cause| cause.downcast_ref()).any(is_of_system)
+}
+
 impl ReplicaDisk for DataDisk {
     fn folder(&self, shard: ShardId) -> PathBuf {
         self.data.shard_dir(shard.0)
@@ -453,7 +461,7 @@ fn find(
             if given_up == Some(false) {
                 return OpenError::Other(error);
             }
-            if given_up.is_some() || error.is::<Deadly>() || may_pass(&error) {
+            if given_up.is_some() || error.is::<Deadly>() || is_unread(&error) {
                 return OpenError::Unloadable(format!("{error:#}"));
             }
             let newer = error.downcast_ref::<LoadError>().is_some_and(LoadError::is_newer);
@@ -502,7 +510,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// A disk without checkpoints.
+    /// A disk that fails to read checkpoints.
     struct Logs(MemoryStore);
 
     impl ReplicaDisk for Logs {
@@ -532,7 +540,7 @@ mod tests {
             _: LogIndex,
             _: EngineConfig,
         ) -> anyhow::Result<Engine> {
-            anyhow::bail!("there is none")
+            Err(std::io::Error::from(rustix::io::Errno::IO).into())
         }
 
         fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
@@ -584,5 +592,22 @@ mod tests {
             .unwrap();
         assert!(matches!(found(), Err(OpenError::Amnesia(_))));
         assert!(disk.load_log(SHARD).unwrap().0.is_some());
+    }
+
+    #[test]
+    fn a_checkpoint_that_was_not_read_is_not_taken_for_lost() {
+        let disk = Logs(MemoryStore::new());
+        let checkpoint =
+            holdfast_consensus::CheckpointMeta { index: LogIndex(9), ..Default::default() };
+        let write = LogWrite {
+            shard: SHARD,
+            raft_id: RaftId(8),
+            reset: Some(checkpoint),
+            ..LogWrite::default()
+        };
+        disk.write_log(write).unwrap();
+        let replica = v1::ReplicaInfo { raft_id: 8, ..Default::default() };
+        let found = find(&disk, SHARD, &replica, false, EngineConfig::default());
+        assert!(matches!(found, Err(OpenError::Unloadable(_))));
     }
 }

@@ -124,7 +124,7 @@ impl Folder {
             return Ok(Self { dir, owner, cipher, _lock: lock });
         }
         // Without a whole identity nobody knows any more whose log it is.
-        let is_new = !identity.exists() && !dir.join(LOG).exists();
+        let is_new = !identity.try_exists()? && !dir.join(LOG).try_exists()?;
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
         let owner =
             Owner { cluster_id, sentinel, standing: String::new(), raft_id: 0, founded_ms: 0 };

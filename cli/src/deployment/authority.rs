@@ -40,7 +40,7 @@ impl Authority {
 
     /// The folder's authority; a new one if it never had any.
     pub fn open_or_create(folder: &Path) -> anyhow::Result<Self> {
-        let is_new = !folder.join(SIGNER).exists() && holders(folder)?.is_empty();
+        let is_new = !folder.join(SIGNER).try_exists()? && holders(folder)?.is_empty();
         if is_new { Self::create(folder) } else { Self::open(folder) }
     }
 

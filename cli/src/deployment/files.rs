@@ -50,7 +50,7 @@ pub(crate) fn lock(path: &Path) -> anyhow::Result<File> {
 
 /// Makes the key of the cluster's backups, unless there is one.
 pub(crate) fn make_backup_key(path: &Path) -> anyhow::Result<()> {
-    if path.exists() {
+    if path.try_exists()? {
         return Ok(());
     }
     write_secret(path, format!("{}\n", random_hex::<32>()).as_bytes())

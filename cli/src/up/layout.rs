@@ -68,7 +68,7 @@ impl Layout {
     /// Reads the layout of an existing cluster, or decides a new one from the arguments.
     pub(crate) fn of(args: &UpArgs) -> anyhow::Result<Self> {
         let path = args.data_dir.join(FILE);
-        let mut layout = if path.exists() {
+        let mut layout = if path.try_exists()? {
             let text = std::fs::read_to_string(&path)
                 .with_context(|| format!("read {}", path.display()))?;
             let layout: Self = serde_json::from_str(&text)

@@ -162,7 +162,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     // Not before: what was refused must not bind the next attempt.
     layout.save(&data_dir)?;
     let tls = data_dir.join("tls");
-    if !tls.join(SERVER_CERT).exists() {
+    if !tls.join(SERVER_CERT).try_exists()? {
         if tls.join(CA_CERT).exists() && layout::was_used(&data_dir) {
             bail!(
                 "{} has no {SERVER_CERT}: put it back, or remove the folder to get a new authority, which clients do not trust yet",

@@ -1,10 +1,10 @@
 //! The files of raft-engine: its own, but a failed write or sync ends the process with one line
 //! instead of a panic, a full disk is waited for, and tests can make both happen.
 
-use std::io::{Read, Result, Seek, SeekFrom, Write};
+use std::io::{Error, Read, Result, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
@@ -22,14 +22,20 @@ pub(super) const APPENDED: &str = "raftlog";
 pub(super) struct LogFiles {
     /// Where the next entries go in the file that they are appended to.
     pub(super) end: Arc<AtomicU64>,
+    /// While it opens the log, raft-engine takes any error for a torn write, and would cut off all behind it.
+    read_failed: Arc<AtomicBool>,
 }
 
 pub(super) struct LogHandle {
     file: Arc<File>,
     path: PathBuf,
+    read_failed: Arc<AtomicBool>,
 }
 
-pub(super) struct LogFileReader(<DefaultFileSystem as FileSystem>::Reader);
+pub(super) struct LogFileReader {
+    reader: <DefaultFileSystem as FileSystem>::Reader,
+    failed: Arc<AtomicBool>,
+}
 
 pub(super) struct LogFileWriter {
     writer: <DefaultFileSystem as FileSystem>::Writer,
@@ -46,19 +52,34 @@ impl LogFileWriter {
     }
 }
 
+/// The error of the call that has just failed: raft-engine keeps only its kind, which most have none of.
+fn with_number(error: Error) -> Error {
+    Some(Error::last_os_error()).filter(|last| last.kind() == error.kind()).unwrap_or(error)
+}
+
 impl FileSystem for LogFiles {
     type Handle = LogHandle;
     type Reader = LogFileReader;
     type Writer = LogFileWriter;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<LogHandle> {
-        let file = Arc::new(room::insist(path.as_ref(), || DefaultFileSystem.create(&path))?);
-        Ok(LogHandle { file, path: path.as_ref().to_owned() })
+        let file = Arc::new(room::insist(path.as_ref(), || {
+            DefaultFileSystem.create(&path).map_err(with_number)
+        })?);
+        Ok(LogHandle {
+            file,
+            path: path.as_ref().to_owned(),
+            read_failed: Arc::clone(&self.read_failed),
+        })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<LogHandle> {
-        let file = Arc::new(DefaultFileSystem.open(&path, perm)?);
-        Ok(LogHandle { file, path: path.as_ref().to_owned() })
+        let file = Arc::new(DefaultFileSystem.open(&path, perm).map_err(with_number)?);
+        Ok(LogHandle {
+            file,
+            path: path.as_ref().to_owned(),
+            read_failed: Arc::clone(&self.read_failed),
+        })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
@@ -70,7 +91,8 @@ impl FileSystem for LogFiles {
     }
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> Result<LogFileReader> {
-        DefaultFileSystem.new_reader(Arc::clone(&handle.file)).map(LogFileReader)
+        let reader = DefaultFileSystem.new_reader(Arc::clone(&handle.file))?;
+        Ok(LogFileReader { reader, failed: Arc::clone(&self.read_failed) })
     }
 
     fn new_writer(&self, handle: Arc<LogHandle>) -> Result<LogFileWriter> {
@@ -84,6 +106,12 @@ impl FileSystem for LogFiles {
 
 impl Handle for LogHandle {
     fn truncate(&self, offset: usize) -> Result<()> {
+        if self.read_failed.load(Ordering::Relaxed) {
+            return Err(Error::other(format!(
+                "{} could not be read; it is left as it is",
+                self.path.display()
+            )));
+        }
         Handle::truncate(&*self.file, offset)
     }
 
@@ -150,12 +178,32 @@ impl WriteExt for LogFileWriter {
 
 impl Read for LogFileReader {
     fn read(&mut self, bytes: &mut [u8]) -> Result<usize> {
-        self.0.read(bytes)
+        self.reader
+            .read(bytes)
+            .map_err(with_number)
+            .inspect_err(|_| self.failed.store(true, Ordering::Relaxed))
     }
 }
 
 impl Seek for LogFileReader {
     fn seek(&mut self, to: SeekFrom) -> Result<u64> {
-        self.0.seek(to)
+        self.reader.seek(to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_cut_off_after_a_read_has_failed() {
+        let (folder, files) = (tempfile::tempdir().unwrap(), LogFiles::default());
+        let log = files.create(folder.path().join("log")).unwrap();
+        log.truncate(100).unwrap();
+        let unreadable = Arc::new(files.open(folder.path(), Permission::ReadOnly).unwrap());
+        let error = files.new_reader(unreadable).unwrap().read(&mut [0]).unwrap_err();
+        assert!(error.raw_os_error().is_some(), "{error:?}");
+        assert!(log.truncate(0).is_err());
+        assert_eq!(log.file_size().unwrap(), 100);
     }
 }

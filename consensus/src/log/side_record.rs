@@ -100,9 +100,9 @@ impl SideRecord {
         Ok(side)
     }
 
-    /// Whether `dir` has one that can be read.
+    /// Whether `dir` has one that is not damaged. An error of the system shows when it is opened.
     pub fn exists(dir: &Path) -> bool {
-        Self::read(dir).is_ok_and(|side| !side.missing)
+        Self::read(dir).map_or_else(|error| matches!(error, LogError::Io(_)), |side| !side.missing)
     }
 
     fn read(dir: &Path) -> Result<Self, LogError> {

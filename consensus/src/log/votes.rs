@@ -59,7 +59,7 @@ impl Votes {
     /// A folder of an earlier build has no such file: its votes are noted from the next one on.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
-        if !path.exists() {
+        if !path.try_exists()? {
             durable::replace(&path, &[0; FILE_BYTES])?;
         }
         let bytes = fs::read(&path)?;
