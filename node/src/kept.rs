@@ -62,14 +62,23 @@ impl Kept {
     }
 
     /// The latest of a shard below `all`.
-    pub(crate) fn find(all: &Path, shard: ShardId) -> Option<Self> {
-        let kept = |entry: io::Result<fs::DirEntry>| {
-            let folder = entry.ok()?.path();
-            let term = folder.file_name()?.to_str()?.strip_prefix(&prefix(shard))?.parse().ok()?;
-            let index = checkpoint_files::list(&folder).ok()?.first()?.index;
-            Some(Self { folder, index, term: Term(term) })
+    pub(crate) fn find(all: &Path, shard: ShardId) -> io::Result<Option<Self>> {
+        if !all.try_exists()? {
+            return Ok(None);
+        }
+        let term_of = |folder: &Path| {
+            folder.file_name()?.to_str()?.strip_prefix(&prefix(shard))?.parse().ok()
         };
-        fs::read_dir(all).ok()?.filter_map(kept).max_by_key(|kept| kept.term)
+        let mut found = Vec::new();
+        for entry in fs::read_dir(all)? {
+            let folder = entry?.path();
+            if let Some(term) = term_of(&folder)
+                && let Some(file) = checkpoint_files::list(&folder)?.first()
+            {
+                found.push(Self { folder, index: file.index, term: Term(term) });
+            }
+        }
+        Ok(found.into_iter().max_by_key(|kept| kept.term))
     }
 
     pub(crate) fn file(&self) -> PathBuf {

@@ -170,23 +170,14 @@ impl DataDisk {
     }
 }
 
-/// Whether it is about the machine's present state, not about the data.
+/// Whether it is about the machine's present state, not about the data: a file that the system fails to read may be whole.
 fn may_pass(error: &anyhow::Error) -> bool {
-    let is_passing = |error: &std::io::Error| {
-        use rustix::io::Errno;
-        let scarce = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ACCESS];
-        error.kind() == std::io::ErrorKind::StorageFull
-            || Errno::from_io_error(error).is_some_and(|errno| scarce.contains(&errno))
+    let is_passing = |error: &std::io::Error| match error.kind() {
+        std::io::ErrorKind::StorageFull => true,
+        std::io::ErrorKind::NotFound => false,
+        _ => error.raw_os_error().is_some(),
     };
     error.chain().filter_map(|cause| cause.downcast_ref()).any(is_passing)
-}
-
-/// Whether the system has failed to read a file that is there: it may be whole.
-fn is_unread(error: &anyhow::Error) -> bool {
-    let is_of_system = |error: &std::io::Error| {
-        error.raw_os_error().is_some() && error.kind() != std::io::ErrorKind::NotFound
-    };
-    may_pass(error) || error.chain().filter_map(|cause| cause.downcast_ref()).any(is_of_system)
 }
 
 impl ReplicaDisk for DataDisk {
@@ -241,7 +232,8 @@ impl ReplicaDisk for DataDisk {
             &to_hex(cluster_id),
             what,
             empty,
-            Kept::find(&self.data.kept_dir(), what.shard()),
+            Kept::find(&self.data.kept_dir(), what.shard())
+                .context("look for what was kept of it")?,
             &self.folder(what.shard()),
         )
     }
@@ -461,7 +453,7 @@ fn find(
             if given_up == Some(false) {
                 return OpenError::Other(error);
             }
-            if given_up.is_some() || error.is::<Deadly>() || is_unread(&error) {
+            if given_up.is_some() || error.is::<Deadly>() || may_pass(&error) {
                 return OpenError::Unloadable(format!("{error:#}"));
             }
             let newer = error.downcast_ref::<LoadError>().is_some_and(LoadError::is_newer);

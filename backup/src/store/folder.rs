@@ -144,7 +144,10 @@ impl Folder {
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
                 // What was removed meanwhile is not there.
-                let Ok(file) = entry.metadata() else { continue };
+                let file = match entry.metadata() {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    file => file?,
+                };
                 found
                     .extend(entry.file_name().into_string().ok().and_then(|name| take(name, file)));
             }

@@ -164,7 +164,7 @@ impl RaftEngineStore {
             return Err(LogError::Corrupt(damage));
         }
         check_alignments(dir)?;
-        let files = LogFiles::default();
+        let files = LogFiles::expecting(log_files(dir)?);
         let end = Arc::clone(&files.end);
         let engine = Engine::open_with_file_system(config, Arc::new(files));
         let engine = Arc::new(engine.map_err(engine_error)?);

@@ -1,10 +1,11 @@
 //! The files of raft-engine: its own, but a failed write or sync ends the process with one line
 //! instead of a panic, a full disk is waited for, and tests can make both happen.
 
+use std::collections::BTreeSet;
 use std::io::{Error, Read, Result, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
@@ -24,6 +25,29 @@ pub(super) struct LogFiles {
     pub(super) end: Arc<AtomicU64>,
     /// While it opens the log, raft-engine takes any error for a torn write, and would cut off all behind it.
     read_failed: Arc<AtomicBool>,
+    /// It opens all files before it reads or makes any, but passes over one that it fails to look at.
+    unopened: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl LogFiles {
+    /// For a folder that has these.
+    pub(super) fn expecting(mut paths: Vec<PathBuf>) -> Self {
+        let is_number =
+            |stem: &str| stem.len() == 16 && stem.bytes().all(|byte| byte.is_ascii_digit());
+        paths.retain(|path| path.file_stem().and_then(|stem| stem.to_str()).is_some_and(is_number));
+        Self { unopened: Mutex::new(paths.into_iter().collect()), ..Self::default() }
+    }
+
+    fn unopened(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn check_all_open(&self) -> Result<()> {
+        let missed = |path: &PathBuf| {
+            Err(Error::other(format!("{} could not be looked at", path.display())))
+        };
+        self.unopened().first().map_or(Ok(()), missed)
+    }
 }
 
 pub(super) struct LogHandle {
@@ -63,6 +87,7 @@ impl FileSystem for LogFiles {
     type Writer = LogFileWriter;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<LogHandle> {
+        self.check_all_open()?;
         let file = Arc::new(room::insist(path.as_ref(), || {
             DefaultFileSystem.create(&path).map_err(with_number)
         })?);
@@ -75,6 +100,7 @@ impl FileSystem for LogFiles {
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<LogHandle> {
         let file = Arc::new(DefaultFileSystem.open(&path, perm).map_err(with_number)?);
+        self.unopened().remove(path.as_ref());
         Ok(LogHandle {
             file,
             path: path.as_ref().to_owned(),
@@ -91,6 +117,7 @@ impl FileSystem for LogFiles {
     }
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> Result<LogFileReader> {
+        self.check_all_open()?;
         let reader = DefaultFileSystem.new_reader(Arc::clone(&handle.file))?;
         Ok(LogFileReader { reader, failed: Arc::clone(&self.read_failed) })
     }
@@ -205,5 +232,20 @@ mod tests {
         assert!(error.raw_os_error().is_some(), "{error:?}");
         assert!(log.truncate(0).is_err());
         assert_eq!(log.file_size().unwrap(), 100);
+    }
+
+    #[test]
+    fn a_log_is_not_opened_without_one_of_its_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = |expected: &str| {
+            let dir = folder.path().display().to_string();
+            let config = raft_engine::Config { dir, ..Default::default() };
+            let files = LogFiles::expecting(vec![folder.path().join(expected)]);
+            raft_engine::Engine::open_with_file_system(config, Arc::new(files)).map(drop)
+        };
+        assert!(matches!(open("0000000000000001.raftlog"), Err(raft_engine::Error::Io(_))));
+        open("copy.raftlog").unwrap();
+        open("0000000000000001.raftlog").unwrap();
+        assert!(matches!(open("0000000000000002.raftlog"), Err(raft_engine::Error::Io(_))));
     }
 }
