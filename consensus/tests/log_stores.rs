@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use holdfast_consensus::log::LogError;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::memory::MemoryStore;
 use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo};
@@ -360,7 +361,23 @@ fn a_log_says_whether_another_replica_votes() {
         let write = LogWrite { entries: vec![entry], ..small_write(index, true) };
         store.write(&[write], true).unwrap();
         let stored = store.load(shard).unwrap().unwrap();
-        assert_eq!(is_only_voter(&store, shard, &stored), is_alone, "{kind:?}");
+        assert_eq!(is_only_voter(&store, shard, &stored).unwrap(), is_alone, "{kind:?}");
+        assert!(is_only_voter(&Unreadable, shard, &stored).is_err());
+    }
+}
+
+struct Unreadable;
+
+impl LogReader for Unreadable {
+    fn entries(
+        &self,
+        _: ShardId,
+        _: LogIndex,
+        _: LogIndex,
+        _: u64,
+        _: &mut Vec<Entry>,
+    ) -> Result<(), LogError> {
+        Err(std::io::Error::other("the disk fails").into())
     }
 }
 

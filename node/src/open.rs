@@ -99,7 +99,7 @@ impl DataDisk {
             return Ok(());
         }
         let (Some(stored), log) = self.load_log(shard)? else { return Ok(()) };
-        if !is_only_voter(&*log, shard, &stored) {
+        if !is_only_voter(&*log, shard, &stored).context("read who votes")? {
             return Ok(());
         }
         let own_seed = info.is_some_and(|info| !info.common_seed);
@@ -116,7 +116,7 @@ impl DataDisk {
             Err(error) if may_pass(&error) => {
                 if lock(&self.waiting).insert(shard) {
                     let text = format!(
-                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}"
+                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}. If it serves elsewhere by now, the node tries again at its next start"
                     );
                     self.report(shard, "only-copy-waits", text);
                 }
@@ -232,8 +232,7 @@ impl ReplicaDisk for DataDisk {
             &to_hex(cluster_id),
             what,
             empty,
-            Kept::find(&self.data.kept_dir(), what.shard())
-                .context("look for what was kept of it")?,
+            Kept::find(&self.data.kept_dir(), what.shard()).context("read the folder `kept`")?,
             &self.folder(what.shard()),
         )
     }

@@ -164,7 +164,7 @@ impl Write for LogFileWriter {
         let written = room::insist(&self.path, || {
             self.writer.seek(start)?;
             match faults::before_write() {
-                Ok(()) => self.writer.write(bytes),
+                Ok(()) => self.writer.write(bytes).map_err(with_number),
                 // A disk fills up in the middle of a write.
                 Err(full) => self.writer.write(&bytes[..bytes.len() / 2]).and(Err(full)),
             }

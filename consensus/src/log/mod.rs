@@ -128,13 +128,17 @@ pub fn visit_after_checkpoint<E: From<LogError>>(
     Ok(())
 }
 
-/// Whether nobody else votes at the end of a replica's log, or of what can be read of it: then no other replica need
-/// have its last entries.
-pub fn is_only_voter(reader: &dyn LogReader, shard: ShardId, stored: &StoredState) -> bool {
+/// Whether nobody else votes at the end of a replica's log, or of what is not damaged of it: then no other replica need
+/// have its last entries. An error if the system fails to read it.
+pub fn is_only_voter(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    stored: &StoredState,
+) -> std::io::Result<bool> {
     let own = BTreeSet::from([stored.raft_id.0]);
     let first: BTreeSet<u64> = stored.checkpoint.membership.voters.iter().copied().collect();
     let mut voters = first.clone();
-    let _ = visit_after_checkpoint(reader, shard, stored, |entry| {
+    let read = visit_after_checkpoint(reader, shard, stored, |entry| {
         if entry.get_entry_type() == raft::eraftpb::EntryType::EntryNormal {
             // It ends a recovery. If the group was founded anew, earlier changes were those of the former one.
             if !entry.context.is_empty() && first == own {
@@ -150,7 +154,10 @@ pub fn is_only_voter(reader: &dyn LogReader, shard: ShardId, stored: &StoredStat
         }
         Ok(())
     });
-    voters == own
+    match read {
+        Err(LogError::Io(error)) => Err(error),
+        _ => Ok(voters == own),
+    }
 }
 
 /// Whether an entry is more than a membership change or a term's first one.
