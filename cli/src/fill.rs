@@ -20,6 +20,12 @@ const IN_PLACE_OF: &str = "; in place of backup ";
 #[error("there is no room for it within maxmemory: {0} keys were evicted")]
 struct NoRoom(u64);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "shard {0} may have lost writes meanwhile (`holdfast events`): give the same command again"
+)]
+struct SetBack(String);
+
 /// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
 /// begun it, since clients may have written to it for days.
 pub(crate) async fn run<T>(
@@ -37,6 +43,14 @@ pub(crate) async fn run<T>(
     // The mark may be among what was evicted.
     let is_own = (error.is::<NoRoom>() && mark.claim.age().await < FENCE)
         || mark.claim.check_now(target).await.is_ok();
+    // The mark may be among the writes that were lost, and the next attempt needs one. Nothing is removed, since
+    // another process may as well have finished the work.
+    if !is_own && error.is::<SetBack>() && mark.claim.age().await < OUTAGE_MAX + FENCE {
+        let text = format!("{what}{BY}{}", claim::new_owner());
+        if target.call(&["SET", MARK, &text, "NX"]).await.is_ok() {
+            return Err(error.context("the cluster may be filled in part only"));
+        }
+    }
     Err(error.context(if !is_own {
         "the cluster is left as it is"
     } else if was_empty && target.call(&["FLUSHALL"]).await.is_ok() {
@@ -74,7 +88,11 @@ pub(crate) async fn without_setbacks<T>(
 ) -> anyhow::Result<(T, u64)> {
     let before = target.figure("evicted_keys").await?;
     let former = setbacks(cluster).await?;
-    let loaded = load.await?;
+    let loaded = match load.await {
+        Err(error) if !error.is::<Lost>() => return Err(error),
+        // A setback would explain a claim that is gone.
+        loaded => loaded,
+    };
     // A shard that has just lost power answers only after its recovery.
     target.call(&["DBSIZE"]).await?;
     let present = setbacks(cluster).await.unwrap_or_else(|error| {
@@ -83,7 +101,7 @@ pub(crate) async fn without_setbacks<T>(
         Setbacks::default()
     });
     present.check_against(&former)?;
-    Ok((loaded, target.figure("evicted_keys").await?.saturating_sub(before)))
+    Ok((loaded?, target.figure("evicted_keys").await?.saturating_sub(before)))
 }
 
 /// Names the last time that each shard went on without all that it had, in a word each: its id, the number of its last recovery,
@@ -98,9 +116,7 @@ impl Setbacks {
         let new = self.0.split_whitespace().find(|word| !former.contains(word));
         match new.and_then(|word| word.split(':').next()) {
             None => Ok(()),
-            Some(shard) => bail!(
-                "shard {shard} may have lost writes meanwhile (`holdfast events`): give the same command again"
-            ),
+            Some(shard) => bail!(SetBack(shard.to_owned())),
         }
     }
 }
