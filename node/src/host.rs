@@ -5,6 +5,7 @@ use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::executor::{EXECUTOR_STACK_BYTES, Executor};
 use crate::identity::DataDir;
+use crate::lock::lock;
 use crate::mark::{self};
 use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
 use crate::open::{self, Opened, ReplicaDisk};
@@ -114,6 +115,8 @@ impl Host {
         if limits == former {
             return;
         }
+        let mut newest = lock(&self.node.limits);
+        *newest = Some(limits.clone());
         for handle in self.node.shards.all() {
             let records = vec![InternalRecord::set_limits(&limits)];
             self.node.consensus.send(ToConsensus::Internal { shard: handle.shared.shard, records });

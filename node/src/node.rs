@@ -186,6 +186,7 @@ impl Node {
             checkpoints: Box::new(crate::checkpoint_disk::Files),
             trial: Mutex::default(),
             persistence: AtomicI32::new(mode.into()),
+            limits: Mutex::default(),
             room,
             stop,
         });

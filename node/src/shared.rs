@@ -7,6 +7,7 @@ use crate::lock::lock;
 use crate::loops::Loops;
 use crate::messages::ShardHandle;
 use holdfast_consensus::log::writer::LogWriterHandle;
+use holdfast_engine::EncodingLimits;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
@@ -37,6 +38,9 @@ pub(crate) struct NodeShared {
     pub(crate) trial: Mutex<()>,
     /// The persistence mode that the log writer was last told.
     pub(crate) persistence: AtomicI32,
+    /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones
+    /// never follow newer ones into a log.
+    pub(crate) limits: Mutex<Option<EncodingLimits>>,
     pub(crate) room: Arc<Room>,
     pub(crate) stop: Stop,
 }

@@ -412,6 +412,7 @@ impl SimNode {
             checkpoints: Box::new(start.checkpoints.clone()),
             trial: Mutex::default(),
             persistence: AtomicI32::default(),
+            limits: Mutex::default(),
             room: Arc::clone(&start.room),
             stop: Stop::new(),
         });

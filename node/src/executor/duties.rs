@@ -1,6 +1,7 @@
 //! What the primary puts into the log by itself: ends of waits, expired keys, the passing of time.
 
 use super::Executor;
+use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use crate::shard_shared::{Follower, ShardShared};
@@ -108,9 +109,11 @@ impl Executor {
             self.collect_expired(now_ms, &mut records);
         }
         // Mostly it is in the log already: the host brings it there with the new settings.
-        if may_propose(self.duties.limits) && self.engine.config().limits != self.limits {
+        let newest = lock(&self.node.limits);
+        let limits = newest.as_ref().unwrap_or(&self.limits);
+        if may_propose(self.duties.limits) && self.engine.config().limits != *limits {
             self.duties.limits = Some(clock::instant());
-            records.push(InternalRecord::set_limits(&self.limits));
+            records.push(InternalRecord::set_limits(limits));
         }
         if !records.is_empty() {
             let shard = self.shared.shard;
