@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
-use super::metadata::command::RecoverShard;
+use super::metadata::command::{RecoverShard, ReplaceReplica};
 use super::view::{ClusterView, HEARD_WITHIN};
 
 /// For how long a recovery waits for voters that may still come.
@@ -32,6 +32,8 @@ pub enum Step {
         raft_id: RaftId,
         node: NodeId,
     },
+    /// The same for one that keeps the shard from serving.
+    GiveUp(ReplaceReplica),
     Recover(RecoverShard),
 }
 
@@ -63,6 +65,15 @@ impl Recoveries {
         shard: &v1::ShardInfo,
     ) -> Option<Step> {
         let group = Group::new(view, shard);
+        if let Some(learner) = group.outdated_second_voter() {
+            return Some(Step::GiveUp(ReplaceReplica {
+                shard: shard.id,
+                expected_epoch: shard.epoch,
+                old_raft_id: learner.raft_id,
+                node: learner.node,
+                reason: "it missed the recovery after a loss of power".to_owned(),
+            }));
+        }
         // Who stands still votes all the same, and may be needed for that. Its time counts from when another one serves.
         let (live, all) =
             (view.live_voters(shard).count(), super::metadata::copies::places(shard).count());
@@ -210,10 +221,32 @@ impl<'a> Group<'a> {
         !self.last.left_out.contains(raft_id) || !(outdated || self.has_begun())
     }
 
+    fn is_pair(&self) -> bool {
+        super::metadata::copies::places(self.shard).count() == 2
+    }
+
+    /// One of two copies recovered alone, and then found in its log that the other one has a vote, which that one can
+    /// never give. Once it is replaced the first goes on alone again.
+    fn outdated_second_voter(&self) -> Option<&'a v1::ReplicaInfo> {
+        let learner = self.shard.replicas.iter().find(|replica| {
+            self.last.left_out.contains(&replica.raft_id) && self.learns(replica.raft_id())
+        })?;
+        let needs_it = |status: &v1::ReplicaStatus| {
+            let of_two = |members: &v1::Membership| {
+                members.voters.len() == 2
+                    && members.voters_outgoing.is_empty()
+                    && members.voters.contains(&learner.raft_id)
+            };
+            let goes_on = !self.is_late(status) && !status.put_back && votes(status);
+            goes_on && status.membership.as_ref().is_some_and(of_two)
+        };
+        let is_stuck = !self.is_served() && self.present().any(needs_it);
+        (self.is_pair() && is_stuck && !self.is_fit(learner.raft_id())).then_some(learner)
+    }
+
     /// One of two copies that is to go on alone has the other's vote, though its group still counts that one.
     fn without_given_up(&self, mut members: v1::Membership) -> v1::Membership {
-        let is_pair = super::metadata::copies::places(self.shard).count() == 2;
-        if is_pair && members.voters.len() == 2 && members.voters_outgoing.is_empty() {
+        if self.is_pair() && members.voters.len() == 2 && members.voters_outgoing.is_empty() {
             members.voters.retain(|id| self.shard.replicas.iter().any(|r| r.raft_id == *id));
         }
         members
@@ -228,7 +261,10 @@ impl<'a> Group<'a> {
             is_majority(members, |raft_id| self.may_vote(raft_id) && !closed.contains(&raft_id))
                 && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
         let awaited = |id: &u64| self.exists(RaftId(*id)) && self.status(RaftId(*id)).is_none();
-        let complete = !members.voters.iter().any(awaited);
+        // The last entries of an only voter may give a learner its vote, and only a pair can do without that one.
+        let is_only = members.voters.len() == 1 && !self.is_pair();
+        let next = members.learners.iter().filter(|id| is_only && self.learns(RaftId(**id)));
+        let complete = !members.voters.iter().chain(next).any(awaited);
         if elect || !is_majority(members, is_there) || !(complete || patient) {
             return None;
         }
@@ -595,5 +631,34 @@ mod tests {
         verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
         status_mut(&mut view, 3).held = true;
         assert_eq!(recoveries.plan(2 * PATIENCE, &view), []);
+    }
+
+    #[test]
+    fn a_second_copy_whose_vote_turns_up_after_a_recovery_without_it_is_replaced() {
+        let mut view = recovering(&[12]);
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[1].role = v1::ReplicaRole::Learner.into();
+        let first = status_mut(&mut view, 1);
+        (first.last_term, first.last_index) = (6, 49);
+        first.membership.as_mut().unwrap().voters = vec![11];
+        assert_eq!(Recoveries::default().plan(ms(0), &view), []);
+        status_mut(&mut view, 1).membership.as_mut().unwrap().voters = vec![11, 12];
+        let steps = Recoveries::default().plan(ms(0), &view);
+        assert!(matches!(steps[..], [Step::GiveUp(ReplaceReplica { old_raft_id: 12, .. })]));
+    }
+
+    #[test]
+    fn the_only_voter_of_three_copies_waits_for_its_learner() {
+        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+        for node in 2..=3 {
+            let replica = &mut topology_mut(&mut view).shards[0].replicas[node as usize - 1];
+            replica.role = v1::ReplicaRole::Learner.into();
+            down(&mut view, node);
+        }
+        let members = status_mut(&mut view, 1).membership.as_mut().unwrap();
+        (members.voters, members.learners) = (vec![11], vec![12]);
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11], 45)]);
     }
 }
