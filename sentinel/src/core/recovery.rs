@@ -225,6 +225,17 @@ impl<'a> Group<'a> {
         super::metadata::copies::places(self.shard).count() == 2
     }
 
+    /// The last entries of the log may give a learner a vote without which there is no majority, and which cannot be
+    /// given up.
+    fn may_need_learner(&self, members: &v1::Membership) -> bool {
+        let moves = self.shard.replicas.iter().any(|replica| self.leaves(replica.raft_id()));
+        match members.voters.len() {
+            1 => moves || !self.is_pair(),
+            2 => moves,
+            _ => false,
+        }
+    }
+
     /// One of two copies recovered alone, and then found in its log that the other one has a vote, which that one can
     /// never give. Once it is replaced the first goes on alone again.
     fn outdated_second_voter(&self) -> Option<&'a v1::ReplicaInfo> {
@@ -237,7 +248,8 @@ impl<'a> Group<'a> {
                     && members.voters_outgoing.is_empty()
                     && members.voters.contains(&learner.raft_id)
             };
-            let goes_on = !self.is_late(status) && !status.put_back && votes(status);
+            let goes_on =
+                !self.is_late(status) && !status.put_back && !status.disk_hangs && votes(status);
             goes_on && status.membership.as_ref().is_some_and(of_two)
         };
         let is_stuck = !self.is_served() && self.present().any(needs_it);
@@ -261,9 +273,8 @@ impl<'a> Group<'a> {
             is_majority(members, |raft_id| self.may_vote(raft_id) && !closed.contains(&raft_id))
                 && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
         let awaited = |id: &u64| self.exists(RaftId(*id)) && self.status(RaftId(*id)).is_none();
-        // The last entries of an only voter may give a learner its vote, and only a pair can do without that one.
-        let is_only = members.voters.len() == 1 && !self.is_pair();
-        let next = members.learners.iter().filter(|id| is_only && self.learns(RaftId(**id)));
+        let next = self.shard.replicas.iter().map(|replica| &replica.raft_id);
+        let next = next.filter(|id| self.learns(RaftId(**id)) && self.may_need_learner(members));
         let complete = !members.voters.iter().chain(next).any(awaited);
         if elect || !is_majority(members, is_there) || !(complete || patient) {
             return None;
@@ -660,5 +671,17 @@ mod tests {
         (members.voters, members.learners) = (vec![11], vec![12]);
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11], 45)]);
+    }
+
+    #[test]
+    fn two_copies_wait_for_the_heir_of_one() {
+        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas[0].role = v1::ReplicaRole::Leaving.into();
+        replicas[2].role = v1::ReplicaRole::Learner.into();
+        down(&mut view, 3);
+        status_mut(&mut view, 2).membership.as_mut().unwrap().voters = vec![11, 12];
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 12], 48)]);
     }
 }
