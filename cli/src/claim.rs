@@ -80,6 +80,19 @@ pub(crate) async fn unless_suspended<T>(
     }
 }
 
+/// Also says whether this process stood still meanwhile, for long enough that another one may have done its work.
+pub(crate) async fn noting_suspension<T>(work: impl Future<Output = T>) -> (T, bool) {
+    let (mut work, mut suspended) = (std::pin::pin!(work), false);
+    loop {
+        let begun = clock::monotonic();
+        let done = tokio::time::timeout(BELIEVED_FOR, &mut work).await;
+        suspended |= clock::monotonic() >= begun + FENCE;
+        if let Ok(result) = done {
+            return (result, suspended);
+        }
+    }
+}
+
 /// A name that no other process has.
 pub(crate) fn new_owner() -> String {
     hex::encode(holdfast_platform::random::bytes::<8>())

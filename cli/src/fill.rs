@@ -36,7 +36,8 @@ pub(crate) async fn run<T>(
 ) -> anyhow::Result<T> {
     let was_empty = is_empty(target, what).await?;
     let mark = Mark::set(target, what, None, !was_empty).await?;
-    let error = match without_losses(cluster, target, load).await {
+    let (loaded, suspended) = claim::noting_suspension(without_losses(cluster, target, load)).await;
+    let error = match loaded {
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
         Err(error) => error,
     };
@@ -45,10 +46,12 @@ pub(crate) async fn run<T>(
         || mark.claim.check_now(target).await.is_ok();
     // The mark may be among the writes that were lost, and the next attempt needs one. Nothing is removed, since
     // another process may as well have finished the work.
-    if !is_own && error.is::<SetBack>() && mark.claim.age().await < OUTAGE_MAX + FENCE {
+    if !is_own && error.is::<SetBack>() && !suspended {
         let text = format!("{what}{BY}{}", claim::new_owner());
-        if target.call(&["SET", MARK, &text, "NX"]).await.is_ok() {
-            return Err(error.context("the cluster may be filled in part only"));
+        if target.call(&["SET", MARK, &text, "NX"]).await.is_ok_and(|set| set.as_bytes().is_some())
+        {
+            return Err(error
+                .context("the cluster is filled in part only, unless another run has finished"));
         }
     }
     Err(error.context(if !is_own {
