@@ -536,8 +536,16 @@ impl World {
         let store = &machine.store;
         let lease = process.lease_holds(shard);
         let before = self.oracle.elections;
-        let recovery = process.status(shard).map_or(0, |status| status.recovery);
-        self.oracle.leads(shard, id, term, recovery, || store.entries(shard));
+        let status = process.status(shard).unwrap_or_default();
+        self.oracle.leads(shard, id, term, status.recovery, || {
+            let mut log = store.entries(shard);
+            if log.is_empty() {
+                // A checkpoint has it all, and the term's first entry is not stored yet: that says where the log ends.
+                let last = log.entry(status.last_index).or_default();
+                (last.index, last.term) = (status.last_index, status.last_term);
+            }
+            log
+        });
         if self.oracle.elections > before {
             if self.plan.starved && self.now > SETTLED && self.healed_at.is_none() {
                 let text = format!("{shard}: node {} leads in {term}, and nobody died", at + 1);

@@ -117,3 +117,9 @@ fn a_write_that_a_loss_of_power_took_may_publish_again() {
 fn power_may_fail_while_a_second_copy_gets_its_vote() {
     assert_eq!(run_caught(&PlanKind::Rules.plan(39_011_970), false).violation, None);
 }
+
+/// The oracle must still notice which entries the loss of power took.
+#[test]
+fn the_first_leader_of_a_recovery_may_have_only_a_checkpoint() {
+    assert_eq!(run_caught(&PlanKind::Blackout.plan(40_100_396), false).violation, None);
+}
