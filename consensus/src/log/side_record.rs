@@ -58,7 +58,7 @@ struct Record {
     groups: BTreeMap<u32, GroupRecord>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GroupRecord {
     raft_id: u64,
@@ -131,6 +131,10 @@ impl SideRecord {
         if !self.missing && !record.clean && record.unsynced_acks && record.boot_id != boot_id {
             for (shard, group) in &mut record.groups {
                 let stored = log.load(ShardId(*shard))?;
+                // A log that goes on under a new id is recorded under that only when its end is recorded next.
+                if let Some(renamed) = stored.as_ref().filter(|it| it.raft_id.0 > group.raft_id) {
+                    *group = GroupRecord { raft_id: renamed.raft_id.0, ..GroupRecord::default() };
+                }
                 group.cut_in = Some(stored.map_or(0, |stored| stored.recovery.number));
             }
         }
@@ -237,9 +241,10 @@ impl SideRecord {
     }
 
     /// Notes that a replica has lost entries that it acknowledged, for good.
-    pub fn condemn(&mut self, shard: ShardId) -> Result<(), LogError> {
+    pub fn condemn(&mut self, shard: ShardId, raft_id: RaftId) -> Result<(), LogError> {
         match self.record.groups.get_mut(&shard.0) {
-            Some(group) => group.lost = true,
+            // Its log may still be recorded under a former id.
+            Some(group) => (group.raft_id, group.lost) = (raft_id.0, true),
             None => return Ok(()),
         }
         self.save()
@@ -365,7 +370,7 @@ mod tests {
         side.forget(SHARD).unwrap();
         assert_eq!(decide(&side), Decision::Run);
         side.update(&synced(12, 3)).unwrap();
-        side.condemn(SHARD).unwrap();
+        side.condemn(SHARD, RaftId(7)).unwrap();
         assert!(matches!(decide(&side), Decision::Amnesiac(_)), "the leader knew");
     }
 
@@ -379,6 +384,8 @@ mod tests {
         assert!(matches!(decide(&side), Decision::Amnesiac(_)), "whose log is this?");
         side.update(&synced(10, 3)).unwrap();
         assert_eq!(decide(&side), Decision::Run);
+        side.condemn(SHARD, RaftId(8)).unwrap();
+        assert!(matches!(decide(&side), Decision::Amnesiac(_)));
     }
 
     #[test]
@@ -405,5 +412,18 @@ mod tests {
         drop(side);
         let side = open(dir.path(), "c", policy, &log);
         assert_eq!(side.decide(SHARD, RaftId(7), Some(&recovered)), Decision::Cut(2), "once more");
+    }
+
+    #[test]
+    fn a_power_cut_holds_a_replica_that_has_just_got_a_new_id() {
+        let (dir, mut log) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+        let policy = SyncPolicy::EverySecond;
+        open(dir.path(), "a", policy, &log).update(&synced(10, 3)).unwrap();
+        let former = stored(10, 3);
+        let reset = Some(former.checkpoint.clone());
+        let first = LogWrite { shard: SHARD, raft_id: RaftId(7), reset, ..Default::default() };
+        log.write(&[first, former.continued(SHARD, RaftId(8))], true).unwrap();
+        let (side, renamed) = (open(dir.path(), "b", policy, &log), log.load(SHARD).unwrap());
+        assert_eq!(side.decide(SHARD, RaftId(8), renamed.as_ref()), Decision::Cut(0));
     }
 }

@@ -183,9 +183,9 @@ impl LogWriterHandle {
 
     /// Notes in the side record that the replica of a shard has lost entries that it acknowledged:
     /// it must not run again. Waits for the disk.
-    pub fn condemn(&self, shard: ShardId) {
+    pub fn condemn(&self, shard: ShardId, raft_id: RaftId) {
         if let Some(side) = &mut *self.side.lock().expect("no panic while locked") {
-            or_end(side.condemn(shard), "record a loss");
+            or_end(side.condemn(shard, raft_id), "record a loss");
         }
     }
 

@@ -267,8 +267,8 @@ impl Group {
             }
             Ok(()) => {}
             Err(error) if error.is_final() => {
-                shell.log.condemn(shard);
                 let raft_id = self.handle.shared.raft_id;
+                shell.log.condemn(shard, raft_id);
                 let lost = hosting::Input::Amnesia { raft_id, reason: error.to_string() };
                 shell.event(HostEvent::Replica(lost));
             }
