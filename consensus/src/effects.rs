@@ -163,6 +163,7 @@ impl Replica {
             };
             // Entries that were committed before are part of the snapshot.
             self.backlog.clear();
+            self.changes.clear();
             self.raw.mut_store().reset(meta.clone());
             self.memberships = VecDeque::from([(meta.index.0, meta.membership.clone())]);
             self.recoveries = VecDeque::from([(meta.index.0, meta.recovery)]);
@@ -172,6 +173,7 @@ impl Replica {
         }
         write.entries = ready.take_entries();
         write.sync |= self.must_sync(&write.entries);
+        self.note_changes(&write.entries);
         self.raw.mut_store().append(&write.entries);
         write.hard_state = Some(self.hard_state());
         let early = write.entries.is_empty() && !write.sync;

@@ -1,11 +1,14 @@
-//! Membership changes: what may be asked for, and as which Raft entry it is proposed.
+//! Membership changes: what may be asked for, as which Raft entry it is proposed, and which ones are pending.
 
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
-use raft::eraftpb::{ConfChangeType, ConfChangeV2};
+use raft::eraftpb::{ConfChangeType, ConfChangeV2, EntryType};
+use raft::{GetEntriesContext, Storage};
 
-use crate::convert::single_change;
+use crate::convert::{decode_change, single_change};
 use crate::error::ChangeError;
+use crate::replica::Replica;
+use crate::state::Entry;
 
 /// A change of a group's membership. With more than one element it goes through a joint state,
 /// which the leader leaves by itself.
@@ -64,6 +67,58 @@ pub(crate) fn plan(
     let mut entry = ConfChangeV2::default();
     entry.set_changes(singles.into());
     Ok(entry)
+}
+
+fn is_change(entry: &&Entry) -> bool {
+    entry.get_entry_type() != EntryType::EntryNormal
+}
+
+impl Replica {
+    /// At the start: finds the changes in the part of the log that is not known to be committed.
+    pub(crate) fn find_pending_changes(&mut self) -> raft::Result<()> {
+        let log = &self.raw.raft.raft_log;
+        let (mut next, end) = (log.committed + 1, log.last_index() + 1);
+        while next < end {
+            let (most, context) =
+                (self.cfg.max_committed_size_per_ready, GetEntriesContext::empty(false));
+            let entries = self.raw.store().entries(next, end, most, context)?;
+            next = entries.last().map_or(end, |entry| entry.index + 1);
+            self.note_changes(&entries);
+        }
+        Ok(())
+    }
+
+    /// These entries are the end of the log from now on.
+    pub(crate) fn note_changes(&mut self, entries: &[Entry]) {
+        let Some(first) = entries.first() else { return };
+        let pending = self.handed_over + 1..first.index;
+        self.changes.retain(|entry| pending.contains(&entry.index));
+        self.changes.extend(entries.iter().filter(is_change).cloned());
+    }
+
+    /// The voters after each change that is in the log and not applied yet. Whoever leads with this log commits
+    /// them, and then needs a majority of those.
+    pub(crate) fn pending_memberships(&self) -> Vec<v1::Membership> {
+        if self.is_replaying() {
+            return Vec::new();
+        }
+        let handed_over = self.memberships.iter().filter(|(index, _)| *index > self.applied);
+        let mut pending: Vec<_> = handed_over.map(|(_, members)| members.clone()).collect();
+        let taken = self.backlog.back().map_or(self.handed_over, |entry| entry.index);
+        let later = self.changes.iter().filter(|entry| entry.index > taken);
+        let entries = self.backlog.iter().filter(is_change).chain(later);
+        for entry in entries.filter(|entry| entry.index > self.cfg.refounded_at.0) {
+            let mut voters = pending.last().cloned().unwrap_or_else(|| self.membership()).voters;
+            for single in decode_change(&entry.data).unwrap_or_default().get_changes() {
+                voters.retain(|id| *id != single.node_id);
+                if single.get_change_type() == ConfChangeType::AddNode {
+                    voters.push(single.node_id);
+                }
+            }
+            pending.push(v1::Membership { voters, ..Default::default() });
+        }
+        pending
+    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::ids::{LogIndex, Term};
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
 
 use crate::error::ProposeError;
@@ -128,6 +128,21 @@ impl Replica {
         // Term 0: it is not in the log any more.
         let differs = log.term(index).is_ok_and(|own| own != 0 && own != term);
         (differs && append.term >= self.raw.raft.term).then_some(LogIndex(index))
+    }
+
+    /// A refusal of a vote names a committed entry, from which a candidate learns of changes of the members: such as
+    /// that this replica, whose log is longer, was removed. After a loss of power the candidate may lack the last
+    /// committed one, and would ask for ever; so one is named that its log reaches.
+    pub(crate) fn fit_refusal(&mut self, candidate: u64, last_index: u64) {
+        use MessageType::{MsgRequestPreVoteResponse, MsgRequestVoteResponse};
+        let raft = &mut self.raw.raft;
+        if last_index < raft.raft_log.committed
+            && let Ok(term @ 1..) = raft.raft_log.term(last_index)
+            && let Some(refusal) = raft.msgs.last_mut().filter(|it| it.reject && it.to == candidate)
+            && matches!(refusal.get_msg_type(), MsgRequestVoteResponse | MsgRequestPreVoteResponse)
+        {
+            (refusal.commit, refusal.commit_term) = (last_index, term);
+        }
     }
 
     /// A log with this end may not lead yet.

@@ -94,6 +94,9 @@ pub struct Replica {
     /// Memberships by the index from which they hold, ascending; the first one holds at the
     /// recorded checkpoint.
     pub(crate) memberships: VecDeque<(u64, v1::Membership)>,
+    /// The log's membership entries that were not committed at the start or came since; those that are handed
+    /// over may be missing.
+    pub(crate) changes: Vec<Entry>,
 
     /// See [`crate::recovery`].
     pub(crate) recovery: Recovery,
@@ -198,6 +201,7 @@ impl Replica {
             handed_over: checkpoint.index.0,
             applied: checkpoint.index.0,
             memberships: VecDeque::from([(checkpoint.index.0, checkpoint.membership.clone())]),
+            changes: Vec::new(),
             recovery: if fresh { cfg.recovery } else { stored.recovery },
             held: cfg.put_back || cfg.cut_in.is_some_and(|cut_in| stored.recovery.number <= cut_in),
             recoveries: VecDeque::from([(checkpoint.index.0, checkpoint.recovery)]),
@@ -214,6 +218,7 @@ impl Replica {
             raw,
             cfg,
         };
+        replica.find_pending_changes()?;
         replica.draw_election_timeout();
         if fresh {
             let first = replica.cfg.founding_voters.iter().min();
@@ -421,7 +426,11 @@ impl Replica {
         if kind == MessageType::MsgTimeoutNow {
             self.pump();
         }
+        let index = message.index;
         self.step_raft(message)?;
+        if matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote) {
+            self.fit_refusal(from, index);
+        }
         self.note_leader(now, kind, from, term);
         self.after_step();
         Ok(())
@@ -685,6 +694,8 @@ impl Replica {
             serving: self.serving,
             checkpoint_index: self.raw.store().checkpoint().index.0,
             membership: Some(self.membership_at(self.applied)),
+            replays: self.is_replaying(),
+            pending_memberships: self.pending_memberships(),
             recovery: self.recovery.number,
             held: self.held,
             put_back: self.cfg.put_back,

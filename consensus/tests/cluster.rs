@@ -422,6 +422,29 @@ fn a_replica_is_replaced_through_learner_snapshot_and_joint_state() {
 }
 
 #[test]
+fn a_change_that_is_not_committed_is_told_until_it_is_overwritten() {
+    let mut cluster = Cluster::new(3, World::calm(14));
+    let leader = cluster.elect();
+    cluster.run(ms(200));
+    cluster.isolate(leader, true);
+    let remove = vec![others(&cluster, leader)[0]];
+    change(&mut cluster, leader, MembershipChange { remove, ..Default::default() }).unwrap();
+    let sizes = |cluster: &Cluster| -> Vec<usize> {
+        cluster.status(leader).pending_memberships.iter().map(|next| next.voters.len()).collect()
+    };
+    cluster.run(ms(200));
+    assert_eq!(sizes(&cluster), [2]);
+    cluster.kill(leader);
+    cluster.elect();
+    cluster.start(leader).unwrap();
+    cluster.run(ms(200));
+    assert_eq!(sizes(&cluster), [2], "after a restart");
+    cluster.isolate(leader, false);
+    converge(&mut cluster);
+    assert!(sizes(&cluster).is_empty());
+}
+
+#[test]
 fn the_leader_cannot_be_removed() {
     let mut cluster = Cluster::new(3, World::calm(14));
     let leader = cluster.elect();

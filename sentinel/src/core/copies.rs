@@ -8,7 +8,7 @@
 
 use holdfast_proto::ids::{NodeId, RaftId, SentinelId, ShardId};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
@@ -20,10 +20,10 @@ use super::metadata::Command;
 use super::metadata::command::{
     AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
 };
-use super::metadata::copies::{heir_and_leaver, is_changing, places};
+use super::metadata::copies::{heir_and_leaver, is_changing, only_leaver, places};
 use super::quorum::Verdict;
 use super::sites::{self, Traffic};
-use super::view::ClusterView;
+use super::view::{ClusterView, is_left_out, quorum};
 
 /// A node that said that it restarts is expected back for so long.
 pub const RESTART_MAX: Duration = Duration::from_secs(600);
@@ -212,7 +212,7 @@ fn outage(view: &ClusterView, away: &BTreeMap<NodeId, Duration>) -> Option<Strin
 
 impl Round<'_> {
     fn next(&mut self, shard: &v1::ShardInfo) -> Next {
-        if let Some(next) = self.give_back(shard) {
+        if let Some(next) = self.give_back(shard).or_else(|| self.keep_leaver(shard)) {
             return next;
         }
         let reserve = shard.replicas.iter().find(|r| r.role() == ReplicaRole::Reserve);
@@ -333,36 +333,66 @@ impl Round<'_> {
     /// counts the heir already the change ends as planned, and the heir is replaced like any voter.
     fn give_back(&self, shard: &v1::ShardInfo) -> Option<Next> {
         let (heir, leaver) = heir_and_leaver(shard)?;
-        let is_lost = self.is_gone(heir.node())
-            || self.patience(heir.node()).is_some_and(|(_, vote_at)| self.now >= vote_at);
+        let is_due = self.stays_away(heir.node())
+            && !self.voters_with(shard, leaver)?.contains(&heir.raft_id)
+            && sites::choose(self.view, shard, Some(heir.raft_id())).is_err();
+        is_due.then(|| self.return_place(shard, heir, leaver, &self.view.knowing_returned_places))
+    }
+
+    /// Those who were to stay have no majority any more. Then the leaver cannot go, and none of them can be
+    /// replaced: one that has failed goes instead.
+    fn keep_leaver(&self, shard: &v1::ShardInfo) -> Option<Next> {
+        let leaver = only_leaver(shard)?;
+        self.voters_with(shard, leaver)?;
+        let has_failed = |replica: &&v1::ReplicaInfo| {
+            let status = self.view.status(replica.node(), shard.id(), replica.raft_id());
+            self.stays_away(replica.node())
+                || is_left_out(shard, replica.raft_id())
+                || self.view.is_live(replica.node()) && status.is_none_or(|status| status.held)
+        };
+        let failed = places(shard).find(has_failed)?;
+        let is_due = places(shard).filter(|replica| !has_failed(replica)).count() < quorum(shard);
+        is_due.then(|| self.return_place(shard, failed, leaver, &self.view.knowing_kept_copies))
+    }
+
+    fn stays_away(&self, node: NodeId) -> bool {
+        self.is_gone(node) || self.patience(node).is_some_and(|(_, vote_at)| self.now >= vote_at)
+    }
+
+    /// The voters of a group that serves and is not changing, if `leaver` is one of them and could stay.
+    fn voters_with(&self, shard: &v1::ShardInfo, leaver: &v1::ReplicaInfo) -> Option<&[u64]> {
         let primary = self.view.serving(shard.id())?.node;
         let primary = shard.replicas.iter().find(|replica| replica.node() == primary)?;
         let status = self.view.status(primary.node(), shard.id(), primary.raft_id())?;
         let members = status.membership.as_ref()?;
-        let is_as_before = members.voters_outgoing.is_empty()
+        let could_stay = members.voters_outgoing.is_empty()
+            && status.pending_memberships.is_empty()
             && members.voters.contains(&leaver.raft_id)
-            && !members.voters.contains(&heir.raft_id);
-        let is_due = is_lost
-            && is_as_before
-            && self.view.has_caught_up(shard, leaver)
-            && sites::choose(self.view, shard, Some(heir.raft_id())).is_err();
-        if !is_due {
-            return None;
-        }
-        // An older build would pass over the record, and have other metadata from then on.
-        let (topology, knowing) = (&self.view.topology, &self.view.knowing_returned_places);
+            && self.view.has_caught_up(shard, leaver);
+        could_stay.then_some(&members.voters)
+    }
+
+    /// Once all sentinels are `knowing`: an older build would pass over the record, and have other metadata from then on.
+    fn return_place(
+        &self,
+        shard: &v1::ShardInfo,
+        from: &v1::ReplicaInfo,
+        leaver: &v1::ReplicaInfo,
+        knowing: &BTreeSet<SentinelId>,
+    ) -> Next {
+        let topology = &self.view.topology;
         let unsure =
             |id: &u64| *id != topology.sentinel_leader && !knowing.contains(&SentinelId(*id));
         if let Some(id) = topology.sentinels.iter().map(|sentinel| sentinel.id).find(unsure) {
-            return Some(Next::Wait(format!(
+            return Next::Wait(format!(
                 "the copy on node {} stays when sentinel {id} is there with the present build",
                 leaver.node
-            )));
+            ));
         }
         let command =
-            ReturnPlace { shard: shard.id, expected_epoch: shard.epoch, raft_id: heir.raft_id };
+            ReturnPlace { shard: shard.id, expected_epoch: shard.epoch, raft_id: from.raft_id };
         let what = format!("the copy on node {} stays", leaver.node);
-        Some(Next::Change(Box::new(Command::ReturnPlace(command)), what))
+        Next::Change(Box::new(Command::ReturnPlace(command)), what)
     }
 
     /// The copy goes that is missed least.

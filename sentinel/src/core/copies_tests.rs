@@ -421,3 +421,28 @@ fn two_of_five_go(removed: bool) {
     let (_, fewer) = cluster.until(5).expect("one goes");
     assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 14), "{fewer:?}");
 }
+
+#[test]
+fn a_copy_that_fails_while_a_third_one_leaves_goes_instead() {
+    let failures: [fn(&mut Cluster); 3] = [
+        |cluster| status_mut(&mut cluster.view, 2).held = true,
+        |cluster| cluster.down(2),
+        |cluster| {
+            let recovery = v1::ShardRecovery { left_out: vec![12], ..Default::default() };
+            topology_mut(&mut cluster.view).shards[0].recovery = Some(recovery);
+        },
+    ];
+    for fail in failures {
+        let mut cluster = cluster(0);
+        let topology = topology_mut(&mut cluster.view);
+        topology.spec.as_mut().unwrap().replicas = 2;
+        topology.shards[0].replicas[2].role = ReplicaRole::Leaving.into();
+        assert_eq!(cluster.until(10), None);
+        fail(&mut cluster);
+        let (_, kept) = cluster.until(900).unwrap();
+        cluster.apply(kept).unwrap();
+        assert_eq!(cluster.change(), (vec![], vec![], vec![12]));
+        cluster.members(&[11, 13], &[]);
+        cluster.release(12);
+    }
+}

@@ -471,9 +471,6 @@ impl Leader {
                         self.replace(now, view, shard, raft_id, node, reason, out);
                     }
                 }
-                recovery::Step::GiveUp(command) => {
-                    self.propose(now, Command::ReplaceReplica(command), out);
-                }
                 recovery::Step::Recover(command) => {
                     let (shard, log_end) = (command.shard, command.floor_index);
                     tracing::warn!(%shard, log_end, "a majority lost power");

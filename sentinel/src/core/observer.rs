@@ -142,6 +142,7 @@ impl Observer {
             sequence,
             knows_moves: true,
             knows_returned_places: true,
+            knows_kept_copies: true,
             knows_level_4: true,
             ..Default::default()
         };
@@ -258,6 +259,8 @@ impl Observer {
                 let knowing = &mut self.view.knowing_returned_places;
                 knowing.remove(&sender);
                 knowing.extend(opinion.knows_returned_places.then_some(sender));
+                self.view.knowing_kept_copies.remove(&sender);
+                self.view.knowing_kept_copies.extend(opinion.knows_kept_copies.then_some(sender));
                 if Some(SentinelId(opinion.sentinel)) == self.known_leader
                     && !opinion.stored.is_empty()
                 {

@@ -5,6 +5,7 @@
 //! others could apply. That one still votes, so it is replaced only when no other is. When the others cannot be a majority
 //! the shard recovers: from the best log among those that come back, all of them if they come within
 //! [`PATIENCE`], a majority otherwise. Whoever comes later is replaced as soon as the shard serves.
+//! So that it can, those who take part are also a majority of the voters that the best log still has in store.
 //!
 //! A replica whose folder was put back is replaced likewise, but takes part in no recovery: what it lacks has no bound.
 
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
-use super::metadata::command::{RecoverShard, ReplaceReplica};
+use super::metadata::command::RecoverShard;
 use super::view::{ClusterView, HEARD_WITHIN};
 
 /// For how long a recovery waits for voters that may still come.
@@ -32,8 +33,6 @@ pub enum Step {
         raft_id: RaftId,
         node: NodeId,
     },
-    /// The same for one that keeps the shard from serving.
-    GiveUp(ReplaceReplica),
     Recover(RecoverShard),
 }
 
@@ -65,15 +64,6 @@ impl Recoveries {
         shard: &v1::ShardInfo,
     ) -> Option<Step> {
         let group = Group::new(view, shard);
-        if let Some(learner) = group.outdated_second_voter() {
-            return Some(Step::GiveUp(ReplaceReplica {
-                shard: shard.id,
-                expected_epoch: shard.epoch,
-                old_raft_id: learner.raft_id,
-                node: learner.node,
-                reason: "it missed the recovery after a loss of power".to_owned(),
-            }));
-        }
         // Who stands still votes all the same, and may be needed for that. Its time counts from when another one serves.
         let (live, all) =
             (view.live_voters(shard).count(), super::metadata::copies::places(shard).count());
@@ -142,16 +132,16 @@ impl<'a> Group<'a> {
         self.shard.replicas.iter().all(|replica| replica.role() == v1::ReplicaRole::Voter)
     }
 
+    fn role(&self, raft_id: RaftId) -> Option<v1::ReplicaRole> {
+        self.shard.replicas.iter().find(|r| r.raft_id() == raft_id).map(v1::ReplicaInfo::role)
+    }
+
     fn learns(&self, raft_id: RaftId) -> bool {
-        self.shard
-            .replicas
-            .iter()
-            .any(|r| r.raft_id() == raft_id && r.role() == v1::ReplicaRole::Learner)
+        self.role(raft_id) == Some(v1::ReplicaRole::Learner)
     }
 
     fn leaves(&self, raft_id: RaftId) -> bool {
-        let replica = self.shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
-        replica.is_some_and(|replica| replica.role() == v1::ReplicaRole::Leaving)
+        self.role(raft_id) == Some(v1::ReplicaRole::Leaving)
     }
 
     fn present(&self) -> impl Iterator<Item = &'a v1::ReplicaStatus> {
@@ -194,7 +184,10 @@ impl<'a> Group<'a> {
         self.may_vote(raft_id)
             && self.status(raft_id).map_or(!patient, |status| {
                 let over = !status.recovering && !self.is_late(status);
-                over || end(status) >= floor
+                // It may know of its removal while the others do not.
+                let stands = status.replays
+                    || memberships(status).any(|members| is_member(members, raft_id.0));
+                stands && (over || end(status) >= floor)
             })
     }
 
@@ -225,37 +218,6 @@ impl<'a> Group<'a> {
         super::metadata::copies::places(self.shard).count() == 2
     }
 
-    /// The last entries of the log may give a learner a vote without which there is no majority, and which cannot be
-    /// given up.
-    fn may_need_learner(&self, members: &v1::Membership) -> bool {
-        let moves = self.shard.replicas.iter().any(|replica| self.leaves(replica.raft_id()));
-        match members.voters.len() {
-            1 => moves || !self.is_pair(),
-            2 => moves,
-            _ => false,
-        }
-    }
-
-    /// One of two copies recovered alone, and then found in its log that the other one has a vote, which that one can
-    /// never give. Once it is replaced the first goes on alone again.
-    fn outdated_second_voter(&self) -> Option<&'a v1::ReplicaInfo> {
-        let learner = self.shard.replicas.iter().find(|replica| {
-            self.last.left_out.contains(&replica.raft_id) && self.learns(replica.raft_id())
-        })?;
-        let needs_it = |status: &v1::ReplicaStatus| {
-            let of_two = |members: &v1::Membership| {
-                members.voters.len() == 2
-                    && members.voters_outgoing.is_empty()
-                    && members.voters.contains(&learner.raft_id)
-            };
-            let goes_on =
-                !self.is_late(status) && !status.put_back && !status.disk_hangs && votes(status);
-            goes_on && status.membership.as_ref().is_some_and(of_two)
-        };
-        let is_stuck = !self.is_served() && self.present().any(needs_it);
-        (self.is_pair() && is_stuck && !self.is_fit(learner.raft_id())).then_some(learner)
-    }
-
     /// One of two copies that is to go on alone has the other's vote, though its group still counts that one.
     fn without_given_up(&self, mut members: v1::Membership) -> v1::Membership {
         if self.is_pair() && members.voters.len() == 2 && members.voters_outgoing.is_empty() {
@@ -264,36 +226,56 @@ impl<'a> Group<'a> {
         members
     }
 
+    /// Nobody has lost power since these began to recover from this floor: to declare it again would only end
+    /// their election.
+    fn is_declared(&self, participants: &[u64], floor: (u64, u64)) -> bool {
+        let is_same = |id| participants.contains(id) != self.last.left_out.contains(id);
+        floor == (self.last.floor_term, self.last.floor_index)
+            && self.shard.replicas.iter().all(|replica| is_same(&replica.raft_id))
+            && participants.iter().all(|id| self.may_vote(RaftId(*id)))
+    }
+
     fn recover(&self, patient: bool, closed: &BTreeSet<RaftId>) -> Option<Step> {
         let fit = || self.present().filter(|status| self.is_fit(status.raft_id()));
-        let best = fit().filter(|status| votes(status)).max_by_key(|status| end(status))?;
-        let members = &self.without_given_up(best.membership.clone()?);
-        let is_there = |raft_id: RaftId| fit().any(|status| status.raft_id() == raft_id);
+        let voters = fit().filter(|status| votes(status));
+        let best = voters.max_by_key(|status| (end(status), knowledge(status)))?;
+        let stages: Vec<v1::Membership> =
+            memberships(best).map(|members| self.without_given_up(members.clone())).collect();
+        let members = stages.first()?;
         let elect =
             is_majority(members, |raft_id| self.may_vote(raft_id) && !closed.contains(&raft_id))
-                && members.voters.iter().any(|raft_id| self.may_lead(RaftId(*raft_id), patient));
-        let awaited = |id: &u64| self.exists(RaftId(*id)) && self.status(RaftId(*id)).is_none();
-        let next = self.shard.replicas.iter().map(|replica| &replica.raft_id);
-        let next = next.filter(|id| self.learns(RaftId(**id)) && self.may_need_learner(members));
-        let complete = !members.voters.iter().chain(next).any(awaited);
-        if elect || !is_majority(members, is_there) || !(complete || patient) {
+                && all_voters(members).any(|raft_id| self.may_lead(raft_id, patient));
+        let awaited = |id| self.exists(id) && self.status(id).is_none();
+        let complete = !stages.iter().flat_map(all_voters).any(awaited);
+        if elect || !(complete || patient) {
             return None;
         }
-        let all = members.voters.iter().chain(&members.voters_outgoing);
-        let mut participants: Vec<u64> = all.copied().filter(|id| is_there(RaftId(*id))).collect();
-        // Who is to get a vote may have it when the best log is committed.
-        participants
-            .extend(fit().map(|status| status.raft_id).filter(|id| self.learns(RaftId(*id))));
-        let ahead = |id: u64| self.status(RaftId(id)).is_some_and(|status| is_ahead(status, best));
+        let is_enough = |ids: &[u64]| {
+            stages.iter().all(|members| is_majority(members, |id| ids.contains(&id.0)))
+        };
+        let has_say = |id: RaftId| self.role(id) != Some(v1::ReplicaRole::Reserve);
+        let (ahead, others): (Vec<_>, Vec<_>) = fit()
+            .filter(|status| has_say(status.raft_id()))
+            .partition(|status| is_ahead(status, best));
         // What it says of the members is as old as its replay: it may turn out to be the best voter.
-        if !patient && participants.iter().any(|id| ahead(*id)) {
+        if !patient && !ahead.is_empty() {
             return None;
         }
-        // Where its vote is needed, nobody with less than its log is elected.
-        let is_spared = is_majority(members, |id| is_there(id) && !ahead(id.0));
-        participants.retain(|id| !ahead(*id) || !is_spared && is_member(members, *id));
+        let mut participants: Vec<u64> = others.iter().map(|status| status.raft_id).collect();
+        if !is_enough(&participants) {
+            // Where its vote is needed, nobody with less than its log is elected.
+            let ahead = ahead.iter().map(|status| status.raft_id);
+            participants.extend(ahead.filter(|id| is_member(members, *id)));
+        }
         participants.sort_unstable();
-        participants.dedup();
+        let is_left_out =
+            |r: &v1::ReplicaInfo| has_say(r.raft_id()) && !participants.contains(&r.raft_id);
+        // Only the end of a replay shows who votes, and nobody leads before it anyway.
+        let replays = best.replays || ahead.iter().any(|status| status.replays);
+        let is_unsure = replays && self.shard.replicas.iter().any(is_left_out);
+        if !is_enough(&participants) || is_unsure || self.is_declared(&participants, end(best)) {
+            return None;
+        }
         let (floor_term, floor_index) = end(best);
         Some(Step::Recover(RecoverShard {
             shard: self.shard.id,
@@ -315,6 +297,21 @@ pub(super) fn is_outdated(view: &ClusterView, shard: &v1::ShardInfo, raft_id: Ra
 /// Whether a replica is a voter as far as it knows itself.
 fn votes(status: &v1::ReplicaStatus) -> bool {
     status.membership.as_ref().is_some_and(|members| is_member(members, status.raft_id))
+}
+
+/// Among equal logs: the greater, the newer is what it says of the members.
+pub(super) fn knowledge(status: &v1::ReplicaStatus) -> (bool, u64) {
+    (!status.replays, status.commit_index)
+}
+
+/// Whose votes a leader with this replica's log needs, one after the other.
+pub(super) fn memberships(status: &v1::ReplicaStatus) -> impl Iterator<Item = &v1::Membership> {
+    status.membership.iter().chain(&status.pending_memberships)
+}
+
+/// Of both sets in a joint state.
+fn all_voters(members: &v1::Membership) -> impl Iterator<Item = RaftId> {
+    members.voters.iter().chain(&members.voters_outgoing).map(|id| RaftId(*id))
 }
 
 fn is_member(members: &v1::Membership, raft_id: u64) -> bool {
@@ -645,43 +642,51 @@ mod tests {
     }
 
     #[test]
-    fn a_second_copy_whose_vote_turns_up_after_a_recovery_without_it_is_replaced() {
-        let mut view = recovering(&[12]);
-        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
-        replicas.truncate(2);
-        replicas[1].role = v1::ReplicaRole::Learner.into();
-        let first = status_mut(&mut view, 1);
-        (first.last_term, first.last_index) = (6, 49);
-        first.membership.as_mut().unwrap().voters = vec![11];
-        assert_eq!(Recoveries::default().plan(ms(0), &view), []);
-        status_mut(&mut view, 1).membership.as_mut().unwrap().voters = vec![11, 12];
-        let steps = Recoveries::default().plan(ms(0), &view);
-        assert!(matches!(steps[..], [Step::GiveUp(ReplaceReplica { old_raft_id: 12, .. })]));
-    }
-
-    #[test]
-    fn the_only_voter_of_three_copies_waits_for_its_learner() {
-        let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
-        for node in 2..=3 {
-            let replica = &mut topology_mut(&mut view).shards[0].replicas[node as usize - 1];
-            replica.role = v1::ReplicaRole::Learner.into();
-            down(&mut view, node);
+    fn nobody_is_left_out_whose_vote_the_best_log_will_need() {
+        for (now, then, needed) in [
+            (vec![12], vec![12, 13], true),
+            (vec![11, 12], vec![12, 13], true),
+            (vec![11, 12, 13], vec![12, 13], true),
+            (vec![11, 12], vec![11, 12, 13], false),
+        ] {
+            let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
+            let best = status_mut(&mut view, 2);
+            best.membership.as_mut().unwrap().voters = now;
+            best.pending_memberships = vec![v1::Membership { voters: then, ..Default::default() }];
+            let mut without = view.clone();
+            down(&mut without, 3);
+            assert_eq!(recoveries.plan(ms(0), &without), []);
+            assert_eq!(recoveries.plan(100 * PATIENCE, &without).is_empty(), needed);
+            assert_eq!(recoveries.plan(100 * PATIENCE, &view), [recover(&[11, 12, 13], 48)]);
         }
-        let members = status_mut(&mut view, 1).membership.as_mut().unwrap();
-        (members.voters, members.learners) = (vec![11], vec![12]);
-        assert_eq!(recoveries.plan(ms(0), &view), []);
-        assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11], 45)]);
     }
 
     #[test]
-    fn two_copies_wait_for_the_heir_of_one() {
+    fn nobody_is_left_out_before_the_replay_has_shown_who_votes() {
         let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
-        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
-        replicas[0].role = v1::ReplicaRole::Leaving.into();
-        replicas[2].role = v1::ReplicaRole::Learner.into();
+        status_mut(&mut view, 2).replays = true;
+        assert_eq!(recoveries.plan(ms(0), &view), [recover(&[11, 12, 13], 48)]);
         down(&mut view, 3);
-        status_mut(&mut view, 2).membership.as_mut().unwrap().voters = vec![11, 12];
-        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(PATIENCE, &view), []);
+        status_mut(&mut view, 2).replays = false;
         assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 12], 48)]);
+    }
+
+    #[test]
+    fn an_outgoing_voter_with_the_best_log_is_left_to_be_elected() {
+        let mut view = recovering(&[]);
+        let members = status_mut(&mut view, 2).membership.as_mut().unwrap();
+        (members.voters, members.voters_outgoing) = (vec![11, 13], vec![11, 12]);
+        assert_eq!(Recoveries::default().plan(ms(0), &view), []);
+    }
+
+    #[test]
+    fn the_floor_is_lowered_if_the_best_log_turns_out_to_be_a_removed_voters() {
+        let mut view = recovering(&[]);
+        status_mut(&mut view, 2).membership.as_mut().unwrap().voters = vec![11, 13];
+        let mut recoveries = Recoveries::default();
+        recoveries.plan(ms(0), &view);
+        let steps = recoveries.plan(PATIENCE, &view);
+        assert!(matches!(steps[..], [Step::Recover(RecoverShard { floor_index: 45, .. })]));
     }
 }

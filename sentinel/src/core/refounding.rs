@@ -2,7 +2,7 @@
 //! from that. Everything that can heal by itself, or by starting a node, must not end here: it loses what only
 //! the others had.
 
-use super::recovery::{is_majority, is_outdated};
+use super::recovery::{is_majority, is_outdated, knowledge, memberships};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -31,7 +31,11 @@ pub fn examine(
     let present = shard.replicas.iter().filter(|replica| !gone(replica));
     let mut copies: Vec<v1::ShardCopy> =
         present.filter_map(|replica| copy(view, shard.id(), replica)).collect();
-    copies.sort_by_key(|copy| Reverse((copy.last_term, copy.last_index)));
+    let status =
+        |copy: &v1::ShardCopy| view.status(NodeId(copy.node), shard.id(), RaftId(copy.raft_id));
+    copies.sort_by_key(|copy| {
+        Reverse((copy.last_term, copy.last_index, status(copy).map(knowledge)))
+    });
     // Old folders that ran before they were found out may have later terms, and nothing in them.
     let is_put_back = |copy: &v1::ShardCopy| view.is_put_back(shard, RaftId(copy.raft_id));
     let intact = copies.iter().position(|copy| !is_put_back(copy));
@@ -44,9 +48,7 @@ pub fn examine(
     let left: Vec<NodeId> =
         shard.replicas.iter().filter(|r| !is_unmade(r) && !gone(r)).map(|r| r.node()).collect();
     // A copy that was to leave may still count.
-    let members = copies.first().and_then(|best| {
-        view.status(NodeId(best.node), shard.id(), RaftId(best.raft_id))?.membership.as_ref()
-    });
+    let best = copies.first().and_then(status);
     let may_vote = |r: &&v1::ReplicaInfo| !gone(r) && !is_outdated(view, shard, r.raft_id());
     let is_left = |id| shard.replicas.iter().filter(may_vote).any(|r| r.raft_id() == id);
     let voters = || shard.replicas.iter().filter(may_vote).filter(voter);
@@ -56,7 +58,7 @@ pub fn examine(
             && voters().any(|replica| !is_open(view, shard, replica));
     let may_elect = is_awaited
         || voters().count() >= quorum(shard)
-            && members.is_none_or(|members| is_majority(members, is_left));
+            && best.into_iter().flat_map(memberships).all(|members| is_majority(members, is_left));
     // A learner that is away, or still being opened, may have everything.
     let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(view, shard, r);
     let is_lost = copies.is_empty() && shard.replicas.iter().all(is_empty);

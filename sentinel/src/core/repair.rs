@@ -10,7 +10,6 @@ use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
-use super::metadata::copies::places;
 use super::view::{ClusterView, is_left_out};
 
 /// The next step for one shard.
@@ -54,7 +53,10 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     {
         return Some(change(vec![], vec![], vec![lost]));
     }
-    for replica in shard.replicas.iter().filter(stays) {
+    // Learners are taught one after the other, so those on nodes that are away come last: they may never be back.
+    let mut in_turn: Vec<_> = shard.replicas.iter().filter(stays).collect();
+    in_turn.sort_by_key(|r| !membership.voters.contains(&r.raft_id) && !view.is_live(r.node()));
+    for replica in in_turn {
         let raft_id = replica.raft_id;
         if membership.voters.contains(&raft_id) {
             if replica.role() == ReplicaRole::Learner {
@@ -115,20 +117,12 @@ fn can_do_without(
     stray: RaftId,
 ) -> bool {
     let left = || membership.voters.iter().filter(|id| **id != stray.0);
-    // One of two places that takes no part cannot be replaced while a third copy leaves. Once that one is gone the
-    // primary goes on alone, so it is enough that the other one is there.
-    let is_pair = left().count() == 2 && places(shard).count() == 2;
     let lives = |id: &&u64| {
         let id = RaftId(**id);
-        if is_left_out(shard, id) {
-            return false;
-        }
-        if is_pair {
-            let voter = places(shard).find(|r| r.raft_id() == id && r.role() == ReplicaRole::Voter);
-            let node = voter.map(|voter| voter.node()).filter(|node| view.is_live(*node));
-            return node.is_some_and(|node| view.status(node, shard.id(), id).is_some());
-        }
-        view.live_voters(shard).any(|(r, _)| r.raft_id() == id)
+        !is_left_out(shard, id)
+            && view
+                .live_voters(shard)
+                .any(|(r, status)| r.raft_id() == id && status.membership.is_some())
     };
     left().filter(lives).count() > left().count() / 2
 }
@@ -289,15 +283,17 @@ mod tests {
     }
 
     #[test]
-    fn a_third_copy_leaves_although_the_second_has_lost_power() {
+    fn a_third_copy_leaves_only_while_both_others_take_part() {
         let mut view = three_nodes();
         topology_mut(&mut view).shards[0].replicas[2].role = ReplicaRole::Leaving.into();
-        status_mut(&mut view, 2).held = true;
         assert_eq!(plan(&view), [change(&[], &[], &[13])]);
+        let mut held = view.clone();
+        status_mut(&mut held, 2).held = true;
+        assert_eq!(plan(&held), []);
         let mut outdated = view.clone();
         let recovery = v1::ShardRecovery { left_out: vec![12], ..Default::default() };
         topology_mut(&mut outdated).shards[0].recovery = Some(recovery);
-        assert_eq!(plan(&outdated), [], "no recovery would help if the primary gave up first");
+        assert_eq!(plan(&outdated), []);
         verdict(&mut view, 2, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
         assert_eq!(plan(&view), []);
     }
@@ -307,5 +303,25 @@ mod tests {
         let mut view = three_nodes();
         membership(&mut view, &[11, 12, 13], &[20]);
         assert_eq!(plan(&view), [change(&[], &[], &[20])]);
+    }
+
+    #[test]
+    fn who_was_left_out_of_a_recovery_gets_no_vote_by_what_was_said_before() {
+        let mut view = moved(2);
+        membership(&mut view, &[11, 12, 13], &[14]);
+        let recovery = v1::ShardRecovery { number: 1, left_out: vec![14], ..Default::default() };
+        topology_mut(&mut view).shards[0].recovery = Some(recovery);
+        assert_eq!(plan(&view), []);
+    }
+
+    #[test]
+    fn a_learner_on_a_lost_node_does_not_keep_the_next_one_waiting() {
+        let mut view = three_nodes();
+        for replica in &mut topology_mut(&mut view).shards[0].replicas[1..] {
+            replica.role = ReplicaRole::Learner.into();
+        }
+        verdict(&mut view, 2, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
+        membership(&mut view, &[11], &[12]);
+        assert_eq!(plan(&view), [change(&[13], &[], &[])]);
     }
 }

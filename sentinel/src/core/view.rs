@@ -92,6 +92,8 @@ pub struct ClusterView {
     pub old_sentinels: BTreeSet<SentinelId>,
     /// Who has said that its build applies the record by which a place is given back.
     pub knowing_returned_places: BTreeSet<SentinelId>,
+    /// And that it does so for a voter's place too.
+    pub knowing_kept_copies: BTreeSet<SentinelId>,
     /// Whose builds would give other worker ids from behaviour level 4 on.
     pub below_level_4: BTreeSet<SentinelId>,
     /// The co-location rules that proxies have said they go by; `None`: its build does not say.
@@ -379,8 +381,10 @@ impl ClusterView {
         let status = self.status(replica.node(), shard.id(), replica.raft_id());
         status.filter(|_| self.is_live(replica.node())).zip(leader).is_some_and(
             |(status, leader)| {
-                // Who missed a recovery hears the primary no more, however long its log is.
+                // Who missed a recovery hears the primary no more, however long its log is. What the primary
+                // has said of itself may be from before.
                 !status.held
+                    && !is_left_out(shard, replica.raft_id())
                     && status.recovery == leader.recovery
                     && status.applied_index > 0
                     && status.applied_index + LAG_ENTRIES_MAX >= leader.commit_index

@@ -69,6 +69,9 @@ impl Group {
             Order::ChangeMembership(order) if !self.are_members(&order.add_voters) => {
                 refused("who is to vote is no learner".to_owned())
             }
+            Order::ChangeMembership(order) if !self.has_majority_after(&order) => {
+                refused("too few of those who would vote have answered this leader".to_owned())
+            }
             Order::ChangeMembership(order) => {
                 let ids = |ids: Vec<u64>| ids.into_iter().map(RaftId).collect();
                 let change = MembershipChange {
@@ -83,6 +86,18 @@ impl Group {
             }
         };
         self.answer(asker, result);
+    }
+
+    /// An order may be from before a recovery, and give weight to a replica that was left out of it.
+    fn has_majority_after(&self, change: &v1::ChangeMembership) -> bool {
+        let mut voters = self.replica.progress();
+        voters.retain(|peer| {
+            let id = &peer.raft_id.0;
+            (peer.voter || change.add_voters.contains(id)) && !change.remove.contains(id)
+        });
+        // Who does not lead refuses for that reason.
+        !self.leads
+            || voters.iter().filter(|peer| peer.matched > LogIndex(0)).count() > voters.len() / 2
     }
 
     fn are_members(&self, ids: &[u64]) -> bool {

@@ -380,7 +380,7 @@ pub struct ReturnPlace {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub expected_epoch: u64,
-    /// The heir.
+    /// The heir; if there is none, a voter that leaves instead.
     #[prost(uint64, tag = "3")]
     pub raft_id: u64,
 }

@@ -41,6 +41,14 @@ pub fn heir_and_leaver(shard: &v1::ShardInfo) -> Option<(&v1::ReplicaInfo, &v1::
     with(ReplicaRole::Learner).zip(with(ReplicaRole::Leaving)).filter(|_| others.count() == 2)
 }
 
+/// The one who is to leave, if all who have a place vote.
+pub fn only_leaver(shard: &v1::ShardInfo) -> Option<&v1::ReplicaInfo> {
+    let mut leavers =
+        shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Leaving);
+    let all_vote = places(shard).all(|replica| replica.role() == ReplicaRole::Voter);
+    leavers.next().filter(|_| all_vote && leavers.next().is_none())
+}
+
 /// The other copy of a shard that consists of this one and that.
 pub fn other_of_two(shard: &v1::ShardInfo, raft_id: u64) -> Option<&v1::ReplicaInfo> {
     let is_pair = places(shard).count() == 2
@@ -219,7 +227,8 @@ impl Metadata {
         let topology = self.topology_mut()?;
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         let pair = heir_and_leaver(shard).filter(|(heir, _)| heir.raft_id == command.raft_id);
-        let Some((&heir, &leaver)) = pair else {
+        let voter = places(shard).find(|replica| replica.raft_id == command.raft_id);
+        let Some((&heir, &leaver)) = pair.or_else(|| voter.zip(only_leaver(shard))) else {
             let text = format!("replica {} has no place to give back", command.raft_id);
             return Err(Rejection::Invalid(text));
         };
@@ -231,10 +240,17 @@ impl Metadata {
             }
         }
         shard.epoch += 1;
-        let text = format!(
-            "the copy of shard {} on node {} stays: node {}, which was to take its place, is away, and no other can",
-            command.shard, leaver.node, heir.node
-        );
+        let why = match heir.role() {
+            ReplicaRole::Voter => {
+                format!("the one on node {} takes no part, and goes instead", heir.node)
+            }
+            _ => format!(
+                "node {}, which was to take its place, is away, and no other can",
+                heir.node
+            ),
+        };
+        let text =
+            format!("the copy of shard {} on node {} stays: {why}", command.shard, leaver.node);
         self.event("copy-stays", command.shard, leaver.node, text);
         Ok(Outcome::Done)
     }
