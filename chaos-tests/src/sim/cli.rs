@@ -17,16 +17,16 @@ pub struct SimArgs {
     #[arg(long, value_parser = parse_seeds, default_value = "0..1000")]
     seeds: (u64, u64),
     /// Faults that are short and come within milliseconds of each other.
-    #[arg(long)]
+    #[arg(long, group = "kind")]
     rush: bool,
     /// Sequences of faults aimed at whoever leads.
-    #[arg(long, conflicts_with = "rush")]
+    #[arg(long, group = "kind")]
     staged: bool,
     /// Some clients publish, others listen.
-    #[arg(long, conflicts_with_all = ["rush", "staged"])]
+    #[arg(long, group = "kind")]
     messages: bool,
     /// A minute without faults but with too little CPU time for every process.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages"])]
+    #[arg(long, group = "kind")]
     starved: bool,
     /// With any kind: archive the logs meanwhile, restore random moments, and compare them with the replicas.
     #[arg(long)]
@@ -35,20 +35,23 @@ pub struct SimArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     loops: u8,
     /// All machines lose power at once, with what was not synced.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved"])]
+    #[arg(long, group = "kind")]
     blackout: bool,
     /// Some records end every process that applies them.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout"])]
+    #[arg(long, group = "kind")]
     deadly: bool,
     /// Nodes are drained or lost for good, and copies come and go.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly"])]
+    #[arg(long, group = "kind")]
     moves: bool,
     /// Shards come and go, and slots move.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly", "moves"])]
+    #[arg(long, group = "kind")]
     reshard: bool,
     /// The same under co-location rules, which are set under load.
-    #[arg(long, conflicts_with_all = ["rush", "staged", "messages", "starved", "blackout", "deadly", "moves", "reshard"])]
+    #[arg(long, group = "kind")]
     rules: bool,
+    /// Machines lose power while the voters of a shard change.
+    #[arg(long, group = "kind")]
+    regroup: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -115,6 +118,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.moves, PlanKind::Moves),
         (args.reshard, PlanKind::Reshard),
         (args.rules, PlanKind::Rules),
+        (args.regroup, PlanKind::Regroup),
     ];
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }

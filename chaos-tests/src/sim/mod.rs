@@ -25,6 +25,7 @@ pub mod oracle;
 mod orders;
 pub mod plan;
 mod read_order;
+mod regroup;
 mod resharding;
 mod rules;
 mod scenes;

@@ -183,6 +183,11 @@ impl World {
             shard.replicas.len() != wanted || !shard.replicas.iter().all(whole)
         };
         let wrong = topology.shards.iter().find(wrong).filter(|_| !self.sentinels.is_empty())?;
-        Some(format!("shard {} is to have {wanted} copies: {:?}", wrong.id, wrong.replicas))
+        let replicas: Vec<_> = wrong.replicas.iter().map(|r| (r.raft_id, r.role())).collect();
+        let (shard, why) = (wrong.id, self.unequal().unwrap_or_default());
+        Some(format!(
+            "shard {shard} is to have {wanted} copies: {replicas:?}, {:?}; {why}",
+            wrong.recovery
+        ))
     }
 }

@@ -622,9 +622,7 @@ impl World {
             let Some((goal, leader)) = goal else {
                 let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
                 let why: Vec<String> = processes
-                    .filter_map(|p| {
-                        p.impasse(shard).or_else(|| Some(format!("{:?}", p.status(shard)?)))
-                    })
+                    .filter_map(|p| p.impasse(shard).or_else(|| Some(describe(&p.status(shard)?))))
                     .collect();
                 return Some(format!("{shard}: nobody serves; {}", why.join("; ")));
             };
@@ -681,4 +679,27 @@ impl World {
 
 fn process_writes_checkpoint(machine: &super::machine::Machine) -> bool {
     machine.checkpoints.is_writing()
+}
+
+/// What decides whether a replica can vote and lead.
+fn describe(status: &v1::ReplicaStatus) -> String {
+    let v1::ReplicaStatus { raft_id, term, last_term, last_index, commit_index, recovery, .. } =
+        status;
+    let members = status.membership.clone().unwrap_or_default();
+    let pending: Vec<_> = status.pending_memberships.iter().map(|next| &next.voters).collect();
+    let flags = [
+        (status.held, ", held"),
+        (status.replays, ", replays"),
+        (status.recovering, ", recovering"),
+        (status.put_back, ", put back"),
+        (status.stands_still, ", stands still"),
+    ];
+    let flags: String = flags.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
+    format!(
+        "replica {raft_id}: {:?} in term {term} of recovery {recovery}, log {last_term}/{last_index}, committed \
+         {commit_index}, voters {:?} and {:?}, then {pending:?}{flags}",
+        status.role(),
+        members.voters,
+        members.voters_outgoing
+    )
 }

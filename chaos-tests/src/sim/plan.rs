@@ -336,11 +336,13 @@ pub enum PlanKind {
     Reshard,
     /// [`Plan::rules`].
     Rules,
+    /// [`Plan::regroup`].
+    Regroup,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -351,6 +353,7 @@ impl PlanKind {
         Self::Moves,
         Self::Reshard,
         Self::Rules,
+        Self::Regroup,
     ];
     /// Those that look for deliberate bugs.
     pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
@@ -368,6 +371,7 @@ impl PlanKind {
             Self::Moves => Plan::moves(seed),
             Self::Reshard => Plan::reshard(seed),
             Self::Rules => Plan::rules(seed),
+            Self::Regroup => Plan::regroup(seed),
         };
         plan.lose_sentinels();
         plan
@@ -386,6 +390,7 @@ impl PlanKind {
             Self::Moves => " --moves",
             Self::Reshard => " --reshard",
             Self::Rules => " --rules",
+            Self::Regroup => " --regroup",
         }
     }
 }
@@ -418,6 +423,12 @@ pub struct Plan {
     pub patience_s: Option<(u64, u64)>,
     /// How many of the steps of moves meet a fault; `None`: no slots move.
     pub ambush_percent: Option<u64>,
+    /// How many changes of a shard's members meet a loss of power.
+    pub aimed_power_cuts: u64,
+    /// The last of them costs a machine or its log, and an operator sees to that in the end.
+    pub with_operator: bool,
+    /// The cluster is still at the first behaviour level, unless slots are to move.
+    pub just_upgraded: bool,
     pub clocks: Clocks,
     /// One way.
     pub latency: (Duration, Duration),
@@ -466,6 +477,9 @@ impl Plan {
             synced: rng.chance(60),
             patience_s: None,
             ambush_percent: None,
+            aimed_power_cuts: 0,
+            with_operator: false,
+            just_upgraded: seed % 8 == 7,
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },
             latency: if slow { (ms(1), ms(30)) } else { (Duration::from_micros(50), ms(2)) },
             far: Duration::ZERO,

@@ -42,13 +42,18 @@ impl Plan {
         if seed % 8 == 5 {
             plan.tear_reads(&mut rng);
         }
-        let mut at = ms(1_000);
-        while at < BEGIN + plan.length {
-            plan.faults.push((at, Fault::Reshard { choice: rng.draw() }));
-            at += ms(rng.below(400));
-        }
-        plan.faults.sort_by_key(|(at, _)| *at);
+        plan.add_reshardings(&mut rng, 400);
         plan
+    }
+
+    /// Orders from the beginning to the end, at most so far apart.
+    pub(super) fn add_reshardings(&mut self, rng: &mut Rng, apart_ms: u64) {
+        let mut at = ms(1_000);
+        while at < BEGIN + self.length {
+            self.faults.push((at, Fault::Reshard { choice: rng.draw() }));
+            at += ms(rng.below(apart_ms));
+        }
+        self.faults.sort_by_key(|(at, _)| *at);
     }
 
     /// One proxy's reads reach one shard much later than the other, while the other proxy's clients write to both.

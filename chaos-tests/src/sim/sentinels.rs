@@ -414,6 +414,7 @@ impl World {
                 match &command {
                     Command::RetireProxy(retired) => self.check_retirement(at, retired.proxy),
                     Command::TakePlace(taken) => self.check_take_place(taken),
+                    Command::RecoverShard(recovery) => self.check_recovery(recovery.shard),
                     Command::Reshard(_) => {
                         self.check_transfers(at);
                         self.check_undecided_move(at);
@@ -430,6 +431,11 @@ impl World {
             // No operator waits.
             Effect::HandedOver { .. } => {}
         }
+    }
+
+    /// What `holdfast recover` is shown.
+    pub(crate) fn remains(&mut self, at: usize, shard: ShardId) -> Option<v1::RecoverShardReply> {
+        self.with_sentinel(at, |p, _| p.observer.remains(shard)).flatten()
     }
 
     /// Shows what a sentinel knows.
@@ -453,6 +459,7 @@ impl World {
         }
         if let Order::ChangeMembership(change) = &order.order {
             self.check_new_voters(order.shard.0, &change.add_voters);
+            self.aim_power_cut(change);
         }
         let to = Proc::Node(order.node.0 as usize - 1);
         let patience = self.sentinels[at].clock.truly(order.patience());
@@ -663,7 +670,9 @@ impl World {
     fn register_nodes(&mut self, at: usize) {
         let topology = self.sentinels[at].topology();
         let id = topology.nodes.len() + 1;
-        if topology.version == 0 || id > self.plan.nodes || !self.sentinels[at].leads() {
+        // A node that is missing later was removed.
+        let is_done = id > self.plan.nodes || self.plan.with_operator && self.healed_at.is_some();
+        if topology.version == 0 || is_done || !self.sentinels[at].leads() {
             return;
         }
         let node = v1::NodeInfo {
@@ -673,8 +682,7 @@ impl World {
             heartbeat_addr: format!("heartbeat:{id}"),
             control_addr: format!("control:{id}"),
             metrics_addr: format!("metrics:{id}"),
-            // Some clusters begin as one does that was just upgraded.
-            level: if self.plan.ambush_percent.is_none() && self.plan.seed % 8 == 7 {
+            level: if self.plan.ambush_percent.is_none() && self.plan.just_upgraded {
                 1
             } else {
                 holdfast_node::sim::LEVEL.into()

@@ -112,7 +112,7 @@ fn a_write_that_a_loss_of_power_took_may_publish_again() {
     assert_eq!(run_caught(&Plan { faults, ..plan }, false).violation, None);
 }
 
-/// The first copy is back earlier, and recovers alone.
+/// The first copy is back earlier.
 #[test]
 fn power_may_fail_while_a_second_copy_gets_its_vote() {
     assert_eq!(run_caught(&PlanKind::Rules.plan(39_011_970), false).violation, None);
@@ -122,4 +122,12 @@ fn power_may_fail_while_a_second_copy_gets_its_vote() {
 #[test]
 fn the_first_leader_of_a_recovery_may_have_only_a_checkpoint() {
     assert_eq!(run_caught(&PlanKind::Blackout.plan(40_100_396), false).violation, None);
+}
+
+/// Those of the table in docs/simulation.md.
+#[test]
+fn power_may_fail_while_voters_change() {
+    for seed in [17, 66, 222, 354, 594, 3510, 4031] {
+        assert_eq!(run_caught(&PlanKind::Regroup.plan(seed), false).violation, None, "seed {seed}");
+    }
 }

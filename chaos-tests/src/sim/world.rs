@@ -551,7 +551,10 @@ impl World {
     }
 
     fn check_settled(&mut self) {
-        if let Some(_why) = self.unsettled() {
+        if self.unsettled().is_some() {
+            if self.plan.with_operator {
+                self.operate();
+            }
             return self.after(Duration::from_millis(100), Event::Settled);
         }
         if !self.clients.scanning {
