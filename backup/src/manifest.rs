@@ -6,6 +6,8 @@ use std::cmp::Ordering;
 
 /// Version of the layout of folders and of this file.
 pub const FORMAT: u32 = 1;
+/// Of the manifest in a backup's folder.
+pub(crate) const NAME: &str = "manifest.json";
 const SLOT_COUNT: u32 = 16_384;
 
 /// A whole backup.
@@ -153,7 +155,7 @@ pub fn folder(cluster_id: &str, id: &str) -> String {
 
 /// Where its manifest is.
 pub fn manifest_name(cluster_id: &str, id: &str) -> String {
-    format!("{}/manifest.json", folder(cluster_id, id))
+    format!("{}/{NAME}", folder(cluster_id, id))
 }
 
 #[cfg(test)]

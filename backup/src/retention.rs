@@ -165,7 +165,12 @@ pub async fn prune(
         match store.manifest(cluster_id, &id).await {
             Ok(manifest) if manifest.is_in_future(now_ms) => future.push(manifest),
             Ok(manifest) => finished.push(manifest),
-            Err(BackupError::Missing(_)) => unfinished.push(id),
+            // One wrong answer must not cost a backup.
+            Err(BackupError::Missing(_)) => {
+                if store.is_unfinished(cluster_id, &id).await? {
+                    unfinished.push(id);
+                }
+            }
             // Not understood: a newer build's, or damaged. Somebody may still want to look at it.
             Err(BackupError::Damaged { .. }) => {}
             Err(error) => return Err(error),

@@ -19,6 +19,7 @@ use holdfast_proto::v1;
 use std::io::Cursor;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -30,6 +31,36 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const ENOUGH: Duration = Duration::from_secs(10);
 
 type Place = (LogIndex, Term);
+
+/// How large a shard's next piece may be. Over a slow line a whole one takes longer than the sentinels wait, and a
+/// backlog would be sent again and again without any of it being stored.
+pub(crate) struct PieceSize(AtomicU64);
+
+impl Default for PieceSize {
+    fn default() -> Self {
+        Self(AtomicU64::new(PIECE_BYTES))
+    }
+}
+
+impl PieceSize {
+    const BYTES_MIN: u64 = 256 * 1024;
+
+    fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Counts on a failure, as nothing runs after an order that is given up. Returns the size so far.
+    fn before_upload(&self) -> u64 {
+        let bytes = self.bytes();
+        self.0.store((bytes / 4).max(Self::BYTES_MIN), Ordering::Relaxed);
+        bytes
+    }
+
+    fn after_upload(&self, bytes: u64, took: Duration) {
+        let next = if took < ENOUGH { 2 * bytes } else { bytes };
+        self.0.store(next.min(PIECE_BYTES), Ordering::Relaxed);
+    }
+}
 
 /// Carries out an order in a cluster of so many shards.
 pub(crate) async fn archive(
@@ -101,7 +132,9 @@ impl Archiver {
             let (reader, gathered) = self.gather(next.reader, next.before, last, until_ms).await?;
             next.reader = reader;
             next.before = (LogIndex(gathered.piece.last), Term(gathered.piece.term));
+            let (size, sent_at) = (shared.piece_size.before_upload(), clock::monotonic());
             self.put(gathered).await?;
+            shared.piece_size.after_upload(size, clock::monotonic() - sent_at);
             shared.note_archived(next.before.0);
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
@@ -116,6 +149,10 @@ impl Archiver {
         let archive = match request.archived_index {
             0 => Some(self.store.log(&self.cluster_id, shard.0).await?),
             _ => None,
+        };
+        let has_old_gap = match &archive {
+            Some(archive) => self.has_open_gap(archive).await,
+            None => false,
         };
         let known = Some((request.archived_index, request.archived_term));
         let archived = archive.as_ref().map_or(known, ShardLog::end);
@@ -132,9 +169,17 @@ impl Archiver {
             let is_own = archive.is_none_or(|it| may_have(shard, &stored, &*reader, &it, read));
             let (before, gap) =
                 follow(shard, &stored, &*reader, archived).filter(|_| is_own).context(parted)?;
-            anyhow::Ok(Next { reader, before, gap })
+            anyhow::Ok(Next { reader, before, gap: gap || has_old_gap })
         });
         found.await.context("look for the log")?
+    }
+
+    /// The sentinel that was told of a gap may have gone before a backup was made. In doubt there is one: that costs
+    /// a backup, and an error would stop the archiving.
+    async fn has_open_gap(&self, archive: &ShardLog) -> bool {
+        let shard = self.handle.shared.shard.0;
+        let backups = self.store.manifests(&self.cluster_id).await.unwrap_or_default();
+        archive.has_gap_after(backups.iter().rev().find_map(|backup| backup.part(shard)))
     }
 
     /// For a thread that may block: the entries of a piece, as far as it can be read.
@@ -162,9 +207,10 @@ impl Archiver {
         let engine = shared.engine.get().context("the replica is being opened")?;
         let mut heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
         heading.shards = self.shards;
+        let bytes = shared.piece_size.bytes();
         let gathered = tokio::task::spawn_blocking(move || {
             let (mut found, end) = (Vec::new(), LogIndex(last.0 + 1));
-            reader.entries(shard, LogIndex(before.0.0 + 1), end, PIECE_BYTES, &mut found)?;
+            reader.entries(shard, LogIndex(before.0.0 + 1), end, bytes, &mut found)?;
             anyhow::Ok((reader, gathered(&heading, &found, before, last, until_ms)?))
         });
         gathered.await.context("read the log")?
@@ -363,5 +409,19 @@ mod tests {
         assert_eq!(follow(&stored, Some(place(5, 1))), Some((place(5, 1), false)));
         assert_eq!(follow(&stored, Some(place(4, 1))), Some((place(5, 1), true)), "a gap");
         assert_eq!(follow(&stored, None), Some((place(5, 1), true)), "there is no beginning");
+    }
+
+    #[test]
+    fn pieces_shrink_until_they_get_through_and_grow_again() {
+        let size = PieceSize::default();
+        // Whether it was stored before the order was given up.
+        let send = |bytes_per_second: u64| {
+            let bytes = size.before_upload();
+            let took = Duration::from_secs(bytes / bytes_per_second);
+            (took.as_secs() < 90).then(|| size.after_upload(bytes, took)).is_some()
+        };
+        assert_eq!([20_000; 5].map(send), [false, false, true, true, true]);
+        assert_eq!([10_000_000; 5].map(send), [true; 5]);
+        assert_eq!(size.bytes(), PIECE_BYTES);
     }
 }

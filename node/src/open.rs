@@ -62,6 +62,11 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
 
+    /// Whether this node has a store of backups.
+    fn has_store(&self) -> bool {
+        false
+    }
+
     /// Makes a checkpoint of what the store of backups has of a shard.
     fn restore(&self, _cluster_id: &[u8; 16], _what: &Opening) -> anyhow::Result<Restored> {
         anyhow::bail!("there is no store of backups")
@@ -225,6 +230,10 @@ impl ReplicaDisk for DataDisk {
         }
     }
 
+    fn has_store(&self) -> bool {
+        self.backups.config().is_ok()
+    }
+
     fn restore(&self, cluster_id: &[u8; 16], what: &Opening) -> anyhow::Result<Restored> {
         let empty = engine_config(cluster_id, what.shard(), &what.spec);
         restore::run(
@@ -341,6 +350,10 @@ pub(crate) fn open(
     let shared = Arc::new(ShardShared::new(shard, raft_id, found.last_entry_ms));
     shared.checkpoint_recorded.store(found.applied.0, Ordering::Relaxed);
     shared.engine.get_or_init(|| engine_config);
+    if disk.has_store() && restore::is_archived(&what.spec) {
+        // Until it hears how far the archive is: it may be the next one to be asked.
+        shared.note_archived(LogIndex(0));
+    }
     let inbox = Mailbox::new();
     let turns = Arc::new(Turns::new(inbox.clone()));
     let handle = ShardHandle { shared: Arc::clone(&shared), executor: inbox, turns };

@@ -50,6 +50,8 @@ pub(crate) fn run(
     let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
+    let noted = log.complete.as_ref().map(|complete| (complete.term, complete.index));
+    let is_short = is_short || noted > end.map(|(index, term)| (term, index));
     // Whoever had served in its place would have done so in a later term.
     let terms = [what.replica.origin.map(|origin| origin.term), end.map(|(_, term)| term)];
     let last_known = terms.into_iter().chain([log.end().map(|(_, term)| term)]).flatten().max();
@@ -107,7 +109,8 @@ fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
     backups.last().is_some_and(|last| backups.iter().any(|other| other.begun_ms > last.begun_ms))
 }
 
-fn is_archived(spec: &v1::ClusterSpec) -> bool {
+/// Whether the cluster has its logs archived, where there is a store.
+pub(crate) fn is_archived(spec: &v1::ClusterSpec) -> bool {
     let mut settings = ClusterSettings::default();
     // The executors say what is not understood.
     let _ = settings.take(spec);

@@ -1,5 +1,6 @@
 //! What the consensus loop and the executor of a replica publish for other threads.
 
+use crate::archive::PieceSize;
 use crate::backlog::Backlog;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
@@ -67,6 +68,7 @@ pub(crate) struct ShardShared {
     pub(crate) engine: OnceLock<EngineConfig>,
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
+    pub(crate) piece_size: PieceSize,
     /// By the executor, for metrics.
     pub(crate) counters: Counters,
     /// Bytes of writes that wait for the consensus thread: the link server stops reading above a
@@ -179,6 +181,7 @@ impl ShardShared {
             checkpoint_recorded: AtomicU64::new(0),
             engine: OnceLock::new(),
             archived: Mutex::default(),
+            piece_size: PieceSize::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),
             reads_came: AtomicBool::new(false),

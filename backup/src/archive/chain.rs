@@ -137,6 +137,14 @@ impl ShardLog {
         self.after(index, Some(term).filter(|term| *term > 0))
     }
 
+    /// Whether the names of the pieces show that they do not lead from a checkpoint, or from the shard's beginning, to
+    /// the archive's end.
+    pub fn has_gap_after(&self, checkpoint: Option<&ShardPart>) -> bool {
+        let (index, term) = checkpoint.map_or(GENESIS, |part| (part.index, part.term));
+        let reached = self.after_checkpoint(checkpoint).last().map_or(index, |part| part.last);
+        self.end().is_some_and(|(end, _)| reached < end) || self.contradicts(index, term)
+    }
+
     /// Whether the names of the pieces show that the shard has lost entry `index` of `term`, and gone on without it.
     pub fn contradicts(&self, index: u64, term: u64) -> bool {
         let is_later = |at, of| at <= index && of > term;
@@ -241,5 +249,16 @@ mod tests {
         assert_eq!((until(&log, 1), until(&log, 100)), (9000, 9000));
         log.pieces.push(piece(101, 102, 1, 1));
         assert_eq!(until(&log, 1), 1025, "the mark is from before");
+    }
+
+    #[test]
+    fn a_gap_is_open_until_a_backup_lies_behind_it() {
+        assert!(!log(&[]).has_gap_after(None) && !log(&[(2, 10, 1, 1)]).has_gap_after(None));
+        let log = log(&[(2, 10, 1, 1), (21, 30, 1, 1)]);
+        assert!(log.has_gap_after(None));
+        for (index, is_open) in [(5, true), (19, true), (20, false), (25, false), (40, false)] {
+            let part = ShardPart { index, term: 1, ..ShardPart::default() };
+            assert_eq!(log.has_gap_after(Some(&part)), is_open, "{index}");
+        }
     }
 }

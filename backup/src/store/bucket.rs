@@ -4,11 +4,11 @@ use super::{Failure, Object};
 use crate::config::{Credentials, StoreConfig};
 use crate::error::BackupError;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{
-    Certificate, ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig,
-    WriteMultipart,
+    Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload,
+    RetryConfig, WriteMultipart,
 };
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
@@ -28,10 +28,14 @@ const PART_BYTES: u64 = 8 * 1024 * 1024;
 const PARTS: u64 = 9_000;
 /// More at once is refused by some stores.
 const PARTS_AT_ONCE: usize = 2;
+/// The slowest upload that is waited for, in bytes per second.
+const UPLOAD_RATE_MIN: u64 = 32 * 1024;
 
 #[derive(Clone)]
 pub(crate) struct Bucket {
     store: Arc<AmazonS3>,
+    /// What it was made of.
+    builder: Arc<AmazonS3Builder>,
     prefix: Path,
 }
 
@@ -44,11 +48,7 @@ impl Bucket {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(name)
             .with_client_options(client_options(config.ca_file.as_deref())?)
-            .with_retry(RetryConfig {
-                max_retries: RETRIES,
-                retry_timeout: RETRY_TIMEOUT,
-                ..RetryConfig::default()
-            });
+            .with_retry(retries(RETRY_TIMEOUT));
         if let Some(region) = &config.region {
             builder = builder.with_region(region);
         }
@@ -65,7 +65,20 @@ impl Bucket {
             }
         }
         let wrong = |error| BackupError::Url { url: config.store.clone(), reason: reason(&error) };
-        Ok(Self { store: Arc::new(builder.build().map_err(wrong)?), prefix: Path::from(prefix) })
+        let store = Arc::new(builder.clone().build().map_err(wrong)?);
+        Ok(Self { store, builder: Arc::new(builder), prefix: Path::from(prefix) })
+    }
+
+    /// For requests that send so much at once. The client takes the time in which it sends for silence, so these have
+    /// a limit by their size instead, which also ends an answer that trickles.
+    fn sender(&self, bytes: u64) -> Result<AmazonS3, Failure> {
+        let sending = Duration::from_secs(bytes / UPLOAD_RATE_MIN);
+        let limit = format!("{}s", (SILENCE_MAX + sending).as_secs());
+        let builder = AmazonS3Builder::clone(&self.builder)
+            .with_retry(retries(RETRY_TIMEOUT + sending))
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), &limit)
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), &limit);
+        builder.build().map_err(failure)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -73,7 +86,8 @@ impl Bucket {
     }
 
     pub(super) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Failure> {
-        self.store.put(&self.path(name), PutPayload::from(content)).await.map_err(failure)?;
+        let sender = self.sender(content.len() as u64)?;
+        sender.put(&self.path(name), PutPayload::from(content)).await.map_err(failure)?;
         Ok(())
     }
 
@@ -90,9 +104,10 @@ impl Bucket {
                 bytes: Vec::new(),
             });
         }
-        let upload = self.store.put_multipart(&self.path(name)).await.map_err(failure)?;
-        let part = PART_BYTES.max(len / PARTS) as usize;
-        Ok(Upload::Large(WriteMultipart::new_with_chunk_size(upload, part)))
+        let part = PART_BYTES.max(len / PARTS);
+        let sender = self.sender(part * PARTS_AT_ONCE as u64)?;
+        let upload = sender.put_multipart(&self.path(name)).await.map_err(failure)?;
+        Ok(Upload::Large(WriteMultipart::new_with_chunk_size(upload, part as usize)))
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<Pieces, Failure> {
@@ -194,6 +209,10 @@ impl Pieces {
     }
 }
 
+fn retries(retry_timeout: Duration) -> RetryConfig {
+    RetryConfig { max_retries: RETRIES, retry_timeout, ..RetryConfig::default() }
+}
+
 fn read_credentials(path: &FilePath) -> Result<Credentials, BackupError> {
     let file = |reason: String| BackupError::File { path: path.to_owned(), reason };
     let text = std::fs::read_to_string(path).map_err(|error| file(error.to_string()))?;
@@ -223,8 +242,8 @@ fn client_options(ca_file: Option<&FilePath>) -> Result<ClientOptions, BackupErr
 
 fn failure(error: object_store::Error) -> Failure {
     match error {
-        // A bucket that does not exist answers in the same way; its words tell.
-        object_store::Error::NotFound { .. } if !reason(&error).contains("NoSuchBucket") => {
+        // A bucket that does not exist answers in the same way, and so may a gateway; the words tell.
+        object_store::Error::NotFound { .. } if reason(&error).contains("NoSuchKey") => {
             Failure::Missing
         }
         other => Failure::Other(reason(&other)),

@@ -216,14 +216,19 @@ impl Store {
     /// What is archived of a shard's log.
     pub async fn log(&self, cluster_id: &str, shard: u32) -> Result<ShardLog, BackupError> {
         let folder = archive::folder(cluster_id, shard);
-        let objects = self.objects(&folder).await?;
-        let pieces = objects.iter().filter_map(|object| Piece::parse(&object.name)).collect();
         let complete = match self.get(&format!("{folder}/{}", chain::COMPLETE)).await {
             // Unreadable, it is as if it had not been written yet.
             Ok(text) => serde_json::from_slice(&text).ok(),
             Err(BackupError::Missing(_)) => None,
             Err(error) => return Err(error),
         };
+        let objects = self.objects(&folder).await?;
+        let pieces = objects.iter().filter_map(|object| Piece::parse(&object.name)).collect();
+        // A gateway's page reads as an empty listing, and a shard would be restored without its log.
+        if complete.is_some() && objects.is_empty() {
+            let reason = "it lists nothing where an object can be read".to_owned();
+            return Err(self.error(&folder, Failure::Other(reason)));
+        }
         Ok(ShardLog { pieces, complete })
     }
 
@@ -237,6 +242,16 @@ impl Store {
         let name = format!("{}/{}", archive::folder(cluster_id, shard), chain::COMPLETE);
         let text = serde_json::to_vec(complete).expect("numbers have a JSON form");
         self.put(&name, text).await
+    }
+
+    /// Whether the listing of a backup's folder shows no manifest.
+    pub(crate) async fn is_unfinished(
+        &self,
+        cluster_id: &str,
+        id: &str,
+    ) -> Result<bool, BackupError> {
+        let objects = self.objects(&manifest::folder(cluster_id, id)).await?;
+        Ok(objects.iter().all(|object| object.name != manifest::NAME))
     }
 
     /// What keeps a backup from being removed.

@@ -91,6 +91,10 @@ enum Fault {
     Busy,
     /// It has no room.
     Full,
+    /// A gateway answers in its place, with this status and code.
+    Answer(&'static str, &'static str),
+    /// Nothing gets through for so long.
+    Slow(Duration),
     /// Cut after so many bytes of the request.
     Cut(usize),
 }
@@ -114,6 +118,12 @@ async fn pass(mut client: TcpStream, server: SocketAddr, fault: Option<Fault>) {
     match fault {
         Some(Fault::Busy) => refuse(client, "503 Slow Down", "SlowDown").await,
         Some(Fault::Full) => refuse(client, "507 Insufficient Storage", "NoRoomLeft").await,
+        Some(Fault::Answer(status, code)) => refuse(client, status, code).await,
+        Some(Fault::Slow(delay)) => {
+            // The client's own timeout is what is tested.
+            tokio::time::sleep(delay).await;
+            Box::pin(pass(client, server, None)).await;
+        }
         Some(Fault::Cut(len)) => {
             let mut server = TcpStream::connect(server).await.unwrap();
             let ((request, mut to_client), (mut answer, mut to_server)) =
@@ -192,4 +202,22 @@ async fn a_full_store_is_named() {
     let store = Store::open(&server.config("s3://bucket", address)).unwrap();
     let full = store.put("a", vec![1]).await.unwrap_err().to_string();
     assert!(full.contains("507") || full.contains("NoRoomLeft"), "{full}");
+}
+
+#[tokio::test]
+async fn only_the_store_says_that_an_object_is_missing() {
+    let Some(server) = Server::moto() else { return };
+    let address = meddle(server.address, vec![Fault::Answer("404 Not Found", "")], None).await;
+    let store = Store::open(&server.config("s3://bucket", address)).unwrap();
+    assert!(matches!(store.get("a").await, Err(BackupError::Store { .. })));
+    assert!(matches!(store.get("a").await, Err(BackupError::Missing(_))));
+}
+
+#[tokio::test]
+async fn an_upload_has_time_by_its_size() {
+    let Some(server) = Server::moto() else { return };
+    let slow = Fault::Slow(Duration::from_secs(33));
+    let address = meddle(server.address, Vec::new(), Some(slow)).await;
+    let store = Store::open(&server.config("s3://bucket", address)).unwrap();
+    store.put("a", vec![1; 4 << 20]).await.unwrap();
 }

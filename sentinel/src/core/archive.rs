@@ -16,6 +16,9 @@ use super::view::ClusterView;
 
 /// Log that is archived without waiting for its time.
 const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;
+const ENOUGH_BYTES_MIN: u64 = 512 * 1024;
+/// A node keeps a quarter of its disk for logs that are not archived; they are taken before half of that is used.
+const DISK_PART: u64 = 8;
 /// After a failure; as long as failures go on, each pause is twice the last one, but no longer than a minute.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
@@ -91,7 +94,8 @@ impl Archivist {
         let progress = self.shards.entry(shard.id()).or_default();
         let bytes = log_bytes(view, progress.node, shard.id());
         // A node that has started again counts anew.
-        let enough = bytes.saturating_sub(progress.bytes) >= ENOUGH_BYTES || bytes < progress.bytes;
+        let enough = bytes.saturating_sub(progress.bytes) >= enough_bytes(view, shard)
+            || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
         let is_wanted = is_time || enough || progress.more || progress.failures > 0;
         if progress.asked || now < progress.not_before || !is_wanted {
@@ -174,6 +178,15 @@ impl Archivist {
 fn event(kind: &str, order: &Order, text: String) -> Command {
     let (kind, shard, node) = (kind.to_owned(), order.shard, order.node);
     Command::RecordEvent(RecordEvent { kind, shard: shard.0, node: node.0, text })
+}
+
+/// Less where a replica's disk is so small that it would drop entries before they are asked for.
+fn enough_bytes(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
+    let nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
+    let known = nodes.filter(|node| node.disk_left_bytes > 0);
+    let shares =
+        known.map(|node| node.disk_left_bytes / DISK_PART / node.replicas.len().max(1) as u64);
+    shares.fold(ENOUGH_BYTES, u64::min).max(ENOUGH_BYTES_MIN)
 }
 
 fn log_bytes(view: &ClusterView, node: NodeId, shard: ShardId) -> u64 {
@@ -260,5 +273,16 @@ mod tests {
     fn who_has_no_store_is_not_asked() {
         let mut archivist = Archivist::default();
         assert_eq!(archivist.step(ms(0), MINUTE, &three_nodes()), []);
+    }
+
+    #[test]
+    fn a_small_disk_is_archived_from_before_it_drops_entries() {
+        let (mut archivist, mut view) = (Archivist::default(), view());
+        let order = only(archivist.step(ms(0), MINUTE, &view));
+        archivist.answered(ms(100), 7, &order, Ok(reply(50)));
+        status_mut(&mut view, 2).log_bytes = 4_000_000;
+        assert_eq!(archivist.step(ms(1_000), MINUTE, &view), []);
+        view.nodes.get_mut(&NodeId(3)).unwrap().disk_left_bytes = 30_000_000;
+        assert_eq!(archivist.step(ms(1_500), MINUTE, &view).len(), 1);
     }
 }
