@@ -84,6 +84,8 @@ impl Server {
     }
 }
 
+const SLOW_PIECE_BYTES: usize = 100_000;
+
 /// What becomes of a connection on its way to the store.
 #[derive(Clone, Copy)]
 enum Fault {
@@ -93,8 +95,8 @@ enum Fault {
     Full,
     /// A gateway answers in its place, with this status and code.
     Answer(&'static str, &'static str),
-    /// Nothing gets through for so long.
-    Slow(Duration),
+    /// For so many seconds one piece of the request gets through in each.
+    Slow(u64),
     /// Cut after so many bytes of the request.
     Cut(usize),
 }
@@ -119,10 +121,18 @@ async fn pass(mut client: TcpStream, server: SocketAddr, fault: Option<Fault>) {
         Some(Fault::Busy) => refuse(client, "503 Slow Down", "SlowDown").await,
         Some(Fault::Full) => refuse(client, "507 Insufficient Storage", "NoRoomLeft").await,
         Some(Fault::Answer(status, code)) => refuse(client, status, code).await,
-        Some(Fault::Slow(delay)) => {
-            // The client's own timeout is what is tested.
-            tokio::time::sleep(delay).await;
-            Box::pin(pass(client, server, None)).await;
+        Some(Fault::Slow(seconds)) => {
+            let mut server = TcpStream::connect(server).await.unwrap();
+            let mut piece = vec![0; SLOW_PIECE_BYTES];
+            let mut turns = tokio::time::interval(Duration::from_secs(1));
+            for _ in 0..seconds {
+                turns.tick().await;
+                if client.read_exact(&mut piece).await.is_err() {
+                    return;
+                }
+                server.write_all(&piece).await.unwrap();
+            }
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
         }
         Some(Fault::Cut(len)) => {
             let mut server = TcpStream::connect(server).await.unwrap();
@@ -216,7 +226,7 @@ async fn only_the_store_says_that_an_object_is_missing() {
 #[tokio::test]
 async fn an_upload_has_time_by_its_size() {
     let Some(server) = Server::moto() else { return };
-    let slow = Fault::Slow(Duration::from_secs(33));
+    let slow = Fault::Slow(34);
     let address = meddle(server.address, Vec::new(), Some(slow)).await;
     let store = Store::open(&server.config("s3://bucket", address)).unwrap();
     store.put("a", vec![1; 4 << 20]).await.unwrap();
