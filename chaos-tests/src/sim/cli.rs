@@ -28,7 +28,7 @@ pub struct SimArgs {
     /// A minute without faults but with too little CPU time for every process.
     #[arg(long, group = "kind")]
     starved: bool,
-    /// With any kind: archive the logs meanwhile, restore random moments, and compare them with the replicas.
+    /// Unless slots move: archive the logs meanwhile, restore random moments, and compare them with the replicas.
     #[arg(long)]
     archived: bool,
     /// With any kind: each node has so many consensus loops.
@@ -152,7 +152,10 @@ fn one(seed: u64, args: &SimArgs) -> bool {
 }
 
 fn plan(args: &SimArgs, seed: u64) -> Plan {
-    Plan { archived: args.archived, loops: args.loops.into(), ..kind(args).plan(seed) }
+    let plan = kind(args).plan(seed);
+    // No log leads across a resharding.
+    let archived = args.archived && plan.ambush_percent.is_none();
+    Plan { archived, loops: args.loops.into(), ..plan }
 }
 
 fn describe(plan: &Plan) {
