@@ -167,13 +167,14 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         return reply.obstacles.push(text);
     }
     for shard in view.topology.shards.iter().filter(|_| copies < present) {
-        // Only a copy that votes can be given up.
-        let is_unmade =
-            |r: &v1::ReplicaInfo| r.role() == ReplicaRole::Learner && !view.is_live(r.node());
+        // Only a copy that votes can be given up, or one whose node is gone.
+        let is_unmade = |r: &v1::ReplicaInfo| {
+            r.role() == ReplicaRole::Learner && !view.is_live(r.node()) && !view.is_gone(r.node())
+        };
         if places(shard).any(is_unmade) && choose(view, shard, None).is_err() {
             let id = shard.id;
             reply.obstacles.push(format!(
-                "shard {id} misses a copy, which has to be made before one can go: start a node"
+                "shard {id} misses a copy, which has to be made before one can go: start a node, or remove the one that is away"
             ));
         }
     }

@@ -20,7 +20,9 @@ use super::metadata::Command;
 use super::metadata::command::{
     AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
 };
-use super::metadata::copies::{heir_and_leaver, is_changing, only_leaver, places};
+use super::metadata::copies::{
+    heir_and_leaver, is_changing, is_changing_besides, only_leaver, places,
+};
 use super::quorum::Verdict;
 use super::sites::{self, Traffic};
 use super::view::{ClusterView, is_left_out, quorum};
@@ -212,7 +214,8 @@ fn outage(view: &ClusterView, away: &BTreeMap<NodeId, Duration>) -> Option<Strin
 
 impl Round<'_> {
     fn next(&mut self, shard: &v1::ShardInfo) -> Next {
-        if let Some(next) = self.give_back(shard).or_else(|| self.keep_leaver(shard)) {
+        let kept = self.give_back(shard).or_else(|| self.keep_leaver(shard));
+        if let Some(next) = kept.or_else(|| self.give_up_unmade(shard)) {
             return next;
         }
         let reserve = shard.replicas.iter().find(|r| r.role() == ReplicaRole::Reserve);
@@ -255,7 +258,7 @@ impl Round<'_> {
 
     fn need(&self, shard: &v1::ShardInfo, reserve: Option<&v1::ReplicaInfo>) -> Option<Need> {
         let wanted = self.view.topology.spec.as_ref().map_or(0, |spec| spec.replicas) as usize;
-        // Only a copy that votes can be given up: one that never will is replaced first.
+        // A copy that never will vote, and could not be given up, is replaced first.
         let is_unmade = |r: &v1::ReplicaInfo| {
             r.role() == ReplicaRole::Learner
                 && (self.is_gone(r.node()) || self.patience(r.node()).is_some())
@@ -359,17 +362,49 @@ impl Round<'_> {
         self.is_gone(node) || self.patience(node).is_some_and(|(_, vote_at)| self.now >= vote_at)
     }
 
-    /// The voters of a group that serves and is not changing, if `leaver` is one of them and could stay.
-    fn voters_with(&self, shard: &v1::ShardInfo, leaver: &v1::ReplicaInfo) -> Option<&[u64]> {
+    /// A copy too many that is still to be made, on a node that is gone.
+    fn give_up_unmade(&self, shard: &v1::ShardInfo) -> Option<Next> {
+        let is_unmade =
+            |r: &&v1::ReplicaInfo| r.role() == ReplicaRole::Learner && self.is_gone(r.node());
+        let v1::ReplicaInfo { raft_id, node, .. } = *places(shard).find(is_unmade)?;
+        let voters = self.settled_voters(shard)?;
+        // Not while one of two has the vote of the other.
+        let live = self.view.live_voters(shard).filter(|(r, _)| voters.contains(&r.raft_id));
+        let is_due = places(shard).count() > self.view.topology.spec.as_ref()?.replicas as usize
+            && !is_changing_besides(shard, Some(raft_id))
+            && !voters.contains(&raft_id)
+            && live.count() > voters.len() / 2
+            && self.unknowing(&self.view.knowing_kept_copies).is_none();
+        let command = Command::GiveUpPlace(GiveUpPlace {
+            shard: shard.id,
+            expected_epoch: shard.epoch,
+            raft_id,
+        });
+        is_due.then(|| Next::Change(Box::new(command), format!("its copy on node {node} goes")))
+    }
+
+    /// The voters of a group that serves and is not changing.
+    fn settled_voters(&self, shard: &v1::ShardInfo) -> Option<&[u64]> {
         let primary = self.view.serving(shard.id())?.node;
         let primary = shard.replicas.iter().find(|replica| replica.node() == primary)?;
         let status = self.view.status(primary.node(), shard.id(), primary.raft_id())?;
         let members = status.membership.as_ref()?;
-        let could_stay = members.voters_outgoing.is_empty()
-            && status.pending_memberships.is_empty()
-            && members.voters.contains(&leaver.raft_id)
-            && self.view.has_caught_up(shard, leaver);
-        could_stay.then_some(&members.voters)
+        (members.voters_outgoing.is_empty() && status.pending_memberships.is_empty())
+            .then_some(&members.voters)
+    }
+
+    /// The same, if `leaver` is one of them and could stay.
+    fn voters_with(&self, shard: &v1::ShardInfo, leaver: &v1::ReplicaInfo) -> Option<&[u64]> {
+        let voters = self.settled_voters(shard)?;
+        (voters.contains(&leaver.raft_id) && self.view.has_caught_up(shard, leaver))
+            .then_some(voters)
+    }
+
+    /// Another sentinel that is not among these.
+    fn unknowing(&self, knowing: &BTreeSet<SentinelId>) -> Option<u64> {
+        let topology = &self.view.topology;
+        let mut all = topology.sentinels.iter().map(|sentinel| sentinel.id);
+        all.find(|id| *id != topology.sentinel_leader && !knowing.contains(&SentinelId(*id)))
     }
 
     /// Once all sentinels are `knowing`: an older build would pass over the record, and have other metadata from then on.
@@ -380,10 +415,7 @@ impl Round<'_> {
         leaver: &v1::ReplicaInfo,
         knowing: &BTreeSet<SentinelId>,
     ) -> Next {
-        let topology = &self.view.topology;
-        let unsure =
-            |id: &u64| *id != topology.sentinel_leader && !knowing.contains(&SentinelId(*id));
-        if let Some(id) = topology.sentinels.iter().map(|sentinel| sentinel.id).find(unsure) {
+        if let Some(id) = self.unknowing(knowing) {
             return Next::Wait(format!(
                 "the copy on node {} stays when sentinel {id} is there with the present build",
                 leaver.node

@@ -446,3 +446,23 @@ fn a_copy_that_fails_while_a_third_one_leaves_goes_instead() {
         cluster.release(12);
     }
 }
+
+#[test]
+fn copies_that_are_to_be_made_on_removed_nodes_can_be_given_up() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    for at in 1..3 {
+        topology.shards[0].replicas[at].role = ReplicaRole::Learner.into();
+        topology.nodes[at].heartbeat_addr.clear();
+    }
+    cluster.members(&[11], &[12]);
+    assert_eq!(cluster.until(5), None);
+    topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
+    cluster.members(&[11, 10], &[]);
+    assert_eq!(cluster.until(10), None, "it still has the vote of one that was given up");
+    cluster.members(&[11], &[12]);
+    while let Some((_, change)) = cluster.until(20) {
+        cluster.apply(change).unwrap();
+    }
+    assert_eq!(cluster.view.topology.shards[0].replicas.len(), 1);
+}

@@ -92,9 +92,9 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
         });
     }
     let members = || membership.voters.iter().chain(&membership.learners);
-    let stray = members().copied().find(goes);
+    let mut strays = members().copied().filter(goes);
     if let Some(stray) =
-        stray.filter(|stray| can_do_without(view, shard, membership, RaftId(*stray)))
+        strays.find(|stray| can_do_without(view, shard, membership, RaftId(*stray)))
     {
         return Some(change(vec![], vec![], vec![stray]));
     }
@@ -323,5 +323,14 @@ mod tests {
         verdict(&mut view, 2, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
         membership(&mut view, &[11], &[12]);
         assert_eq!(plan(&view), [change(&[13], &[], &[])]);
+    }
+
+    #[test]
+    fn a_lost_voter_goes_before_one_that_leaves_and_is_needed() {
+        let mut view = three_nodes();
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[1].role = ReplicaRole::Leaving.into();
+        assert_eq!(plan(&view), [change(&[], &[], &[13])]);
     }
 }

@@ -92,7 +92,7 @@ pub struct ClusterView {
     pub old_sentinels: BTreeSet<SentinelId>,
     /// Who has said that its build applies the record by which a place is given back.
     pub knowing_returned_places: BTreeSet<SentinelId>,
-    /// And that it does so for a voter's place too.
+    /// And that it does so for a voter's place too, and lets a learner's be given up.
     pub knowing_kept_copies: BTreeSet<SentinelId>,
     /// Whose builds would give other worker ids from behaviour level 4 on.
     pub below_level_4: BTreeSet<SentinelId>,

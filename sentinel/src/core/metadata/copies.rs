@@ -27,7 +27,13 @@ pub fn places(shard: &v1::ShardInfo) -> impl Iterator<Item = &v1::ReplicaInfo> {
 
 /// One of its copies comes or goes by plan: the next change waits for that.
 pub fn is_changing(shard: &v1::ShardInfo) -> bool {
-    shard.replicas.iter().any(|replica| match replica.role() {
+    is_changing_besides(shard, None)
+}
+
+/// The same, but for one of them.
+pub fn is_changing_besides(shard: &v1::ShardInfo, raft_id: Option<u64>) -> bool {
+    let mut others = shard.replicas.iter().filter(|replica| Some(replica.raft_id) != raft_id);
+    others.any(|replica| match replica.role() {
         ReplicaRole::Leaving => true,
         ReplicaRole::Learner => replica.vote_from() != VoteFrom::Lost,
         _ => false,
@@ -201,7 +207,9 @@ impl Metadata {
         let topology = self.topology_mut()?;
         let wanted = topology.spec.as_ref().map_or(0, |spec| spec.replicas) as usize;
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
-        if places(shard).any(|r| r.role() != ReplicaRole::Voter) || is_changing(shard) {
+        let learners = || places(shard).filter(|r| r.role() != ReplicaRole::Voter);
+        let unmade = learners().map(|r| r.raft_id).find(|id| *id == command.raft_id);
+        if unmade.is_none() && learners().count() > 0 || is_changing_besides(shard, unmade) {
             return Err(busy(shard));
         }
         if places(shard).count() <= wanted.max(1) {
@@ -210,10 +218,13 @@ impl Metadata {
         }
         let raft_id = command.raft_id;
         let unknown = Rejection::UnknownReplica { shard: command.shard, raft_id };
-        let replica = shard.replicas.iter_mut().find(|r| r.raft_id == raft_id);
-        let replica = replica.filter(|r| r.role() == ReplicaRole::Voter).ok_or(unknown)?;
-        replica.role = ReplicaRole::Leaving.into();
-        let node = replica.node;
+        let node = places(shard).find(|r| r.raft_id == raft_id).ok_or(unknown)?.node;
+        if unmade.is_some() {
+            // It never voted, so the group need not let it go first.
+            shard.replicas.retain(|replica| replica.raft_id != raft_id);
+        } else if let Some(voter) = shard.replicas.iter_mut().find(|r| r.raft_id == raft_id) {
+            voter.role = ReplicaRole::Leaving.into();
+        }
         shard.epoch += 1;
         let text = format!(
             "the copy of shard {} on node {node} goes: it has more than {wanted}",
