@@ -80,6 +80,8 @@ pub(crate) struct GroupParts {
     pub(crate) handle: ShardHandle,
     pub(crate) seed: u64,
     pub(crate) persistence: v1::PersistenceMode,
+    /// The shard's last one.
+    pub(crate) recovery: v1::ShardRecovery,
 }
 
 /// Where the outcome of an order goes; the asker may have given up. `None`: no such replica here.

@@ -368,7 +368,8 @@ pub(crate) fn open(
         spec: Arc::clone(&what.spec),
     });
     let persistence = what.spec.persistence();
-    let parts = GroupParts { replica, handle: handle.clone(), seed, persistence };
+    let recovery = what.info.recovery.clone().unwrap_or_default();
+    let parts = GroupParts { replica, handle: handle.clone(), seed, persistence, recovery };
     Ok(Opened { handle, executor, parts })
 }
 

@@ -535,7 +535,7 @@ impl World {
         }
         let store = &machine.store;
         let lease = process.lease_holds(shard);
-        let before = self.oracle.elections;
+        let (before, losses) = (self.oracle.elections, self.oracle.losses.len());
         let status = process.status(shard).unwrap_or_default();
         self.oracle.leads(shard, id, term, status.recovery, || {
             let mut log = store.entries(shard);
@@ -546,6 +546,9 @@ impl World {
             }
             log
         });
+        if self.oracle.losses.len() > losses {
+            self.check_loss(shard, status.recovery);
+        }
         if self.oracle.elections > before {
             if self.plan.starved && self.now > SETTLED && self.healed_at.is_none() {
                 let text = format!("{shard}: node {} leads in {term}, and nobody died", at + 1);

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 use holdfast_sentinel::core::metadata::Command;
@@ -137,16 +138,25 @@ impl World {
         }
     }
 
+    fn last_recovery(&self, shard: ShardId) -> v1::ShardRecovery {
+        let topology = self.newest_topology();
+        let info = topology.shards.iter().find(|info| info.id() == shard);
+        info.and_then(|info| info.recovery.clone()).unwrap_or_default()
+    }
+
     /// A sentinel declares one more recovery of a shard.
     pub(crate) fn check_recovery(&mut self, shard: u32) {
-        let topology = self.newest_topology();
-        let info = topology.shards.iter().find(|info| info.id == shard);
-        if info
-            .and_then(|info| info.recovery.as_ref())
-            .is_some_and(|last| last.number > RECOVERIES_MAX)
-        {
+        if self.last_recovery(ShardId(shard)).number > RECOVERIES_MAX {
             let why = self.unequal().unwrap_or_default();
             self.oracle.report("a recovery comes to an end", why);
+        }
+    }
+
+    /// The recovery with this number has cost committed entries.
+    pub(crate) fn check_loss(&mut self, shard: ShardId, number: u64) {
+        let last = self.last_recovery(shard);
+        if last.number == number && last.lossless {
+            self.oracle.report("a loss is told", format!("{shard}: {last:?}"));
         }
     }
 }

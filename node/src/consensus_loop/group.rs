@@ -107,6 +107,8 @@ pub(crate) struct Group {
     synced: bool,
     /// Nothing is to survive a loss of power.
     volatile: bool,
+    /// The number of the last recovery that is known to lose nothing.
+    lossless: Option<u64>,
     /// Records in our latest entry.
     last_count: u32,
     /// Writes gather until then; `None`: they do not.
@@ -164,6 +166,7 @@ impl Group {
             unapplied: (0, 0),
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
+            lossless: parts.recovery.lossless.then_some(parts.recovery.number),
             last_count: 0,
             gather_until: None,
             followers: BTreeMap::new(),
@@ -218,6 +221,8 @@ impl Group {
 
     /// Takes part in the recovery that the topology names.
     pub(crate) fn follow_recovery(&mut self, now: Duration, shard: &v1::ShardInfo) {
+        let lossless = shard.recovery.as_ref().filter(|recovery| recovery.lossless);
+        self.lossless = self.lossless.max(lossless.map(|recovery| recovery.number));
         if let Some(recovery) = recovery_of(shard, self.handle.shared.raft_id) {
             self.replica.recover(now, recovery);
         }
@@ -226,11 +231,9 @@ impl Group {
     /// The first leader after a loss ends all sessions before it serves: their workers may go by answers
     /// to what is lost.
     fn end_recovery(&mut self, now: Duration, shell: &Shell) {
-        if self.replica.wants_recovery().is_none() {
-            return;
-        }
+        let Some(number) = self.replica.wants_recovery() else { return };
         let mut records = vec![InternalRecord::recover()];
-        if self.volatile && !self.replica.is_refounded() {
+        if self.volatile && self.lossless != Some(number) && !self.replica.is_refounded() {
             records.push(InternalRecord::flush());
         }
         let mut own = Pending::default();

@@ -226,6 +226,13 @@ impl<'a> Group<'a> {
         members
     }
 
+    /// It has all that it ever acknowledged, and no loss is still to be made up for.
+    fn has_kept_all(&self, status: &v1::ReplicaStatus) -> bool {
+        let over = !status.recovering && !self.is_late(status);
+        let floor = (self.last.floor_term, self.last.floor_index);
+        !status.held && (over || self.last.lossless && end(status) >= floor)
+    }
+
     /// Nobody has lost power since these began to recover from this floor: to declare it again would only end
     /// their election.
     fn is_declared(&self, participants: &[u64], floor: (u64, u64)) -> bool {
@@ -270,9 +277,14 @@ impl<'a> Group<'a> {
         participants.sort_unstable();
         let is_left_out =
             |r: &v1::ReplicaInfo| has_say(r.raft_id()) && !participants.contains(&r.raft_id);
-        // Only the end of a replay shows who votes, and nobody leads before it anyway.
+        let may_lack = |id| {
+            !fit().any(|it| it.raft_id() == id && self.has_kept_all(it) && end(it) <= end(best))
+        };
+        let lossless = !stages.iter().any(|members| is_majority(members, may_lack));
+        // Only the end of a replay shows who votes and whether anything is lost; nobody leads before it anyway.
         let replays = best.replays || ahead.iter().any(|status| status.replays);
-        let is_unsure = replays && self.shard.replicas.iter().any(is_left_out);
+        let is_unsure = replays && self.shard.replicas.iter().any(is_left_out)
+            || others.iter().any(|status| !status.held && (status.replays || best.replays));
         if !is_enough(&participants) || is_unsure || self.is_declared(&participants, end(best)) {
             return None;
         }
@@ -285,6 +297,7 @@ impl<'a> Group<'a> {
             floor_index,
             last_entry_ms: best.last_entry_ms,
             begun: self.has_begun(),
+            lossless,
         }))
     }
 }
@@ -361,7 +374,13 @@ mod tests {
             floor_index: last_index,
             last_entry_ms: last_index * 100,
             begun: false,
+            lossless: false,
         })
+    }
+
+    fn lossless(step: Step) -> Step {
+        let Step::Recover(command) = step else { panic!("{step:?}") };
+        Step::Recover(RecoverShard { lossless: true, ..command })
     }
 
     #[test]
@@ -390,7 +409,7 @@ mod tests {
         replicas[0].role = v1::ReplicaRole::Leaving.into();
         let staying = status_mut(&mut view, 2);
         (staying.held, staying.membership.as_mut().unwrap().voters) = (false, vec![11, 12]);
-        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11, 12], 48)]);
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [lossless(recover(&[11, 12], 48))]);
     }
 
     #[test]
@@ -555,6 +574,7 @@ mod tests {
             floor_index: 48,
             left_out: left_out.to_vec(),
             outdated: vec![],
+            lossless: false,
         });
         for node in 1..=3 {
             let status = status_mut(&mut view, node);
@@ -665,6 +685,12 @@ mod tests {
     fn nobody_is_left_out_before_the_replay_has_shown_who_votes() {
         let (mut recoveries, mut view) = (Recoveries::default(), cut(45, 48));
         status_mut(&mut view, 2).replays = true;
+        assert_eq!(
+            recoveries.plan(ms(0), &view),
+            [],
+            "node 3 has kept its power, and may have everything"
+        );
+        status_mut(&mut view, 3).held = true;
         assert_eq!(recoveries.plan(ms(0), &view), [recover(&[11, 12, 13], 48)]);
         down(&mut view, 3);
         assert_eq!(recoveries.plan(PATIENCE, &view), []);

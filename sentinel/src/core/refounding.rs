@@ -345,6 +345,7 @@ mod tests {
             floor_index,
             left_out: vec![12],
             outdated: vec![],
+            lossless: false,
         });
         status_mut(&mut view, 3).recovery = number;
         assert_eq!(look(&view, &[]).refusal, "");

@@ -296,6 +296,9 @@ pub struct RecoverShard {
     /// Something may have been committed under the last recovery: who was left out of it stays out.
     #[prost(bool, tag = "7")]
     pub begun: bool,
+    /// Whatever was acknowledged is on a machine that kept its power.
+    #[prost(bool, tag = "8")]
+    pub lossless: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

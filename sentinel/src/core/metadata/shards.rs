@@ -185,6 +185,7 @@ impl Metadata {
             floor_index: command.floor_index,
             left_out,
             outdated,
+            lossless: command.lossless,
         });
         shard.epoch += 1;
         let text = recovery_text(command, mode);
@@ -311,6 +312,11 @@ pub(super) fn check_placed(
 fn recovery_text(command: &RecoverShard, mode: v1::PersistenceMode) -> String {
     use v1::PersistenceMode as Mode;
     let shard = command.shard;
+    if command.lossless {
+        return format!(
+            "power was lost on a part of shard {shard}, which goes on: nothing is lost"
+        );
+    }
     let lost = match mode {
         Mode::None => "all its data are gone, as persistence is \"none\"".to_owned(),
         _ if command.last_entry_ms == 0 => "what was not synced is lost".to_owned(),

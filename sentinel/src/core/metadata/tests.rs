@@ -315,6 +315,7 @@ fn a_recovery_needs_a_majority_and_names_who_is_left_out() {
             floor_index: 77,
             last_entry_ms: 1_709_210_096_789,
             begun,
+            lossless: false,
         })
     };
     for few in [&[1][..], &[1, 9], &[1, 2, 9]] {
