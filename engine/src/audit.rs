@@ -55,6 +55,9 @@ impl Engine {
         let mut digest = Digest::new();
         if from == AuditPosition::default() {
             self.digest_rest(&mut digest);
+            if self.space.level >= 10 {
+                digest.number(self.space.growth.taken);
+            }
         }
         let mut left = budget;
         let AuditPosition { db, slot, mut cursor } = from;
@@ -144,6 +147,15 @@ mod tests {
         engine.checkpoint_begin();
         while engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
         Engine::load(engine.cfg.clone(), file.as_slice()).unwrap()
+    }
+
+    #[test]
+    fn replicas_that_would_refuse_different_writes_differ() {
+        let mut engine = Engine::new(EngineConfig::default());
+        engine.space.level = crate::LEVEL;
+        let before = parts(&engine);
+        engine.space.growth.taken += 1;
+        assert_ne!(parts(&engine), before);
     }
 
     #[test]

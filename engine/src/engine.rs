@@ -131,7 +131,7 @@ impl Engine {
     ) {
         hash::enter(self.cfg.hash_seed);
         self.time_ms = batch.time_ms;
-        self.space.level = batch.level;
+        self.space.enter_level(batch.level);
         self.space.growth.limit = batch.grow_to;
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
@@ -177,7 +177,7 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         self.time_ms = batch.time_ms;
-        self.space.level = batch.level;
+        self.space.enter_level(batch.level);
         if header.worker != WorkerId::SHARD
             && self.admit(header, out)
             // With the whole entry, a record may be refused that was not even tried: it waits for an earlier one.
@@ -320,6 +320,11 @@ impl Engine {
             + self.lanes.memory()
             + self.space.waiters.memory()
             + self.space.scripting.memory()
+    }
+
+    /// The part of it that goes with clients: commands that wait, and replies that are not confirmed yet.
+    pub fn clients_memory(&self) -> usize {
+        self.lanes.kept_bytes() + self.space.waiters.memory()
     }
 
     /// The part of it that is scripts of SCRIPT LOAD, and libraries: no eviction frees it.

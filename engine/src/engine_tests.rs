@@ -67,7 +67,7 @@ impl Client {
             count: 1,
             time_ms: self.time_ms,
             seed: self.time_ms,
-            grow_to: 0,
+            grow_to: u64::MAX,
         };
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
         self.out
@@ -109,16 +109,22 @@ impl Client {
     }
 
     fn watch(&mut self, key: &str) -> (u32, u64) {
+        self.watches(key)[0]
+    }
+
+    fn watches(&mut self, key: &str) -> Vec<(u32, u64)> {
         let mut out = Vec::new();
         let body = encode(key);
         let outcome =
             self.engine.read(self.time_ms, 0, false, ReadOp::WatchVersions, &body, &mut out);
         assert_eq!(outcome, ReadOutcome::Done);
-        let (index, version) = out.split_at(4);
-        (
-            u32::from_le_bytes(index.try_into().unwrap()),
-            u64::from_le_bytes(version.try_into().unwrap()),
-        )
+        let number = |(index, version): (&[u8], &[u8])| {
+            (
+                u32::from_le_bytes(index.try_into().unwrap()),
+                u64::from_le_bytes(version.try_into().unwrap()),
+            )
+        };
+        out.chunks(12).map(|watch| number(watch.split_at(4))).collect()
     }
 
     fn read(&mut self, now_ms: u64, command: &str) -> (ReadOutcome, String) {
@@ -343,6 +349,17 @@ fn watches_see_every_kind_of_change() {
     client.time_ms += 100;
     client.own(RecordOp::Expire, 0, &encode("k"));
     assert_eq!(client.exec(&[watch], &["GET k"])[0].2, "*-1\r\n");
+}
+
+#[test]
+fn a_watch_ends_with_its_keys_time() {
+    let mut client = Client::new();
+    client.run("SET later 1 PX 5000");
+    client.run("SET k 1 PX 50");
+    let watches = client.watches("none k later");
+    client.time_ms += 48;
+    assert_eq!(client.exec(&watches, &["EXISTS k"])[0].2, "*1\r\n:1\r\n");
+    assert_eq!(client.exec(&watches, &["EXISTS k"])[0].2, "*-1\r\n");
 }
 
 // ---- expiry ------------------------------------------------------------------------------------------
@@ -679,4 +696,32 @@ fn a_set_is_stored_in_the_order_asked_for() {
     assert_eq!(client.run("LRANGE d 0 -1"), "*2\r\n$1\r\nb\r\n$1\r\na\r\n");
     client.run("SORT s BY nosort STORE d");
     assert_eq!(client.run("LRANGE d 0 1"), "*2\r\n$1\r\n1\r\n$2\r\n10\r\n");
+}
+
+#[test]
+fn a_copy_of_a_number_counts_alike_however_it_is_kept() {
+    let counts = ["SET n 1234", "APPEND n 34"].map(|second| {
+        let mut client = Client::new();
+        client.run("SET n 12");
+        client.run(second);
+        let before = client.engine.growth();
+        client.run("COPY n m");
+        client.engine.growth() - before
+    });
+    assert_eq!(counts[0], counts[1]);
+}
+
+#[test]
+fn a_slot_weighs_its_few_large_values_among_many_small_ones() {
+    let mut client = Client::new();
+    for key in 0..1000 {
+        client.run(&format!("SET {{q}}{key} x"));
+    }
+    client.run("SETRANGE {q}1 5000000 x");
+    let slot = Slot::of_key(b"q").get().into();
+    let step = holdfast_proto::v1::MoveStep { first: slot, last: slot, ..Default::default() };
+    let megabytes = |client: &Client| client.engine.weigh(&step).unwrap()[0].bytes / 1_000_000;
+    assert!((5..=7).contains(&megabytes(&client)), "{}", megabytes(&client));
+    client.run("DEL {q}1");
+    assert_eq!(megabytes(&client), 0);
 }

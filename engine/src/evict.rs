@@ -10,7 +10,7 @@ use crate::keyspace::{Db, Keyspace};
 use crate::random::Rng;
 use crate::table::Keyed;
 use holdfast_proto::parameters::EvictPolicy;
-use holdfast_proto::slot::{SLOT_COUNT, Slot};
+use holdfast_proto::slot::Slot;
 use std::collections::BTreeSet;
 
 /// How this replica keeps track of keys' use and chooses among them. Not replicated.
@@ -108,8 +108,8 @@ pub struct Victim {
 
 /// Keys that look best are kept from one choice to the next, as in Redis (`EVPOOL_SIZE`).
 const POOL_LEN: usize = 16;
-/// Slots tried at random before the next one with keys will do.
-const SLOT_TRIES: usize = 32;
+/// One search counts the keys of further databases while it has met fewer tables.
+const TABLES_MAX: usize = 1 << 16;
 
 /// What one search for victims has found.
 struct Pool {
@@ -150,13 +150,14 @@ pub(crate) fn choose(
     victims: &mut Vec<Victim>,
 ) -> usize {
     let mut freed = 0;
+    let tables = Tables::count(space, config.policy.is_volatile(), rng);
     let mut chosen = BTreeSet::new();
     let mut pool = Pool { samples: Vec::new() };
     // Samples may repeat: with few keys left a search must end.
     let (mut misses, mut names, mut copied) = (0, 0, 0);
     while freed < bytes && chosen.len() < count && misses < 64 && names < NAMES_BYTES_MAX {
         for _ in 0..config.samples.clamp(1, 64) {
-            let Some(mut sample) = sample(space, config, now_ms, rng) else { return freed };
+            let Some(mut sample) = tables.sample(space, config, now_ms, rng) else { return freed };
             let len = sample.victim.key.len();
             if len >= NAMES_BYTES_MAX {
                 // Each search that meets it would copy the name again.
@@ -185,18 +186,46 @@ pub(crate) fn choose(
     freed
 }
 
-fn sample(space: &Keyspace, config: &EvictionConfig, now_ms: u64, rng: &mut Rng) -> Option<Sample> {
-    let policy = config.policy;
-    let dbs = space.dbs.len();
-    let first = rng.below(dbs);
-    (0..dbs).find_map(|step| {
-        let db = (first + step) % dbs;
-        let (slot, entry) = random_entry(&space.dbs[db], policy.is_volatile(), rng)?;
-        let slot = Slot::new(slot as u16).expect("databases have as many slots");
-        let victim = Victim { db: db as u16, slot, key: entry.key().to_vec() };
+/// The tables with keys that may go, so that each such key is as likely a sample, however crowded its slot is.
+struct Tables {
+    /// Keys up to and including this table's, its database and its slot.
+    running: Vec<(usize, u16, u16)>,
+}
+
+impl Tables {
+    fn count(space: &Keyspace, volatile: bool, rng: &mut Rng) -> Self {
+        let count_of = |db: &Db| if volatile { db.expires_count() } else { db.key_count() };
+        let mut dbs: Vec<_> = (0..).zip(&space.dbs).filter(|(_, db)| count_of(db) > 0).collect();
+        let (mut running, mut keys, mut met) = (Vec::new(), 0, 0);
+        while !dbs.is_empty() && met < TABLES_MAX {
+            let (number, db) = dbs.swap_remove(rng.below(dbs.len()));
+            for (slot, table) in db.slots() {
+                let len = if volatile { table.expires.len() } else { table.entries.len() };
+                (keys, met) = (keys + len, met + 1);
+                if len > 0 {
+                    running.push((keys, number, slot as u16));
+                }
+            }
+        }
+        Self { running }
+    }
+
+    fn sample(
+        &self,
+        space: &Keyspace,
+        config: &EvictionConfig,
+        now_ms: u64,
+        rng: &mut Rng,
+    ) -> Option<Sample> {
+        let point = rng.below(self.running.last()?.0);
+        let (_, db, slot) = self.running[self.running.partition_point(|(keys, ..)| *keys <= point)];
+        let entry =
+            entry_of(&space.dbs[usize::from(db)], slot.into(), config.policy.is_volatile(), rng)?;
+        let slot = Slot::new(slot).expect("databases have as many slots");
+        let victim = Victim { db, slot, key: entry.key().to_vec() };
         let bytes = entry.own_memory() + entry.accounted();
         Some(Sample { rank: rank(entry, config, now_ms, rng), bytes, victim })
-    })
+    }
 }
 
 /// The greater, the sooner the key goes.
@@ -214,31 +243,6 @@ fn rank(entry: &Entry, config: &EvictionConfig, now_ms: u64, rng: &mut Rng) -> u
             rng.next()
         }
     }
-}
-
-/// An entry of a random slot that has one. Keys of thinly used slots come somewhat more often, which
-/// is good enough for a choice among samples.
-fn random_entry<'a>(db: &'a Db, volatile: bool, rng: &mut Rng) -> Option<(usize, &'a Entry)> {
-    let keys = if volatile { db.expires_count() } else { db.key_count() };
-    if keys == 0 {
-        return None;
-    }
-    let slots = usize::from(SLOT_COUNT);
-    for _ in 0..SLOT_TRIES {
-        let slot = rng.below(slots);
-        if let Some(entry) = entry_of(db, slot, volatile, rng) {
-            return Some((slot, entry));
-        }
-    }
-    let mut from = rng.below(slots);
-    for _ in 0..slots {
-        let slot = db.next_occupied(from).or_else(|| db.next_occupied(0))?;
-        if let Some(entry) = entry_of(db, slot, volatile, rng) {
-            return Some((slot, entry));
-        }
-        from = slot + 1;
-    }
-    None
 }
 
 fn entry_of<'a>(db: &'a Db, slot: usize, volatile: bool, rng: &mut Rng) -> Option<&'a Entry> {

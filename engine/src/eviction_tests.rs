@@ -159,3 +159,28 @@ fn a_huge_name_that_eviction_meets_goes_first() {
     client.engine.choose_victims(client.time_ms, 1, 1024, &mut victims);
     assert_eq!(victims[0].key.len(), 3 + crate::NAMES_BYTES_MAX);
 }
+
+#[test]
+fn keys_of_a_crowded_slot_are_sampled_like_all_others() {
+    let mut client = Client::new();
+    (0..3000).for_each(|key| drop(client.run(&format!("SET {{cold}}{key} v"))));
+    client.time_ms += 100_000;
+    (0..300).for_each(|key| drop(client.run(&format!("SET hot{key} v"))));
+    let policy = EvictPolicy::AllKeysLru;
+    client.engine.set_eviction(EvictionConfig { policy, ..Default::default() });
+    let mut victims = Vec::new();
+    client.engine.choose_victims(client.time_ms, usize::MAX, 200, &mut victims);
+    assert_eq!(victims.iter().filter(|victim| victim.key.starts_with(b"{cold}")).count(), 200);
+}
+
+#[test]
+fn a_crowded_slot_does_not_keep_the_search_for_expired_keys() {
+    let mut client = Client::new();
+    (0..1000).for_each(|key| drop(client.run(&format!("SET {{b}}{key} v EX {}", 5 + key))));
+    client.run("SET a v EX 5");
+    let mut found = Vec::new();
+    for second in 20..40 {
+        client.engine.due_expired(client.time_ms + 1000 * second, 100, &mut found);
+    }
+    assert!(found.iter().any(|(_, _, key)| key == b"a"));
+}

@@ -87,8 +87,8 @@ impl ExpiryCycle {
         self.earliest = Some(earliest);
         if self.cursor == 0 {
             db.set_next_expiry(self.slot, earliest);
-            self.earliest = None;
-            // `next_due_slot` starts here again and finds the slot done, or due again by then.
+            // A crowded slot may be due again already; the others come first.
+            (self.slot, self.earliest) = (self.slot + 1, None);
         }
         seen.max(1)
     }

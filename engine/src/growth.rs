@@ -16,8 +16,9 @@ pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 
 /// What an element takes besides its text.
 const ELEMENT: usize = 16;
+const NUMBER_LEN_MAX: usize = "-9223372036854775808".len();
 
-/// The count. Part of the replicated state, but not of its digest: it tells how the data came about.
+/// The count. Part of the replicated state and of its audits, but not of its digest: it tells how the data came about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Growth {
     /// Bytes that commands may have added since the shard began; what was deleted does not count.
@@ -60,6 +61,8 @@ impl Growth {
             return Ok(());
         }
         let beside = match value {
+            // A replica that has restarted keeps it as a number.
+            Value::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return self.add(0),
             Value::Stream(stream) if level >= 5 => beside_entries(stream),
             _ => 0,
         };

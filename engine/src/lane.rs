@@ -320,6 +320,11 @@ impl Lanes {
             + self.kept
     }
 
+    /// The part of it that is replies.
+    pub(crate) fn kept_bytes(&self) -> usize {
+        self.kept
+    }
+
     fn lane(&self, slot: Slot, worker: WorkerId) -> Option<&Lane> {
         let lanes = self.slots.get(slot.index())?;
         let at = lanes.binary_search_by_key(&worker, |lane| lane.worker).ok()?;

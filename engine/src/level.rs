@@ -31,6 +31,8 @@
 //! | 7 | and for values of unusual shapes (`cost::of_shape`), the names that scans meet and what `SORT` fetches; ids times groups of `XDELEX` and `XACKDEL` have a bound |
 //! | 8 | the patterns of a script's `SORT` keep to its slots; `XREADGROUP` refuses a `GROUP` that hides its keys; offsets out of range cost scripts nothing |
 //! | 9 | a shard keeps the co-location rules of its last move, and checks requests of another slots epoch by them |
+//! | 10 | a copy of a string that may be a number counts nothing towards `maxmemory` beyond its command; that count begins anew, and audits compare it |
+//! | 10 | `EXEC` fails if a watched key has expired and is not deleted yet |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -38,7 +40,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 9;
+pub const LEVEL: u16 = 10;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -5,7 +5,7 @@
 //! of Valkey 8.1's `hashtable.c`. With the load kept between three and six entries per bucket, an
 //! entry costs about 14 bytes and a lookup usually touches one line before the entry itself.
 //!
-//! Growing and shrinking move one bucket per modification. Entries that move between tables keep
+//! Growing and shrinking move a few entries per modification. Entries that move between tables keep
 //! the order of their *bit-reversed hash*: bucket numbers are the low bits of the hash, so that
 //! order does not depend on the size of the table. Scan cursors and random picks are built on it.
 
@@ -32,6 +32,8 @@ const CHAINED: u8 = 0x80;
 const GROW_LOAD: usize = 6;
 /// It shrinks below one entry per this many buckets.
 const SHRINK_LOAD: usize = 1;
+/// Buckets that move with each modification then: all must have moved long before the last entries are removed.
+const SHRINK_STEP: usize = 4;
 /// How many successors of a random point a random pick chooses from: evens out the gaps between
 /// hashes, at the price of as many hashes computed.
 pub(crate) const PICK_AMONG: usize = 8;
@@ -386,10 +388,18 @@ impl<E: Keyed> Table<E> {
         self.rehash_next != NOT_REHASHING
     }
 
-    /// Moves one bucket of an unfinished rehash. Insertions and removals do it by themselves.
+    /// Goes on with an unfinished rehash. Insertions and removals do it by themselves.
     #[inline]
     pub(crate) fn step(&mut self) {
         if self.is_rehashing() {
+            self.move_buckets();
+        }
+    }
+
+    fn move_buckets(&mut self) {
+        let [from, to] = &self.tables;
+        let most = if to.bits < from.bits { SHRINK_STEP } else { 1 };
+        for _ in 0..most.min(from.count() - self.rehash_next) {
             self.move_bucket();
         }
     }

@@ -175,3 +175,14 @@ fn random_is_close_to_uniform() {
     // Choosing among 8 successors leaves a deviation of about a third of the gaps' spread.
     assert!(counts.values().all(|&count| (200..3000).contains(&count)), "{counts:?}");
 }
+
+/// To walk it is paid for by its entries, and a replica that has restarted has a small one.
+#[test]
+fn a_table_shrinks_as_fast_as_it_is_drained() {
+    let mut table = Table::with_seed(5);
+    (0..30_000).for_each(|key| table.insert(Word::new(key)));
+    for key in 0..30_000 {
+        table.remove(key.to_string().as_bytes());
+        assert!(table.memory() <= 128 * (table.len() + 2), "{} entries", table.len());
+    }
+}

@@ -4,7 +4,7 @@ use super::{Engine, ReadOutcome};
 use crate::command::{self, Ctx};
 use crate::effect::Effect;
 use crate::hash;
-use crate::keyspace::Clock;
+use crate::keyspace::{Clock, WATCHED_DEADLINE};
 use crate::random::Rng;
 use crate::reply::Reply;
 use holdfast_proto::frame::ReadOp;
@@ -107,7 +107,7 @@ impl Engine {
         out: &mut Vec<u8>,
     ) -> ReadOutcome {
         let clock = Clock { now_ms, applied_ms: self.time_ms, apply: false, script: false };
-        let start = out.len();
+        let (start, mut deadline_ms) = (out.len(), u64::MAX);
         for key in keys {
             // A key that is due must be deleted first: its deletion would change the version.
             let mut view = self.space.keys(db, clock);
@@ -116,9 +116,15 @@ impl Engine {
                 out.truncate(start);
                 return ReadOutcome::Expired;
             }
+            let expiry = view.peek_live(key).and_then(|entry| entry.expire_at());
+            deadline_ms = expiry.map_or(deadline_ms, |at| at.ms().min(deadline_ms));
             let (index, version) = self.space.version(db, key);
             out.extend_from_slice(&index.to_le_bytes());
             out.extend_from_slice(&version.to_le_bytes());
+        }
+        if deadline_ms < u64::MAX && self.space.level >= 10 {
+            out.extend_from_slice(&WATCHED_DEADLINE.to_le_bytes());
+            out.extend_from_slice(&deadline_ms.to_le_bytes());
         }
         ReadOutcome::Done
     }

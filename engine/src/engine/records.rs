@@ -4,7 +4,7 @@ use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::command::{self, Ctx};
 use crate::growth::OUT_OF_MEMORY;
-use crate::keyspace::Clock;
+use crate::keyspace::{Clock, WATCHED_DEADLINE};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
 use crate::outcome::Outcomes;
@@ -99,7 +99,7 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         self.time_ms = batch.time_ms;
-        self.space.level = batch.level;
+        self.space.enter_level(batch.level);
         // Also behind a gap: only this answer lets a worker drop what its client has left.
         let is_new = header.seq >= self.lanes.next(header.slot, header.worker).unwrap_or(1);
         if is_new || self.admit(header, out) {
@@ -266,10 +266,10 @@ impl Engine {
         position: &mut u32,
     ) -> Option<()> {
         let (exec, start) = (ExecBody::parse(body)?, out.len());
-        let unchanged = exec
-            .watches
-            .iter()
-            .all(|&(index, version)| self.space.version_at(index) == Some(version));
+        let unchanged = exec.watches.iter().all(|&(index, version)| match index {
+            WATCHED_DEADLINE if self.space.level >= 10 => self.time_ms < version,
+            _ => self.space.version_at(index) == Some(version),
+        });
         let mut reply = Reply::new(out, place.resp3);
         if !unchanged {
             reply.null_array();

@@ -95,7 +95,8 @@ impl Keyspace {
         let accounted = entry.accounted();
         db.dated.remove(entry);
         db.dated.add(entry);
-        db.memory = db.memory + entry.account() - accounted;
+        let after = entry.account();
+        db.resized(slot, accounted, after);
     }
 
     /// Finds about `limit` fields that are due, for the primary to propose.

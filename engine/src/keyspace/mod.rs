@@ -31,6 +31,9 @@ pub(crate) use view::{Clock, Keys, NewExpiry};
 
 /// Counters that WATCH compares; see [`Keyspace::version`].
 pub(crate) const WATCH_COUNTERS: usize = 65_536;
+/// In place of a counter's index, once for each WATCH: its version is the time at which the first of the keys expires. No counter
+/// changes before that key is deleted.
+pub(crate) const WATCHED_DEADLINE: u32 = u32::MAX;
 
 /// More changes than can be lost at once.
 const VERSIONS_LOST_MAX: u64 = 1 << 40;
@@ -113,6 +116,8 @@ pub(crate) struct SlotKeys {
     pub(crate) entries: Table<Entry>,
     /// The entries that have an expiry.
     pub(crate) expires: Table<EntryRef>,
+    /// Bytes of the entries and their values.
+    pub(crate) data_bytes: usize,
 }
 
 impl Keyspace {
@@ -208,6 +213,15 @@ impl Keyspace {
         let keys = self.dbs.get(usize::from(db)).and_then(|db| db.slot(slot.index()));
         if let Some(keys) = keys {
             keys.entries.prefetch_entry(hash);
+        }
+    }
+
+    /// A record of this behaviour level comes.
+    #[inline]
+    pub(crate) fn enter_level(&mut self, level: u16) {
+        // Until then replicas may have counted differently.
+        if std::mem::replace(&mut self.level, level) < 10 && level >= 10 {
+            self.growth.taken = 0;
         }
     }
 
@@ -322,6 +336,7 @@ impl Keyspace {
         let added = entry.own_memory() + entry.accounted();
         let expire_at = entry.expire_at();
         keys.insert(hash, entry);
+        keys.data_bytes += added;
         let after = keys.memory();
         db.memory = db.memory + added + after - before;
         db.keys += 1;
@@ -356,6 +371,8 @@ impl Keyspace {
         let empty = keys.entries.is_empty();
         let after = if empty { 0 } else { keys.memory() };
         let removed = entry.own_memory() + entry.accounted();
+        keys.data_bytes -= removed;
+        debug_assert!(!empty || keys.data_bytes == 0);
         db.memory = db.memory + after - before - removed;
         db.dated.remove(&mut entry);
         db.keys -= 1;
@@ -399,6 +416,7 @@ impl Keyspace {
             keys.expires.insert_hashed(hash, reference);
         }
         let after = keys.memory();
+        keys.data_bytes = keys.data_bytes + new_len - old_len;
         db.memory = db.memory + after + new_len - before - old_len;
         if had_expiry {
             db.expires -= 1;
@@ -540,6 +558,14 @@ impl Db {
         Some(keys)
     }
 
+    /// A value in this slot has another size.
+    fn resized(&mut self, slot: usize, before: usize, after: usize) {
+        self.memory = self.memory + after - before;
+        if let Some(keys) = self.slot_mut(slot) {
+            keys.data_bytes = keys.data_bytes + after - before;
+        }
+    }
+
     /// The first slot at or after `from` that has keys.
     pub(crate) fn next_occupied(&self, from: usize) -> Option<usize> {
         let mut word = from / 64;
@@ -575,14 +601,16 @@ impl Db {
         None
     }
 
-    /// Every entry with its slot, in no meaningful order inside a slot.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &Entry)> {
+    /// The slots that have keys.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = (usize, &SlotKeys)> {
         let slots =
             std::iter::successors(self.next_occupied(0), |slot| self.next_occupied(slot + 1));
-        slots.flat_map(|slot| {
-            let keys = self.slot(slot).into_iter();
-            keys.flat_map(move |keys| keys.entries.iter().map(move |entry| (slot, entry)))
-        })
+        slots.filter_map(|slot| Some((slot, self.slot(slot)?)))
+    }
+
+    /// Every entry with its slot, in no meaningful order inside a slot.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &Entry)> {
+        self.slots().flat_map(|(slot, keys)| keys.entries.iter().map(move |entry| (slot, entry)))
     }
 
     fn note_expiry(&mut self, slot: usize, at: Option<Deadline>) {
@@ -617,7 +645,7 @@ impl Db {
 
 impl SlotKeys {
     fn new(seed: u64) -> Self {
-        Self { entries: Table::with_seed(seed), expires: Table::with_seed(seed) }
+        Self { entries: Table::with_seed(seed), expires: Table::with_seed(seed), data_bytes: 0 }
     }
 
     /// Bytes of the tables. 0 while there are no keys, so that the first insertion accounts for

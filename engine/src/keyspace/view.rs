@@ -275,8 +275,7 @@ impl Keys<'_> {
             let has_dated = entry.dated_hash().is_some();
             let before = entry.accounted();
             let after = entry.account();
-            let data = &mut self.space.dbs[usize::from(self.db)];
-            data.memory = data.memory + after - before;
+            self.space.dbs[usize::from(self.db)].resized(slot, before, after);
             if has_dated {
                 self.space.index_fields(self.db, slot, hash, key);
             }
@@ -349,8 +348,7 @@ impl Keys<'_> {
             let has_dated = entry.dated_hash().is_some();
             let before = entry.accounted();
             let after = entry.account();
-            let data = &mut self.space.dbs[usize::from(self.db)];
-            data.memory = data.memory + after - before;
+            self.space.dbs[usize::from(self.db)].resized(slot, before, after);
             if has_dated {
                 self.space.index_fields(self.db, slot, hash, key);
             }

@@ -1,7 +1,8 @@
-//! How much each slot holds, estimated from a few keys of each table.
+//! How much each slot holds. Only what part of a table a co-location rule takes is estimated, from a few keys.
 
 use super::{Move, MoveError, Selection};
 use crate::engine::Engine;
+use crate::entry::Entry;
 use crate::table::Keyed;
 use holdfast_proto::v1;
 
@@ -18,14 +19,17 @@ impl Engine {
         for (db, table) in selection.tables(&self.space) {
             let Some(keys) = self.space.dbs[usize::from(db)].slot(table) else { continue };
             let len = keys.entries.len();
-            for (number, entry) in keys.entries.iter().take(SAMPLES).enumerate() {
+            let samples = || keys.entries.iter().take(SAMPLES);
+            let size = |entry: &Entry| entry.own_memory() + entry.accounted();
+            let sampled: usize = samples().map(size).sum();
+            for (number, entry) in samples().enumerate() {
                 let stands_for = (len - number).div_ceil(SAMPLES);
                 let slot = selection.rules.slot_of(db, entry.key());
                 if selection.slots.contains(slot) {
                     let weight = &mut weights[slot.index() - step.first as usize];
-                    let bytes = entry.own_memory() + entry.accounted() + TABLE_BYTES;
+                    let share = keys.data_bytes as u128 * size(entry) as u128 / sampled as u128;
                     weight.keys += stands_for as u64;
-                    weight.bytes += (stands_for * bytes) as u64;
+                    weight.bytes += share as u64 + (stands_for * TABLE_BYTES) as u64;
                 }
             }
         }

@@ -56,11 +56,16 @@ impl FileKey {
 
     /// Lets the key, and its fields if some expire, live longer.
     pub fn prolong(&mut self, by_ms: u64) {
-        self.expires_ms = self.expires_ms.map(|at| at.saturating_add(by_ms).min(i64::MAX as u64));
+        self.change_expiries(|at| at.saturating_add(by_ms));
+    }
+
+    /// Gives the key and its fields other moments for those at which they expire.
+    pub fn change_expiries(&mut self, change: impl Fn(u64) -> u64) {
+        self.expires_ms = self.expires_ms.map(|at| change(at).min(i64::MAX as u64));
         let Some(hash) = self.entry.dated_hash() else { return };
         let expiring = hash.iter_dated().filter_map(|(field, _, at)| Some((field.to_vec(), at?)));
         for (field, at) in expiring.collect::<Vec<_>>() {
-            hash.set_deadline(&field, Some(at.saturating_add(by_ms)));
+            hash.set_deadline(&field, Some(change(at)));
         }
     }
 

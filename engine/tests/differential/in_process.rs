@@ -327,7 +327,8 @@ impl InProcess {
             count: 1,
             time_ms: self.time_ms,
             seed,
-            grow_to: 0,
+            // Without a limit not everything is counted.
+            grow_to: u64::MAX,
         };
         self.outcomes.clear();
         self.replica.apply(&batch, 0, header, body, &mut self.outcomes);
@@ -344,6 +345,7 @@ impl InProcess {
                     && alike(header.op, body, a, b)
             });
         assert!(alike, "replicas answer differently: {answers:?} {on_replica:?}");
+        assert_eq!(self.engine.growth(), self.replica.growth(), "replicas count differently");
         self.restart_replica(&batch, header, body);
         for (completion, payload) in answers {
             match completion.status {
