@@ -102,7 +102,8 @@ impl Replica {
         if self.is_replaying() {
             return Vec::new();
         }
-        let handed_over = self.memberships.iter().filter(|(index, _)| *index > self.applied);
+        let handed_over =
+            self.memberships.iter().filter(|(index, _)| *index > self.members_index());
         let mut pending: Vec<_> = handed_over.map(|(_, members)| members.clone()).collect();
         let taken = self.backlog.back().map_or(self.handed_over, |entry| entry.index);
         let later = self.changes.iter().filter(|entry| entry.index > taken);

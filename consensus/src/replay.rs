@@ -29,10 +29,16 @@ impl Replica {
         self.replay.is_some()
     }
 
-    /// Hands over the rest at once: what was handed over cannot be applied, and how the group goes on is
-    /// decided by its members together.
-    pub fn end_replay(&mut self) {
+    /// What was handed over cannot be applied, and how the group goes on is decided by its members together: the
+    /// rest is handed over at once, and the status names the members as of now.
+    pub fn stand_still(&mut self) {
         self.replay = None;
+        self.stood_still_at = self.handed_over;
+    }
+
+    /// The entry whose members the status names.
+    pub(crate) fn members_index(&self) -> u64 {
+        self.applied.max(self.stood_still_at)
     }
 
     /// Whether raft may be asked for more.

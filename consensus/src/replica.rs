@@ -89,6 +89,8 @@ pub struct Replica {
     pub(crate) backlog: VecDeque<Entry>,
     /// Last entry handed to the executor.
     pub(crate) handed_over: u64,
+    /// The same when the executor last stood still.
+    pub(crate) stood_still_at: u64,
     /// Last entry that the executor reported as applied; `applied <= handed_over`.
     pub(crate) applied: u64,
     /// Memberships by the index from which they hold, ascending; the first one holds at the
@@ -199,6 +201,7 @@ impl Replica {
             written: hard_state,
             backlog: VecDeque::new(),
             handed_over: checkpoint.index.0,
+            stood_still_at: 0,
             applied: checkpoint.index.0,
             memberships: VecDeque::from([(checkpoint.index.0, checkpoint.membership.clone())]),
             changes: Vec::new(),
@@ -693,7 +696,7 @@ impl Replica {
             applied_index: self.applied,
             serving: self.serving,
             checkpoint_index: self.raw.store().checkpoint().index.0,
-            membership: Some(self.membership_at(self.applied)),
+            membership: Some(self.membership_at(self.members_index())),
             replays: self.is_replaying(),
             pending_memberships: self.pending_memberships(),
             recovery: self.recovery.number,

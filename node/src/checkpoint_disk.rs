@@ -2,6 +2,7 @@
 
 use crate::checkpoint_files::{self, CheckedReader, CheckpointFile, Writer};
 use crate::loads::Loads;
+use crate::lock::lock;
 use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::ToExecutor;
@@ -12,7 +13,7 @@ use holdfast_platform::room::Earmark;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 /// Where a checkpoint goes.
@@ -53,6 +54,9 @@ pub(crate) trait CheckpointDisk: Send + Sync {
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
 
+    /// Reads the checkpoint at `index` back; `inbox` is told if it is damaged or gone.
+    fn scrub(&self, folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>);
+
     /// The length of the checkpoint at `index`, if that is known.
     fn len_bytes(&self, _folder: &Path, _index: LogIndex) -> Option<u64> {
         None
@@ -84,6 +88,24 @@ impl CheckpointDisk for Files {
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         load_checkpoint(folder, shard, index, config)
+    }
+
+    fn scrub(&self, folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {
+        /// The logs are on the same disk.
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let folder = folder.to_owned();
+        let scrub = move || {
+            let _turn = lock(&ONE_AT_A_TIME);
+            match checkpoint_files::is_sound(&folder, index) {
+                Ok(true) => {}
+                Ok(false) => inbox.send(ToExecutor::CheckpointDamaged(index)),
+                Err(error) => tracing::warn!(%shard, %error, "a checkpoint cannot be opened"),
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name(format!("scrub-{shard}")).spawn(scrub)
+        {
+            tracing::warn!(%shard, %error, "a checkpoint is not read back this time");
+        }
     }
 
     fn len_bytes(&self, folder: &Path, index: LogIndex) -> Option<u64> {

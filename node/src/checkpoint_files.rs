@@ -257,6 +257,18 @@ pub(crate) struct CheckedReader {
     expected: u32,
 }
 
+/// Whether the checkpoint at `index` reads back as it was written, or a newer one has taken its place. An error says
+/// nothing about the file.
+pub(crate) fn is_sound(folder: &Path, index: LogIndex) -> io::Result<bool> {
+    let file = list(folder)?.into_iter().find(|file| file.index == index);
+    let is_whole = match file.map(|file| CheckedReader::open(folder, &file)) {
+        Some(Ok(reader)) => reader.verify().is_ok(),
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => false,
+    };
+    Ok(is_whole || list(folder)?.iter().any(|file| file.index > index))
+}
+
 impl CheckedReader {
     pub(crate) fn open(folder: &Path, meta: &CheckpointFile) -> io::Result<Self> {
         let file = File::open(rdb_path(folder, meta.index))?;
@@ -331,5 +343,17 @@ mod tests {
         assert!(CheckedReader::open(folder.path(), &found[0]).unwrap().verify().is_err());
         fs::write(rdb_path(folder.path(), LogIndex(12)), b"da").unwrap();
         assert_eq!(list(folder.path()).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_scrub_finds_what_is_damaged_or_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut writer = Writer::create(folder.path(), "taken").unwrap();
+        writer.write(b"state").unwrap();
+        writer.finish(LogIndex(7)).unwrap();
+        let sound = |index| is_sound(folder.path(), LogIndex(index)).unwrap();
+        assert_eq!([6, 7, 8].map(sound), [true, true, false]);
+        std::fs::write(rdb_path(folder.path(), LogIndex(7)), b"stale").unwrap();
+        assert!(!sound(7));
     }
 }

@@ -170,6 +170,13 @@ impl Mark {
         self.set(APPLIED, applied.0);
     }
 
+    /// The replica goes on with its log under another id, and can still tell what it has answered.
+    pub(crate) fn pass_on(&self, former: RaftId, raft_id: RaftId) {
+        if self.word(RAFT_ID) == former.0 {
+            self.set(RAFT_ID, raft_id.0);
+        }
+    }
+
     /// The next process tries again what is feared, as another build would.
     fn forgive(&self) {
         self.set(BUILD, 0);

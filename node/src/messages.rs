@@ -120,6 +120,8 @@ pub(crate) enum ToExecutor {
     CheckpointEnded(Result<CheckpointFile, String>),
     /// The file of this checkpoint is not what was written: another one must take its place.
     CheckpointDamaged(LogIndex),
+    /// The newest checkpoint is to be read back.
+    Scrub,
     /// These read tokens get no point: the leadership went.
     ReadsFailed(Vec<u64>),
     /// A checkpoint that was pulled from the leader takes the place of the state.

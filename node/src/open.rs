@@ -11,7 +11,7 @@ use crate::kept::{self, Kept};
 use crate::loads::{Advice, Loads};
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
-use crate::mark::Life;
+use crate::mark::{Life, Mark};
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, Restored};
 use crate::shard_shared::ShardShared;
@@ -61,6 +61,9 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
+
+    /// See [`Mark::pass_on`].
+    fn pass_mark_on(&self, _shard: ShardId, _former: RaftId, _raft_id: RaftId) {}
 
     /// Whether this node has a store of backups.
     fn has_store(&self) -> bool {
@@ -227,6 +230,13 @@ impl ReplicaDisk for DataDisk {
             Advice::LoadIn { left, given_up } => {
                 Err(Later { shard, seconds: left.as_secs() + 1, given_up }.into())
             }
+        }
+    }
+
+    fn pass_mark_on(&self, shard: ShardId, former: RaftId, raft_id: RaftId) {
+        // Without it the replica knows nothing, which is safe.
+        if let Ok(mark) = Mark::of_folder(&self.folder(shard)) {
+            mark.pass_on(former, raft_id);
         }
     }
 
@@ -433,6 +443,7 @@ fn find(
         && former.raft_id == RaftId(replica.continues)
     {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "the replica learns again, from its own log on");
+        disk.pass_mark_on(shard, former.raft_id, raft_id);
         disk.write_log(former.continued(shard, raft_id))?;
         (stored, reader) = disk.load_log(shard)?;
     }

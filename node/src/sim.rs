@@ -192,6 +192,12 @@ impl CheckpointDisk for SimCheckpoints {
         Ok(Engine::load(config, &file.bytes[..])?)
     }
 
+    fn scrub(&self, _folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {
+        if self.read(shard, index).is_some_and(|file| crc32fast::hash(&file.bytes) != file.crc32) {
+            inbox.send(ToExecutor::CheckpointDamaged(index));
+        }
+    }
+
     fn mark(&self, _folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
         let mark = lock(&self.marks).entry(raft_id).or_insert_with(Mark::forgetful).clone();
         mark.open(raft_id, Life::default(), applied);
@@ -239,6 +245,14 @@ impl ReplicaDisk for Disk {
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         CheckpointDisk::load(&self.checkpoints, Path::new(""), shard, index, config)
+    }
+
+    fn pass_mark_on(&self, _shard: ShardId, former: RaftId, raft_id: RaftId) {
+        let mut marks = lock(&self.checkpoints.marks);
+        if let Some(mark) = marks.remove(&former) {
+            mark.pass_on(former, raft_id);
+            marks.insert(raft_id, mark);
+        }
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ use super::impasse::{Heard, Impasse, WayOut};
 use super::pacing::Pacing;
 use super::proposal::Pending;
 use super::room::Disks;
+use super::scrubs::Scrubs;
 use super::shard_clock::ShardClock;
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
@@ -119,6 +120,7 @@ pub(crate) struct Group {
     /// Ticks until the others' progress is published again.
     followers_in: u32,
     impasse: Impasse,
+    scrubs: Scrubs,
     backlog_reported: Option<Duration>,
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
@@ -173,6 +175,7 @@ impl Group {
             ticks_without_reads: 0,
             followers_in: 0,
             impasse: Impasse::default(),
+            scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             backlog_reported: None,
             awaited: Vec::new(),
             disks: Disks::default(),
@@ -256,6 +259,9 @@ impl Group {
         let heard = (message.reached > 0).then(|| Heard::of(&message));
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
             self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
+            if message.settled > 0 {
+                self.impasse.is_over();
+            }
         }
         if message.kind == VOTE_RESPONSE {
             shell.node.clock.hear_vote(&message);
@@ -282,6 +288,12 @@ impl Group {
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
         self.fit_log(&shell.node.room);
+        if self.handle.shared.standstill().is_some() {
+            self.replica.stand_still();
+        }
+        if self.scrubs.is_due(now) {
+            self.handle.executor.send(ToExecutor::Scrub);
+        }
         if self.leads {
             self.pacing.follow(self.handle.shared.raft_id, &self.replica.membership());
             self.look_at_followers(now, shell);
@@ -354,7 +366,11 @@ impl Group {
             shell.event(HostEvent::Report { shard, kind: "shard-stands-still", text });
         }
         let leader = (self.term, shared.raft_id, self.replica.own_entry());
-        let members = self.replica.progress();
+        let mut members = self.replica.progress();
+        // Who is given up only seems to answer.
+        members
+            .iter_mut()
+            .for_each(|member| member.active &= !self.absent.contains(&member.raft_id));
         self.impasse.hear(self.term, shared.raft_id, Heard::from(&**shared));
         let terms = || self.replica.terms_since(standstill.place.index);
         let way_out = self.impasse.way_out(now, leader, standstill, &members, terms);
@@ -517,7 +533,7 @@ impl Group {
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
             if self.handle.shared.standstill().is_some() {
-                self.replica.end_replay();
+                self.replica.stand_still();
             }
         }
         self.handle.shared.publish_lease(self.replica.lease_until());
@@ -727,6 +743,7 @@ impl Group {
         // Also when it went and came back within one turn.
         let lost = self.leads && (!leads || role.term != self.term);
         self.term = role.term;
+        self.scrubs.follow(clock::monotonic(), role.leader != RaftId(0));
         self.handle.shared.backlog.lose_leader();
         self.handle.shared.publish_role(leads, role.term, leader);
         if lost {

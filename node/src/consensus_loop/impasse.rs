@@ -219,9 +219,9 @@ impl Impasse {
         still.map(|heard| heard.reached).max()
     }
 
-    /// The executor goes on.
+    /// The executor goes on, or another replica serves.
     pub(crate) fn is_over(&mut self) {
-        self.since = None;
+        (self.since, self.ordered) = (None, None);
     }
 
     /// The decision could not be proposed.

@@ -11,6 +11,7 @@ mod impasse;
 mod pacing;
 mod proposal;
 mod room;
+mod scrubs;
 mod shard_clock;
 
 pub(crate) use group::{Group, recovery_of};

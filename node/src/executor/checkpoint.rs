@@ -6,6 +6,7 @@ use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::messages::ToConsensus;
 use crossbeam_channel::{Sender, bounded};
+use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
@@ -249,6 +250,13 @@ impl Executor {
         let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
         let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
         job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
+    }
+
+    pub(super) fn scrub(&self) {
+        let (shard, job) = (self.shared.shard, &self.checkpoint);
+        if job.last_index > StoredState::GENESIS && !job.wanted && !job.is_running() && !self.lost {
+            self.node.checkpoints.scrub(&job.folder, shard, job.last_index, self.inbox.clone());
+        }
     }
 
     /// One turn's share of checkpointing.

@@ -22,6 +22,8 @@ use std::time::Instant;
 const VICTIMS_MAX: usize = 1024;
 /// Each proposal frees this part of the limit more than needed, so that not every write needs one.
 const SLACK_PART: usize = 256;
+/// Keys make room for what clients hold for a while up to this part of the limit: they would not come back.
+const CLIENTS_PART: usize = 16;
 
 /// What may always be added by what is under way: commands that need no memory to speak of, and scripts
 /// that make room first.
@@ -58,6 +60,16 @@ impl MemoryLimit {
         };
         let max = Some(settings.maxmemory).filter(|&bytes| bytes > 0);
         Self { max: max.map(|bytes| (bytes / shards.max(1)) as usize), eviction, ..Self::default() }
+    }
+
+    /// Bytes too many, of `used` ones with [`holdfast_engine::Engine::clients_memory`] among them.
+    fn excess(&self, used: usize, of_clients: usize) -> usize {
+        let Some(max) = self.max else { return 0 };
+        let borne = match self.eviction.policy {
+            EvictPolicy::NoEviction => 0,
+            _ => of_clients.saturating_sub(max / CLIENTS_PART),
+        };
+        (used - borne).saturating_sub(max)
     }
 
     /// 0: no limit.
@@ -125,12 +137,14 @@ impl Executor {
         let used = self.engine.memory_used();
         self.limit_growth(used);
         self.limit_code();
-        let excess = self.memory.max.map_or(0, |max| used.saturating_sub(max));
+        let of_clients = self.engine.clients_memory();
+        let excess = self.memory.excess(used, of_clients);
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {
             return excess;
         }
-        self.shared.set_out_of_memory(is_over);
+        let is_flooded = self.primary && self.memory.max.is_some_and(|max| of_clients > max);
+        self.shared.set_out_of_memory(is_over || is_flooded);
         0
     }
 
@@ -184,5 +198,16 @@ mod tests {
         assert_eq!(limit.max, Some(100 << 20));
         assert_eq!(limit.eviction.policy, EvictPolicy::AllKeysLfu);
         assert_eq!((limit.eviction.samples, limit.eviction.lfu_decay_minutes), (5, 1));
+    }
+
+    #[test]
+    fn few_keys_are_given_up_for_waiters_and_replies() {
+        let mut limit = MemoryLimit { max: Some(1600), ..MemoryLimit::default() };
+        assert_eq!(limit.excess(3600, 2000), 2000);
+        limit.eviction.policy = EvictPolicy::AllKeysLru;
+        assert_eq!(
+            [limit.excess(1650, 50), limit.excess(3600, 2000), limit.excess(3000, 2000)],
+            [50, 100, 0]
+        );
     }
 }

@@ -305,6 +305,7 @@ impl Executor {
                 self.effort.trust_what_was_found();
                 self.checkpoint.damaged(index);
             }
+            ToExecutor::Scrub => self.scrub(),
             ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
             ToExecutor::Restore(index) => self.restore(index),
             ToExecutor::Settings(spec) => self.take_settings(&spec),
