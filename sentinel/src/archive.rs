@@ -39,7 +39,8 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
     let interval = Some(settings.backup_log_interval).filter(|seconds| *seconds > 0);
     let interval = interval.map(Duration::from_secs);
     let orders = {
-        let observer = sentinel.observer();
+        let mut observer = sentinel.observer();
+        observer.set_ended_logs(sentinel.archivist().ended());
         sentinel.archivist().step(clock::monotonic(), interval, observer.view())
     };
     for order in orders {

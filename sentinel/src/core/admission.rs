@@ -3,11 +3,13 @@
 //! A member that does not vote, hears no leader, or leads and misses another one, tells the others each second who it is. The leader lets
 //! it in, one change at a time: it adds a learner, waits until that has caught up, then has it vote and
 //! removes its former self in a single joint change. Nothing is remembered: the next leader goes on from the membership.
+//!
+//! A member that the leader's file does not list any more is removed: it would be a vote that nobody knows to be missing.
 
 use std::time::Duration;
 
 use holdfast_consensus::{MembershipChange, PeerProgress, Replica};
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
 
 use super::entrance::sentinel_of;
@@ -15,16 +17,40 @@ use super::entrance::sentinel_of;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// A learner has caught up when at most this many entries are missing.
 const LAG_ENTRIES_MAX: u64 = 64;
+/// While the sentinels restart with new files, one with a former file may lead for a moment.
+const UNLISTED_FOR: Duration = Duration::from_secs(10);
 
 /// One per member.
 #[derive(Debug)]
 pub(super) struct Admission {
     ask_at: Duration,
+    listed: Vec<SentinelId>,
+    /// Since when this one has led a group with others.
+    unlisted_since: Option<Duration>,
 }
 
 impl Admission {
-    pub(super) fn new(now: Duration) -> Self {
-        Self { ask_at: now }
+    pub(super) fn new(now: Duration, listed: Vec<SentinelId>) -> Self {
+        Self { ask_at: now, listed, unlisted_since: None }
+    }
+
+    pub(super) fn lists(&self, sentinel: SentinelId) -> bool {
+        self.listed.contains(&sentinel)
+    }
+
+    /// Of a leader, with each tick.
+    pub(super) fn remove_unlisted(&mut self, now: Duration, replica: &mut Replica) {
+        let mut members = if replica.is_serving() { replica.progress() } else { Vec::new() };
+        let unlisted = members.iter().position(|member| !self.lists(sentinel_of(member.raft_id)));
+        self.unlisted_since = unlisted.map(|_| self.unlisted_since.unwrap_or(now));
+        let Some((at, since)) = unlisted.zip(self.unlisted_since) else { return };
+        let remove = vec![members.swap_remove(at).raft_id];
+        members.retain(|member| member.voter);
+        let own = replica.config().raft_id;
+        let heard = members.iter().filter(|member| member.active || member.raft_id == own).count();
+        if now >= since + UNLISTED_FOR && heard > members.len() / 2 {
+            change_membership(now, replica, &MembershipChange { remove, ..Default::default() });
+        }
     }
 
     /// Whether it is time to tell the others who this member is; `settled` if there is no need.

@@ -5,7 +5,7 @@
 //! that it asks look there; all others learn it, so that they keep the log behind it.
 
 use holdfast_proto::ids::{NodeId, ShardId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::v1;
@@ -50,6 +50,8 @@ struct Progress {
     not_before: Duration,
     /// The last answer said that there is more.
     more: bool,
+    /// It was asked when the shard was about to be removed.
+    is_last: bool,
     archived: (u64, u64),
     /// Unix time in ms up to which the archive is complete; 0: not known.
     until_ms: u64,
@@ -97,7 +99,9 @@ impl Archivist {
         let enough = bytes.saturating_sub(progress.bytes) >= enough_bytes(view, shard)
             || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
-        let is_wanted = is_time || enough || progress.more || progress.failures > 0;
+        let ends = view.is_emptied(shard);
+        let is_wanted =
+            is_time || ends != progress.is_last || enough || progress.more || progress.failures > 0;
         if progress.asked || now < progress.not_before || !is_wanted {
             return None;
         }
@@ -108,13 +112,17 @@ impl Archivist {
         let live: Vec<NodeId> =
             view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
         let mut nodes: Vec<NodeId> = live.iter().copied().filter(|node| stores(*node)).collect();
+        if shard.replicas.iter().all(|replica| !stores(replica.node())) {
+            progress.trouble =
+                format!("no node of shard {} has a store ([backup]) in its file", shard.id);
+        }
         // Followers first; after a failure another one.
         nodes.sort_by_key(|node| (*node == primary, *node));
         let other = progress.failures > 0 || progress.node == primary;
         if other || !nodes.contains(&progress.node) {
             progress.node = *nodes.get(progress.failures as usize % nodes.len().max(1))?;
         }
-        progress.asked = true;
+        (progress.asked, progress.is_last) = (true, ends);
         progress.begun = Some(now);
         progress.bytes = log_bytes(view, progress.node, shard.id());
         let (node, archived) = (progress.node, progress.archived);
@@ -159,6 +167,14 @@ impl Archivist {
                     .then(|| event("log-archive-failed", order, text))
             }
         }
+    }
+
+    /// Shards that are about to be removed, and whose logs are archived to their ends or cannot be.
+    pub fn ended(&self) -> BTreeSet<ShardId> {
+        let has_ended = |it: &Progress| {
+            it.is_last && !(it.asked || it.more) && it.failures == 0 || !it.trouble.is_empty()
+        };
+        self.shards.iter().filter(|(_, it)| has_ended(it)).map(|(shard, _)| *shard).collect()
     }
 
     /// When a gap was found that only a full backup closes, Unix time in ms; 0: there was none.
@@ -284,5 +300,27 @@ mod tests {
         assert_eq!(archivist.step(ms(1_000), MINUTE, &view), []);
         view.nodes.get_mut(&NodeId(3)).unwrap().disk_left_bytes = 30_000_000;
         assert_eq!(archivist.step(ms(1_500), MINUTE, &view).len(), 1);
+    }
+
+    #[test]
+    fn a_shard_whose_nodes_have_no_store_is_told_of() {
+        let mut archivist = Archivist::default();
+        assert_eq!(archivist.step(ms(0), MINUTE, &three_nodes()), []);
+        assert!(archivist.status().1.contains("no node of shard 1"));
+    }
+
+    #[test]
+    fn the_log_of_a_shard_that_goes_is_archived_at_once() {
+        let (mut view, mut archivist) = (view(), Archivist::default());
+        let order = only(archivist.step(ms(0), MINUTE, &view));
+        let topology = topology_mut(&mut view);
+        topology.shards[0].slots.clear();
+        topology.resharding = Some(v1::Resharding::default());
+        archivist.answered(ms(1), 7, &order, Ok(reply(50)));
+        assert!(archivist.ended().is_empty());
+        only(archivist.step(ms(2), MINUTE, &view));
+        assert!(archivist.ended().is_empty());
+        archivist.answered(ms(3), 7, &order, Ok(reply(60)));
+        assert_eq!((archivist.ended().len(), archivist.step(ms(4), MINUTE, &view)), (1, vec![]));
     }
 }

@@ -53,6 +53,8 @@ pub enum Reason {
     Maintenance,
     /// Another copy takes the primary's place.
     Leaving,
+    /// The leader is still applying its log, and another replica is through with it.
+    Behind,
 }
 
 impl fmt::Display for Reason {
@@ -67,6 +69,7 @@ impl fmt::Display for Reason {
             Self::WrongState => "its state is not the majority's",
             Self::Maintenance => "its node is about to go",
             Self::Leaving => "another copy takes its place",
+            Self::Behind => "another replica has applied the log already",
         })
     }
 }
@@ -98,6 +101,16 @@ impl Balancer {
     /// An operator moves a primary.
     pub fn yield_to_operator(&mut self, now: Duration) {
         self.paused_until = now + OPERATOR_PAUSE;
+    }
+
+    /// A transfer that ends a failover whose winner does not come to serve.
+    pub fn rescue(&mut self, now: Duration, view: &ClusterView) -> Option<Transfer> {
+        if self.last_move.is_some_and(|at| now < at + MOVE_INTERVAL) {
+            return None;
+        }
+        let next = view.topology.shards.iter().find_map(|shard| away_from_backlog(view, shard))?;
+        self.last_move = Some(now);
+        Some(next)
     }
 
     /// The next transfer, if one is due. `busy`: a failover is under way.
@@ -161,6 +174,12 @@ fn check_target(
     }
     let status = view.status(replica.node(), shard.id(), replica.raft_id());
     let status = status.ok_or("it has not started")?;
+    if status.stands_still {
+        return Err("it cannot apply the log");
+    }
+    if status.held {
+        return Err("it may have lost entries");
+    }
     let primary = shard.replicas.iter().find(|r| r.node() == from);
     let primary = primary.and_then(|p| view.status(from, shard.id(), RaftId(p.raft_id)));
     let goal = primary.map_or(0, |p| p.last_index);
@@ -173,7 +192,7 @@ fn check_target(
 /// A new primary serves when it has applied its whole log, and clients wait until then.
 fn has_much_to_apply(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
     let status = view.status(replica.node(), shard.id(), replica.raft_id());
-    status.is_some_and(|s| s.stands_still || s.applied_index + LAG_ENTRIES_MAX < s.commit_index)
+    status.is_some_and(|s| s.applied_index + LAG_ENTRIES_MAX < s.commit_index)
 }
 
 /// The fit replica with the most applied entries on the node that leads the fewest shards; one in trouble
@@ -257,6 +276,19 @@ fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
         let (to_node, to_raft_id) = target.filter(|t| fit(t.0) && !odd.contains(&t.1))?;
         Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason })
     })
+}
+
+fn away_from_backlog(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Transfer> {
+    let (from_node, leader) = view.leading(shard.id())?;
+    if leader.serving || leader.stands_still || !leader.applies_late {
+        return None;
+    }
+    let (to, _) = view.live_voters(shard).find(|(replica, status)| {
+        status.applied_index >= leader.commit_index
+            && check_target(view, shard, from_node, replica).is_ok()
+    })?;
+    let (to_node, to_raft_id) = (to.node(), to.raft_id());
+    Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason: Reason::Behind })
 }
 
 /// Why a node should not lead if another can.
@@ -451,5 +483,24 @@ mod tests {
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::WrongClock));
         set(&mut view, NodeId(3), 7_000);
         assert_eq!(Balancer::default().next(ms(0), &view, false), None);
+    }
+
+    #[test]
+    fn nothing_is_handed_to_who_cannot_apply_the_log() {
+        let mut view = three_nodes();
+        (2..=3).for_each(|node| status_mut(&mut view, node).stands_still = true);
+        let shard = ShardId(SHARD);
+        assert_eq!(planned(&view, shard, NodeId(0)), Err(NoTransfer::NoCandidate(shard)));
+    }
+
+    #[test]
+    fn a_leader_that_is_far_from_serving_hands_over_to_who_is_ready() {
+        let (mut view, mut balancer) = (three_nodes(), Balancer::default());
+        let leader = status_mut(&mut view, 1);
+        (leader.serving, leader.commit_index) = (false, 90_000);
+        status_mut(&mut view, 3).applied_index = 90_000;
+        assert_eq!(balancer.rescue(ms(0), &view), None);
+        status_mut(&mut view, 1).applies_late = true;
+        assert_eq!(balancer.rescue(ms(0), &view).map(|it| it.to_node), Some(NodeId(3)));
     }
 }

@@ -351,7 +351,8 @@ impl Round<'_> {
             let status = self.view.status(replica.node(), shard.id(), replica.raft_id());
             self.stays_away(replica.node())
                 || is_left_out(shard, replica.raft_id())
-                || self.view.is_live(replica.node()) && status.is_none_or(|status| status.held)
+                || self.view.is_live(replica.node())
+                    && status.is_none_or(|status| status.held || status.stands_still)
         };
         let failed = places(shard).find(has_failed)?;
         let is_due = places(shard).filter(|replica| !has_failed(replica)).count() < quorum(shard);

@@ -209,7 +209,7 @@ impl<T> Group<T> {
             answers: Vec::new(),
             role: Role::default(),
             due: Vec::new(),
-            admission: Admission::new(now),
+            admission: Admission::new(now, config.sentinels.clone()),
             introduces: false,
             refusal: String::new(),
             lost: None,
@@ -226,6 +226,7 @@ impl<T> Group<T> {
     /// Every [`TICK`].
     pub fn tick(&mut self, now: Now) {
         self.replica.tick(now.monotonic);
+        self.admission.remove_unlisted(now.monotonic, &mut self.replica);
         let settled = self.state.leader.is_some() && self.votes() && !self.misses_a_member();
         self.introduces |= self.admission.asks(now.monotonic, settled);
     }
@@ -268,6 +269,10 @@ impl<T> Group<T> {
         // Not what was published: a message may have ended the leadership since.
         if !self.replica.is_serving() {
             return answer;
+        }
+        if !self.admission.lists(SentinelId(other.sentinel)) {
+            let refusal = "a leader whose `[[members]]` lists it".to_owned();
+            return v1::SentinelIntroduction { refusal, ..answer };
         }
         Admission::answer(now.monotonic, &mut self.replica, other, answer)
     }
@@ -375,8 +380,14 @@ impl<T> Group<T> {
         let voters = self.replica.membership().voters;
         let voters: Vec<SentinelId> =
             voters.into_iter().map(|id| sentinel_of(RaftId(id))).collect();
+        let unlisted = voters.iter().filter(|id| !self.admission.lists(**id));
+        let unlisted: Vec<String> = unlisted.map(|id| format!("{id:#}")).collect();
         let waits_for = match (self.votes(), self.state.leader) {
             (true, Some(_)) => "",
+            (true, None) if !unlisted.is_empty() => &format!(
+                "a majority of its group, which still has sentinel {} that `[[members]]` does not list",
+                unlisted.join(" and ")
+            ),
             (true, None) => "a majority of the sentinels: none leads",
             (false, _) if self.refusal.is_empty() => "the others to let it in as a new member",
             (false, _) => &self.refusal,

@@ -29,6 +29,8 @@ struct Cluster {
     answers: BTreeMap<u64, ProposeResult>,
     asked: u64,
     lost: BTreeMap<u64, String>,
+    /// In the files of those that start.
+    unlisted: Vec<u64>,
 }
 
 impl Disk {
@@ -57,7 +59,7 @@ impl Cluster {
             log_tail_bytes: 1000,
             ..GroupConfig::new(
                 raft_id(SentinelId(id), disk.folder),
-                vec![SentinelId(1), SentinelId(2), SentinelId(3)],
+                (1..=3).filter(|id| !self.unlisted.contains(id)).map(SentinelId).collect(),
             )
         };
         let stored = disk.log.load(ShardId::METADATA).unwrap();
@@ -401,4 +403,19 @@ fn an_answer_to_its_former_self_does_not_concern_a_member() {
     cluster.groups.get_mut(&other).unwrap().answered(&answer);
     cluster.settle(other);
     assert_eq!(cluster.lost, BTreeMap::new());
+}
+
+#[test]
+fn a_member_that_is_no_longer_listed_is_named_and_loses_its_vote() {
+    let mut cluster = Cluster::start();
+    cluster.propose_to_leader(found());
+    cluster.groups.clear();
+    cluster.unlisted = vec![3];
+    cluster.start_member(1);
+    assert!(cluster.groups[&1].published().waits_for.contains("sentinel 3"));
+    cluster.start_member(2);
+    let leader = cluster.leader();
+    assert_eq!(cluster.groups[&leader].published().voters.len(), 3);
+    (0..12_000 / TICK.as_millis()).for_each(|_| cluster.tick());
+    assert_eq!(cluster.groups[&leader].published().voters.len(), 2);
 }

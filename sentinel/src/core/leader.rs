@@ -397,7 +397,8 @@ impl Leader {
             self.propose(now, command, out);
         }
         let busy = self.policy.busy() > 0 || !self.hand_overs.is_empty();
-        if let Some(transfer) = self.balancer.next(now, view, busy) {
+        let rescue = self.hand_overs.is_empty().then(|| self.balancer.rescue(now, view)).flatten();
+        if let Some(transfer) = rescue.or_else(|| self.balancer.next(now, view, busy)) {
             let Transfer { shard, from_node: from, to_node: to, reason, .. } = transfer;
             tracing::info!(%shard, %from, %to, %reason, "primary is moved");
             self.begin_hand_over(now, transfer, None, out);
@@ -734,8 +735,10 @@ fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId)
     let Some(primary) = view.serving(shard.id()) else { return false };
     let leader = shard.replicas.iter().find(|replica| replica.node() == primary.node);
     let status = leader.and_then(|leader| view.status(primary.node, shard.id(), leader.raft_id()));
-    status.and_then(|status| status.membership.as_ref()).is_some_and(|members| {
-        recovery::is_majority(members, |id| id != raft_id && runs(view, shard, id))
+    let is_left = |id| id != raft_id && runs(view, shard, id);
+    status.is_some_and(|status| {
+        status.membership.is_some()
+            && recovery::memberships(status).all(|members| recovery::is_majority(members, is_left))
     })
 }
 

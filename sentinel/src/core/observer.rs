@@ -163,6 +163,11 @@ impl Observer {
         &self.view
     }
 
+    /// See [`ClusterView::ended_logs`].
+    pub fn set_ended_logs(&mut self, shards: std::collections::BTreeSet<ShardId>) {
+        self.view.ended_logs = shards;
+    }
+
     /// Whether it knows nodes, and has seen or missed each of them: one that has just started has not.
     pub fn has_looked_around(&self) -> bool {
         let is_watched = |node: &&v1::NodeInfo| !node.heartbeat_addr.is_empty();

@@ -129,7 +129,8 @@ impl<'a> Group<'a> {
 
     /// No replica is being replaced.
     fn is_whole(&self) -> bool {
-        self.shard.replicas.iter().all(|replica| replica.role() == v1::ReplicaRole::Voter)
+        let roles = [v1::ReplicaRole::Voter, v1::ReplicaRole::Reserve];
+        self.shard.replicas.iter().all(|replica| roles.contains(&replica.role()))
     }
 
     fn role(&self, raft_id: RaftId) -> Option<v1::ReplicaRole> {
@@ -137,7 +138,7 @@ impl<'a> Group<'a> {
     }
 
     fn learns(&self, raft_id: RaftId) -> bool {
-        self.role(raft_id) == Some(v1::ReplicaRole::Learner)
+        matches!(self.role(raft_id), Some(v1::ReplicaRole::Learner | v1::ReplicaRole::Reserve))
     }
 
     fn leaves(&self, raft_id: RaftId) -> bool {

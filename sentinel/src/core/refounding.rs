@@ -197,6 +197,11 @@ fn refusal(
     if view.serving(ShardId(id)).is_some() {
         return format!("shard {id} serves");
     }
+    if let Some((node, _)) = view.leading(ShardId(id)).filter(|(_, leader)| !leader.disk_hangs) {
+        return format!(
+            "node {node:#} leads shard {id}, and has not applied its log yet: look again in a minute"
+        );
+    }
     if let Some(left) = majority {
         let down: Vec<String> = left
             .iter()

@@ -10,7 +10,7 @@ use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
-use super::view::{ClusterView, is_left_out};
+use super::view::{ClusterView, Primary, is_left_out};
 
 /// The next step for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,9 @@ pub fn plan(view: &ClusterView) -> Vec<Step> {
 }
 
 fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
-    let primary = view.serving(shard.id())?.node;
+    let Some(Primary { node: primary, .. }) = view.serving(shard.id()) else {
+        return call_witness(view, shard);
+    };
     let primary_raft_id = shard.replicas.iter().find(|r| r.node() == primary)?.raft_id;
     let leader = view.status(primary, shard.id(), RaftId(primary_raft_id))?;
     let membership = leader.membership.as_ref()?;
@@ -103,6 +105,30 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     Some(Step::Release { shard: shard.id(), epoch: shard.epoch, raft_id: RaftId(released) })
 }
 
+/// The one of two copies that went on alone stands still before a record, which the other may have answered. That one
+/// tells as a learner whether it has; if it can apply the record it gets a vote, to lead. Its former id stays a voter until
+/// somebody serves: the leader must not think that it has asked everybody.
+fn call_witness(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
+    let (node, leader) = view.leading(shard.id()).filter(|(_, leader)| leader.stands_still)?;
+    let members = leader.membership.as_ref()?;
+    let witness = shard.replicas.iter().find(|r| members.voters.contains(&r.continues))?;
+    if members.voters.len() != 2 || !leader.pending_memberships.is_empty() {
+        return None;
+    }
+    let status = view.status(witness.node(), shard.id(), witness.raft_id())?;
+    let can_apply = view.is_live(witness.node())
+        && !(status.held || status.stands_still)
+        && status.recovery == leader.recovery
+        && status.applied_index == leader.last_index;
+    let mut change = v1::ChangeMembership::default();
+    match members.learners.contains(&witness.raft_id) {
+        false => change.add_learners.push(witness.raft_id),
+        true if can_apply => change.add_voters.push(witness.raft_id),
+        true => return None,
+    }
+    Some(Step::Change { shard: shard.id(), node, change })
+}
+
 /// A reserve that the group does not send its log to yet.
 fn unknown_reserve(shard: &v1::ShardInfo, membership: &v1::Membership) -> Option<u64> {
     let reserves = shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Reserve);
@@ -171,6 +197,24 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_that_was_given_up_is_asked_about_a_deadly_record_and_leads_if_it_can() {
+        let mut view = replaced();
+        let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+        replicas.truncate(2);
+        replicas[1].continues = 12;
+        membership(&mut view, &[11, 12], &[]);
+        let leader = status_mut(&mut view, 1);
+        (leader.serving, leader.stands_still, leader.last_index) = (false, true, 500);
+        let witness = status_mut(&mut view, 2);
+        (witness.raft_id, witness.applied_index) = (14, 499);
+        assert_eq!(plan(&view), [change(&[14], &[], &[])]);
+        membership(&mut view, &[11, 12], &[14]);
+        assert_eq!(plan(&view), []);
+        status_mut(&mut view, 2).applied_index = 500;
+        assert_eq!(plan(&view), [change(&[], &[14], &[])]);
+    }
+
+    #[test]
     fn a_healthy_shard_needs_nothing() {
         assert_eq!(plan(&three_nodes()), []);
     }
@@ -190,6 +234,9 @@ mod tests {
         status_mut(&mut view, 2).held = true;
         assert_eq!(plan(&view), [], "it has lost power");
         status_mut(&mut view, 2).held = false;
+        status_mut(&mut view, 2).stands_still = true;
+        assert_eq!(plan(&view), [], "it cannot apply the log");
+        status_mut(&mut view, 2).stands_still = false;
         assert_eq!(plan(&view), [change(&[], &[14], &[12])]);
 
         membership(&mut view, &[11, 14, 13], &[]);

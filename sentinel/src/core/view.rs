@@ -87,6 +87,8 @@ pub struct ClusterView {
     pub audits: Audits,
     /// A backup is under way.
     pub backing_up: bool,
+    /// See [`super::archive::Archivist::ended`].
+    pub ended_logs: BTreeSet<ShardId>,
     /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.
     pub old_proxies: BTreeSet<ProxyId>,
     pub old_sentinels: BTreeSet<SentinelId>,
@@ -342,6 +344,18 @@ impl ClusterView {
         self.leaders(shard).filter(|(p, s)| s.serving && self.is_live(p.node)).map(|(p, _)| p).max()
     }
 
+    /// It goes with the resharding, which has nothing left to move.
+    pub fn is_emptied(&self, shard: &v1::ShardInfo) -> bool {
+        let job = self.topology.resharding.as_ref();
+        shard.slots.is_empty() && job.is_some_and(|job| job.aborted || job.transfers.is_empty())
+    }
+
+    /// Who leads as far as live nodes say, whether it serves or not.
+    pub fn leading(&self, shard: ShardId) -> Option<(NodeId, &v1::ReplicaStatus)> {
+        let live = self.leaders(shard).filter(|(leader, _)| self.is_live(leader.node));
+        live.max_by_key(|(leader, _)| *leader).map(|(leader, status)| (leader.node, status))
+    }
+
     /// Who leads or last led the shard: heartbeats first, the record second.
     pub fn last_primary(&self, shard: ShardId) -> Option<Primary> {
         let recorded = self.shard(shard).filter(|s| s.primary_node != 0);
@@ -384,6 +398,7 @@ impl ClusterView {
                 // Who missed a recovery hears the primary no more, however long its log is. What the primary
                 // has said of itself may be from before.
                 !status.held
+                    && !status.stands_still
                     && !is_left_out(shard, replica.raft_id())
                     && status.recovery == leader.recovery
                     && status.applied_index > 0

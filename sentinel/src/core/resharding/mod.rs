@@ -6,6 +6,7 @@
 
 mod copy;
 pub mod drafts;
+mod ending;
 pub mod load;
 mod mover;
 mod orders;

@@ -15,6 +15,7 @@ use holdfast_proto::v1::MovePhase;
 use holdfast_proto::v1::move_step::Action;
 
 use super::copy::Copy;
+use super::ending;
 use super::orders::Orders;
 use super::totals::Totals;
 use super::weights::{self, MOVE_SLOTS_MAX};
@@ -29,6 +30,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PAUSES_MAX: u32 = 40;
 /// Slots that are weighed in no time.
 const WEIGHED_MIN: u32 = 64;
+/// For the last of a log that goes with its shard.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(20);
 /// The rate is measured over about this long.
 const RATE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -48,6 +51,8 @@ pub struct Mover {
     /// Nothing is asked before.
     resume_at: Option<Duration>,
     rate_max: u64,
+    /// Since when nothing is left to move.
+    ends_since: Option<Duration>,
     /// Since when how many bytes were staged.
     meter: (Duration, u64),
     progress: v1::ReshardingProgress,
@@ -96,6 +101,7 @@ impl Mover {
         if seen != self.seen {
             self.orders.forget();
             self.weights = None;
+            self.ends_since = None;
             self.copy.take_if(|copy| {
                 seen.1.is_none_or(|open| (open.id, open.transfer) != (copy.of.id, copy.of.transfer))
             });
@@ -131,7 +137,7 @@ impl Mover {
             return self.wait(now, "a backup is under way".to_owned());
         }
         let Some(next) = job.transfers.first().filter(|_| !job.aborted) else {
-            return Some(ReshardStep::End(()));
+            return self.end(now, view, job);
         };
         if job.paused {
             self.weights = None;
@@ -167,6 +173,24 @@ impl Mover {
         }
         self.worth_weighing = (part.last < next.last).then(|| 2 * part.slot_count());
         Some(ReshardStep::BeginMove(self.copy.insert(Copy::new(view, part)).of))
+    }
+
+    fn end(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        job: &v1::Resharding,
+    ) -> Option<ReshardStep> {
+        if now < *self.ends_since.get_or_insert(now) + ARCHIVE_PATIENCE
+            && ending::awaits_archive(view)
+        {
+            // That is no trouble.
+            return self.wait(now, String::new());
+        }
+        match ending::overfull(view, job).filter(|_| !job.aborted) {
+            Some(reason) => self.wait(now, reason),
+            None => Some(ReshardStep::End(())),
+        }
     }
 
     fn wait(&mut self, now: Duration, reason: String) -> Option<ReshardStep> {

@@ -7,6 +7,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
 use super::drafts::Drafts;
+use super::ending;
 use super::load;
 use super::plan::{automatic, plan};
 use super::weights::{Weights, first_part, obstacle};
@@ -240,4 +241,28 @@ fn a_plan_outlives_a_failover_but_no_move_no_node_and_no_hour() {
     assert!(!holds(1, |view| topology_mut(view).last_move_id += 1));
     assert!(!holds(1, |view| drop(view.nodes.remove(&NodeId(3)))));
     assert!(!holds(3601, |_| ()));
+}
+
+#[test]
+fn the_end_waits_for_a_shard_that_has_outgrown_its_share() {
+    let (mut view, job) = (cluster(1), v1::Resharding { memory_shares: 4, ..Default::default() });
+    set(&mut view, "maxmemory", 100 * MIB);
+    let waits = [25, 60, 100].map(|used| {
+        status_mut(&mut view, 1).used_memory = used * MIB;
+        ending::overfull(&view, &job).is_some()
+    });
+    assert_eq!(waits, [false, true, false]);
+}
+
+#[test]
+fn the_end_waits_for_the_log_of_a_shard_that_goes() {
+    let mut view = cluster(2);
+    let topology = topology_mut(&mut view);
+    topology.resharding = Some(v1::Resharding::default());
+    topology.shards[1].slots.clear();
+    assert!(!ending::awaits_archive(&view));
+    topology_mut(&mut view).nodes[0].stores_backups = true;
+    assert!(ending::awaits_archive(&view));
+    view.ended_logs.insert(view.topology.shards[1].id());
+    assert!(!ending::awaits_archive(&view));
 }

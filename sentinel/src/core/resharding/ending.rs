@@ -1,0 +1,45 @@
+//! What the end of a resharding must not cost: it removes the shards without slots, and divides `maxmemory` anew.
+
+use holdfast_proto::v1;
+
+use super::settings;
+use crate::core::view::ClusterView;
+
+/// What a shard may hold besides its keys, which no plan weighs.
+const BESIDE_KEYS_BYTES: u64 = 8 << 20;
+
+/// Without the end of one shard's log, the last minute before the resharding could be restored for none.
+pub(super) fn awaits_archive(view: &ClusterView) -> bool {
+    let topology = &view.topology;
+    let is_open = |shard: &v1::ShardInfo| {
+        view.is_emptied(shard)
+            && view.serving(shard.id()).is_some()
+            && !view.ended_logs.contains(&shard.id())
+    };
+    topology.nodes.iter().any(|node| node.stores_backups)
+        && settings(topology).backup_log_interval > 0
+        && topology.shards.iter().any(is_open)
+}
+
+/// A shard has grown since the plan, and would evict or refuse what the cluster has room for.
+pub(super) fn overfull(view: &ClusterView, job: &v1::Resharding) -> Option<String> {
+    let (shards, max) = (&view.topology.shards, settings(&view.topology).maxmemory);
+    let shrinks = job.memory_shares > view.topology.spec.as_ref()?.memory_divisor();
+    // A cache that is full gives keys up anyway.
+    if !shrinks || shards.iter().map(|shard| size(view, shard)).sum::<u64>() >= max {
+        return None;
+    }
+    let share = max / u64::from(job.memory_shares);
+    let shard = shards.iter().find(|it| size(view, it) > share + share / 10 + BESIDE_KEYS_BYTES)?;
+    Some(format!(
+        "shard {} has outgrown its coming share of maxmemory, {} MiB: `holdfast plan set --memory` raises it, \
+         `holdfast shard abort` imposes it",
+        shard.id,
+        share >> 20
+    ))
+}
+
+/// By its leader: a replica that is away has given no slots up.
+fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
+    view.leading(shard.id()).map_or(0, |(_, leader)| leader.used_memory)
+}
