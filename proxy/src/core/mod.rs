@@ -263,6 +263,11 @@ impl WorkerCore {
     pub fn topology(&mut self, topology: Arc<v1::Topology>, now: Now) {
         self.set_now(now);
         let former = self.settings.colocation_rules.clone();
+        let own = self.topology.proxies.iter().find(|it| it.workers.contains(&self.worker().0));
+        if own.is_some_and(|own| topology.proxies.iter().all(|proxy| proxy.id != own.id)) {
+            // Nobody tells a retired proxy of CLIENT UNPAUSE.
+            self.unpause();
+        }
         self.topology = topology;
         self.take_settings();
         let rules = &self.settings.colocation_rules;
@@ -280,6 +285,14 @@ impl WorkerCore {
     pub fn new_session(&mut self, worker: WorkerId, now: Now) {
         self.set_now(now);
         self.upstream.new_session(worker);
+    }
+
+    /// A pause of clients ends at the next tick.
+    fn unpause(&mut self) {
+        if let Some((until_us, _)) = &mut self.clients.pause {
+            *until_us = 0;
+            self.upstream.hurry_up();
+        }
     }
 
     /// The worker id of the present session.

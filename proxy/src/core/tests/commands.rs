@@ -269,6 +269,20 @@ fn pause_and_unpause() {
 }
 
 #[test]
+fn a_pause_ends_with_a_retirement() {
+    let mut world = World::new(1);
+    let admin = world.client();
+    ask(&mut world, admin, "CLIENT PAUSE 99999999");
+    let own = v1::ProxyInfo { id: 7, workers: vec![world.core.worker().0], ..Default::default() };
+    for (proxies, is_paused) in [(vec![own.clone()], true), (vec![own], true), (vec![], false)] {
+        let topology = v1::Topology { proxies, ..(*world.core.topology).clone() };
+        world.core.topology(topology.into(), world.now());
+        world.pass(20, &[]);
+        assert_eq!(world.core.clients.pause.is_some(), is_paused);
+    }
+}
+
+#[test]
 fn a_later_pause_neither_shortens_nor_eases_an_earlier_one() {
     let mut world = World::new(1);
     let (admin, client) = (world.client(), world.client());

@@ -36,11 +36,7 @@ pub(super) fn client(
         b"reply" => reply(core, index, request, out),
         b"pause" => pause(core, request, out),
         b"unpause" => {
-            // Ends at the next tick.
-            if let Some((until_us, _)) = &mut core.clients.pause {
-                *until_us = 0;
-                core.upstream.hurry_up();
-            }
+            core.unpause();
             encode::ok(out);
         }
         b"unblock" => unblock(core, request, out),
