@@ -21,6 +21,14 @@ const SETTLE_FIELDS: &str = "if redis.call('TYPE', KEYS[1]).ok ~= 'hash' then re
      if at >= 0 then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end end";
 const FIELDS_AT_ONCE: usize = 200;
 
+/// The true moment of an expiry in data that were saved at `saved_ms`, perhaps during an import. Nothing else ends
+/// in just that century.
+pub(crate) fn undelayed(at_ms: u64, saved_ms: u64) -> u64 {
+    const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+    let century = saved_ms.saturating_sub(YEAR_MS)..saved_ms + 99 * YEAR_MS;
+    at_ms.checked_sub(LATER_MS).filter(|at| century.contains(at)).unwrap_or(at_ms)
+}
+
 /// Puts off the expiry that the command `name` sets.
 pub(super) fn delay(name: &str, command: &mut Command) {
     let found = match name {
@@ -129,5 +137,12 @@ mod tests {
         let here = dump(&expire);
         assert_ne!(content_digest(&here).unwrap(), there);
         assert_eq!(content_digest(settled(&here).unwrap().as_bytes().unwrap()).unwrap(), there);
+    }
+
+    #[test]
+    fn a_backup_from_an_import_gives_the_true_moments() {
+        let (now, year_9999) = (1_800_000_000_000, 253_402_300_799_000);
+        let moments = [now + 5, now + 5 + LATER_MS, now - 5 + LATER_MS, year_9999];
+        assert_eq!(moments.map(|at| undelayed(at, now)), [now + 5, now + 5, now - 5, year_9999]);
     }
 }

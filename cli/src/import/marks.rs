@@ -30,7 +30,7 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
 pub(super) const OWN: &str = "holdfast:import";
 
 /// Whether a key is the import's own.
-pub(super) fn is_own(key: &[u8]) -> bool {
+pub(crate) fn is_own(key: &[u8]) -> bool {
     key.starts_with(OWN.as_bytes())
 }
 

@@ -39,6 +39,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use compare::{CompareArgs, run as compare};
+pub(crate) use expiry::undelayed;
+pub(crate) use marks::is_own;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Whoever does the import says twice a second that it does.

@@ -309,7 +309,7 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
         return Err(match silent.is_empty() {
             true => {
                 "a majority of the sentinels is there: they will go on by themselves, unless their group has members that \
-                 their files and this command's no longer list".to_owned()
+                 their files and this command's no longer list (`holdfast status` names them). Put those back into this command's file, and name them with --lost".to_owned()
             }
             false => format!(
                 "a majority may come back: start {}. If its disk is gone for good: --lost {}",

@@ -7,6 +7,7 @@ use super::backup::state::{MomentArgs, State};
 use crate::claim;
 use crate::cluster::ClusterArgs;
 use crate::fill;
+use crate::import;
 use crate::load::{self, Existing, Target};
 use crate::output::say;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -58,6 +59,10 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     ensure!(
         settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,
         "proto-max-bulk-len would refuse large values: for the restore, `holdfast parameters set proto-max-bulk-len=512mb`"
+    );
+    ensure!(
+        settings.client_query_buffer_limit > load::VALUE_BYTES_MAX,
+        "client-query-buffer-limit would refuse large values: for the restore, `holdfast parameters set client-query-buffer-limit=1gb`"
     );
     let target = Arc::new(Target::unrestricted(cluster)?);
     if let Some(backup) = state.backup() {
@@ -196,11 +201,13 @@ impl Filling<'_> {
         let reading = tokio::task::spawn_blocking(move || {
             let (mut libraries, mut keys) = (BTreeSet::new(), 0);
             let is_wanted = |key: &FileKey| {
-                only.as_ref().is_none_or(|only| glob::matches(only.as_bytes(), key.name()))
+                !import::is_own(key.name())
+                    && only.as_ref().is_none_or(|only| glob::matches(only.as_bytes(), key.name()))
             };
             let mut take = |item: FileItem| {
                 match item {
                     FileItem::Key(mut key) if is_wanted(&key) => {
+                        key.change_expiries(|at| import::undelayed(at, state.at_ms));
                         key.prolong(later_ms);
                         loader.add(&key)?;
                         keys += 1;

@@ -213,6 +213,12 @@ const STATUS_PERIOD: Duration = Duration::from_secs(1);
 /// A cluster that does not serve by then may be waiting for an operator.
 const HINT_AFTER: Duration = Duration::from_secs(15);
 
+/// Such as a node that was removed, while the others are loading their data.
+async fn may_do_without(process: &Process, access: &ClusterAccess) -> bool {
+    process.role == "node"
+        && access.topology().await.is_ok_and(|topology| !topology.shards.is_empty())
+}
+
 /// From the start of the processes until somebody asks to stop.
 async fn live(
     args: &UpArgs,
@@ -231,7 +237,7 @@ async fn live(
         for process in processes.iter_mut() {
             if let Some(death) = process.supervise(Instant::now())? {
                 status.death(&death);
-                if !ready && process.restarts >= 5 {
+                if !ready && process.restarts >= 5 && !may_do_without(process, &access).await {
                     bail!(
                         "{} does not start; see {}",
                         death.name,

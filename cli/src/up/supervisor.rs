@@ -22,7 +22,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 /// One process of the cluster.
 pub(crate) struct Process {
     pub(crate) name: String,
-    role: &'static str,
+    pub(crate) role: &'static str,
     config: PathBuf,
     log: PathBuf,
     sockets: Option<PathBuf>,
