@@ -52,6 +52,9 @@ pub struct SimArgs {
     /// Machines lose power while the voters of a shard change.
     #[arg(long, group = "kind")]
     regroup: bool,
+    /// Deadly records and backlogs among the faults of the other kinds, or damage to most disks.
+    #[arg(long, group = "kind")]
+    medley: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -119,6 +122,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.reshard, PlanKind::Reshard),
         (args.rules, PlanKind::Rules),
         (args.regroup, PlanKind::Regroup),
+        (args.medley, PlanKind::Medley),
     ];
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }

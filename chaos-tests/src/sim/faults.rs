@@ -112,6 +112,10 @@ impl World {
                     return false;
                 }
                 let (shard, index, _) = files[(bit as usize / 7) % files.len()];
+                // Between its last scrub and `recover` that would cost the shard: docs/reliability.md.
+                if self.plan.with_operator && self.leader_of(shard.0).is_none() {
+                    return false;
+                }
                 self.machines[node].may_forget = true;
                 self.machines[node].checkpoints.flip(shard, index, bit);
             }

@@ -169,7 +169,7 @@ impl World {
         }
     }
 
-    fn take_order(&mut self, at: usize, asker: Option<(usize, u64)>, order: NodeOrder) {
+    pub(crate) fn take_order(&mut self, at: usize, asker: Option<(usize, u64)>, order: NodeOrder) {
         self.machines[at].set_clock(self.now);
         self.machines[at].rested &= !matches!(order.order, Order::Campaign(_));
         let Some(process) = &mut self.machines[at].process else { return };

@@ -290,6 +290,14 @@ impl Fault {
         if back % 3 == 2 { Self::PutBack { node, back } } else { Self::FlipLog { node, back } }
     }
 
+    /// A machine forgets all that is not synced.
+    pub(super) fn cuts_power(&self) -> bool {
+        matches!(
+            self,
+            Self::PowerLoss { .. } | Self::PowerLossEverywhere { .. } | Self::SyncError { .. }
+        )
+    }
+
     /// May cost a replica its identity, so that it must be replaced.
     pub fn costs_a_replica(&self, synced: bool) -> bool {
         match self {
@@ -338,11 +346,13 @@ pub enum PlanKind {
     Rules,
     /// [`Plan::regroup`].
     Regroup,
+    /// [`Plan::medley`].
+    Medley,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -354,6 +364,7 @@ impl PlanKind {
         Self::Reshard,
         Self::Rules,
         Self::Regroup,
+        Self::Medley,
     ];
     /// Those that look for deliberate bugs.
     pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
@@ -372,6 +383,7 @@ impl PlanKind {
             Self::Reshard => Plan::reshard(seed),
             Self::Rules => Plan::rules(seed),
             Self::Regroup => Plan::regroup(seed),
+            Self::Medley => Plan::medley(seed),
         };
         plan.lose_sentinels();
         plan
@@ -391,6 +403,7 @@ impl PlanKind {
             Self::Reshard => " --reshard",
             Self::Rules => " --rules",
             Self::Regroup => " --regroup",
+            Self::Medley => " --medley",
         }
     }
 }
@@ -427,6 +440,8 @@ pub struct Plan {
     pub aimed_power_cuts: u64,
     /// The last of them costs a machine or its log, and an operator sees to that in the end.
     pub with_operator: bool,
+    /// Nobody may know any more whether a deadly record was answered: an operator has it set aside.
+    pub sets_aside: bool,
     /// The cluster is still at the first behaviour level, unless slots are to move.
     pub just_upgraded: bool,
     pub clocks: Clocks,
@@ -479,6 +494,7 @@ impl Plan {
             ambush_percent: None,
             aimed_power_cuts: 0,
             with_operator: false,
+            sets_aside: false,
             just_upgraded: seed % 8 == 7,
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },
             latency: if slow { (ms(1), ms(30)) } else { (Duration::from_micros(50), ms(2)) },
@@ -640,25 +656,16 @@ impl Plan {
             plan.faults.clear();
         }
         // With its power or its log a machine loses the knowledge of what it may have answered: a shard may then
-        // have to wait for a build that can apply the record.
-        let cuts_power = |fault: &Fault| {
-            use Fault::{PowerLoss, PowerLossEverywhere, SyncError};
-            matches!(fault, PowerLoss { .. } | PowerLossEverywhere { .. } | SyncError { .. })
-        };
+        // need an operator ([`Self::medley`]).
         let synced = plan.synced;
-        plan.faults.retain(|(_, fault)| !cuts_power(fault) && !fault.costs_a_replica(synced));
+        plan.faults.retain(|(_, fault)| !fault.cuts_power() && !fault.costs_a_replica(synced));
         // Without sentinels nobody replaces those that cannot apply what another one could.
         let spares = plan.sentinels > 0 && rng.chance(30);
         let spared = spares.then(|| rng.below(plan.nodes as u64) as usize);
-        let (mut at, end) = (BEGIN + ms(rng.below(1_000)), BEGIN + plan.length);
         // A shard that deadly records keep down seldom has a backlog.
         let only_backlogs = matches!(seed % 8, 3 | 4);
-        while at < end && !only_backlogs {
-            for _ in 0..if rng.chance(20) { 1 + rng.below(4) } else { 1 } {
-                plan.faults.push((at, Fault::DeadlyRecord { spared }));
-                at += ms(rng.below(20));
-            }
-            at += ms(1_000 + rng.below(6_000));
+        if !only_backlogs {
+            plan.add_deadly_records(&mut rng, spared);
         }
         if only_backlogs || matches!(seed % 16, 2 | 9) {
             plan.add_backlogs();
@@ -667,8 +674,20 @@ impl Plan {
         plan
     }
 
+    /// One or a few, every few seconds. The faults are left unsorted.
+    pub(super) fn add_deadly_records(&mut self, rng: &mut Rng, spared: Option<usize>) {
+        let mut at = BEGIN + ms(rng.below(1_000));
+        while at < BEGIN + self.length {
+            for _ in 0..if rng.chance(20) { 1 + rng.below(4) } else { 1 } {
+                self.faults.push((at, Fault::DeadlyRecord { spared }));
+                at += ms(rng.below(20));
+            }
+            at += ms(1_000 + rng.below(6_000));
+        }
+    }
+
     /// Backlogs, some right before another fault. The faults are left unsorted.
-    fn add_backlogs(&mut self) {
+    pub(super) fn add_backlogs(&mut self) {
         let mut rng = Rng(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xbac);
         for _ in 0..4 + rng.below(20) {
             let other = self.faults.get(rng.below(2 * self.faults.len() as u64 + 1) as usize);

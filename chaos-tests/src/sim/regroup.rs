@@ -10,16 +10,11 @@ use holdfast_consensus::testing::Rng;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
-use holdfast_sentinel::core::metadata::Command;
-use holdfast_sentinel::core::metadata::command::RemoveNode;
 use holdfast_sentinel::core::metadata::copies::places;
-use holdfast_sentinel::core::refounding;
 
 use super::plan::{BEGIN, Fault, Plan, ms};
 use super::world::World;
 
-/// After everything else is healed, an operator leaves the cluster to itself for so long.
-const OPERATOR_AFTER: Duration = Duration::from_secs(5);
 /// Far more than the losses of power in any plan.
 const RECOVERIES_MAX: u64 = 200;
 
@@ -106,36 +101,6 @@ impl World {
             false => Fault::lost_tail(node, self.rng.below(30)),
         };
         self.soon(delay, fault);
-    }
-
-    /// What docs/operations.md says to do: give the lost machine up, and take what `recover` offers.
-    pub(crate) fn operate(&mut self) {
-        let is_due = self.healed_at.is_some_and(|at| self.now > at + OPERATOR_AFTER);
-        let Some(leader) = self.leading_sentinel().filter(|_| is_due) else { return };
-        let topology = self.newest_topology();
-        let Some(shard) = topology.shards.first() else { return };
-        let is_lost = |node: u64| self.machines[node as usize - 1].lost;
-        if let Some(node) =
-            shard.replicas.iter().map(|replica| replica.node).find(|node| is_lost(*node))
-        {
-            self.propose_to(leader, Command::RemoveNode(RemoveNode { node }));
-        }
-        if self.machines.iter().any(|machine| machine.lost)
-            && topology.spec.as_ref().is_some_and(|spec| spec.replicas > 3)
-        {
-            self.order_copies(3);
-        }
-        let offer = self.remains(leader, shard.id()).filter(|remains| remains.refusal.is_empty());
-        let Some(from) = offer.and_then(|remains| remains.copies.first().copied()) else { return };
-        if let Some(command) =
-            self.sentinel_view(leader, |view| Some(refounding::command(view, shard, from)))
-        {
-            self.note(|| format!("an operator orders {command:?}"));
-            // What only the others had may be lost, however old.
-            self.oracle.power_lost(Duration::ZERO);
-            *self.totals.faults.entry("founded anew").or_default() += 1;
-            self.propose_to(leader, Command::RefoundShard(command));
-        }
     }
 
     fn last_recovery(&self, shard: ShardId) -> v1::ShardRecovery {

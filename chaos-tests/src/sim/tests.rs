@@ -131,3 +131,11 @@ fn power_may_fail_while_voters_change() {
         assert_eq!(run_caught(&PlanKind::Regroup.plan(seed), false).violation, None, "seed {seed}");
     }
 }
+
+/// Those of the table in docs/simulation.md.
+#[test]
+fn deadly_records_and_damage_may_meet_other_faults() {
+    for seed in [109, 240, 327, 454, 522, 807] {
+        assert_eq!(run_caught(&PlanKind::Medley.plan(seed), false).violation, None, "seed {seed}");
+    }
+}

@@ -345,6 +345,8 @@ impl World {
 
     /// Runs to the end: everything healed and answered, or a promise broken.
     pub(crate) fn run(&mut self) -> Report {
+        // An operator is asked about each record only after a quarter of a minute.
+        let patience = if self.plan.sets_aside { 5 * LIVENESS } else { LIVENESS };
         while !self.done && self.oracle.violation().is_none() {
             let Some(((at, _), event)) = self.queue.pop_first() else {
                 self.oracle.report("liveness", "nothing happens any more");
@@ -355,10 +357,10 @@ impl World {
             self.totals.events += 1;
             self.dispatch(event);
             if let Some(healed) = self.healed_at
-                && self.now > healed + LIVENESS
+                && self.now > healed + patience
             {
                 let why = self.unsettled().unwrap_or_default();
-                self.oracle.report("liveness", format!("after {LIVENESS:?}: {why}"));
+                self.oracle.report("liveness", format!("after {patience:?}: {why}"));
             }
         }
         self.totals.simulated = self.now;
@@ -552,9 +554,7 @@ impl World {
 
     fn check_settled(&mut self) {
         if self.unsettled().is_some() {
-            if self.plan.with_operator {
-                self.operate();
-            }
+            self.operate();
             return self.after(Duration::from_millis(100), Event::Settled);
         }
         if !self.clients.scanning {
