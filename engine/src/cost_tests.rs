@@ -212,7 +212,9 @@ fn a_copy_of_a_stream_counts_its_groups() {
     let copy = holdfast_proto::command::lookup(b"copy").unwrap();
     assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
     let value = keys.peek_live(b"s").unwrap().value().to_value();
-    let fits = |level| crate::growth::Growth { taken: 0, limit: 5_000 }.add_copy(&value, 0, level);
+    let fits = |level| {
+        crate::growth::Growth { taken: 0, limit: 5_000, overdraft: 0 }.add_copy(&value, 0, level)
+    };
     assert!(fits(4).is_ok() && fits(5).is_err());
 }
 
@@ -309,4 +311,22 @@ fn an_offset_out_of_range_is_an_error_that_a_script_can_catch() {
         let script = format!("redis.pcall('{command}','k','9999999999999',1)return(7)");
         assert_eq!(Client::new().run(&format!("EVAL {script} 0")), ":7\r\n");
     }
+}
+
+#[test]
+fn the_ends_of_a_list_and_a_step_of_a_scan_are_cheap() {
+    let mut client = Client::new();
+    client.run(&format!("RPUSH list{}", " x".repeat(100_000)));
+    client.run(&(0..10_000).fold("MSET".to_owned(), |line, key| line + &format!(" {key} v")));
+    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
+    let mut is_cheap = |command: &str| {
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
+        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args) < 10_000
+    };
+    assert_eq!(["LTRIM list 0 99998", "LINDEX list -1", "SCAN 0"].map(&mut is_cheap), [true; 3]);
+    assert_eq!(
+        ["LTRIM list 0 9", "LINDEX list 50000", "SCAN 0 COUNT 9999"].map(is_cheap),
+        [false; 3]
+    );
 }

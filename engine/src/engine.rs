@@ -132,7 +132,7 @@ impl Engine {
         hash::enter(self.cfg.hash_seed);
         self.time_ms = batch.time_ms;
         self.space.enter_level(batch.level);
-        self.space.growth.limit = batch.grow_to;
+        (self.space.growth.limit, self.space.growth.overdraft) = (batch.grow_to, 0);
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;

@@ -24,6 +24,7 @@ mod waiters;
 struct Client {
     engine: Engine,
     time_ms: u64,
+    grow_to: u64,
     worker: u64,
     next: u64,
     flags: u8,
@@ -35,6 +36,7 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
+            grow_to: u64::MAX,
             engine: Engine::new(EngineConfig::default()),
             time_ms: 1_000_000,
             worker: 1,
@@ -67,7 +69,7 @@ impl Client {
             count: 1,
             time_ms: self.time_ms,
             seed: self.time_ms,
-            grow_to: u64::MAX,
+            grow_to: self.grow_to,
         };
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
         self.out

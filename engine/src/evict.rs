@@ -248,10 +248,10 @@ fn rank(entry: &Entry, config: &EvictionConfig, now_ms: u64, rng: &mut Rng) -> u
 fn entry_of<'a>(db: &'a Db, slot: usize, volatile: bool, rng: &mut Rng) -> Option<&'a Entry> {
     let keys = db.slot(slot)?;
     if volatile {
-        let found = keys.expires.random(rng)?;
+        let found = keys.expires.sample(rng)?;
         return keys.entries.get(found.key());
     }
-    keys.entries.random(rng)
+    keys.entries.sample(rng)
 }
 
 #[cfg(test)]

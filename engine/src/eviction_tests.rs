@@ -184,3 +184,31 @@ fn a_crowded_slot_does_not_keep_the_search_for_expired_keys() {
     }
     assert!(found.iter().any(|(_, _, key)| key == b"a"));
 }
+
+#[test]
+fn a_script_is_not_torn_for_what_is_under_way() {
+    let mut client = Client::new();
+    client.run(&format!("RPUSH a {0} {0}", "x".repeat(1000)));
+    let shift = "EVAL return(redis.call('RPUSH','b',redis.call('LPOP','a'))) 0";
+    client.grow_to = crate::NO_GROWTH;
+    assert!(client.run(shift).starts_with("-OOM"));
+    client.grow_to = client.engine.growth() + 500;
+    assert_eq!(client.run(shift), ":1\r\n");
+    for behind in [shift, "SET k v"] {
+        assert_eq!(client.all(behind)[0].1, AnswerStatus::Busy);
+        client.next -= 1;
+    }
+    assert_eq!(client.run("DEL k"), ":0\r\n");
+    client.grow_to = client.engine.growth() + 500;
+    assert_eq!(client.run(shift), ":2\r\n");
+}
+
+#[test]
+fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
+    let mut client = Client::new();
+    client.run(&format!("SADD all {}", "x".repeat(1000)));
+    client.grow_to = client.engine.growth() + 500;
+    assert_eq!(client.run("SUNIONSTORE all all today"), ":1\r\n");
+    assert!(client.run("SUNIONSTORE new all").starts_with("-OOM"));
+    assert_eq!(client.exec(&[], &["SUNIONSTORE new all", "DEL all"])[0].2, "*2\r\n:1\r\n:1\r\n");
+}

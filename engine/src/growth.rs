@@ -4,8 +4,12 @@
 //! be on their way, and some take more than their own length: `SETRANGE key 536870911 x`. So commands count
 //! what they may add, and each entry of the log says how far the count may go. Every replica decides alike, for
 //! both are part of the log or follow from it.
+//!
+//! A script or transaction must not fail half-way for what others have under way. So it may overdraw the count, and what
+//! comes behind it is put off until the primary has seen what it really took.
 
 use crate::error::CommandError;
+use crate::keyspace::Keys;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
 use crate::value::stream::group::Groups;
@@ -13,6 +17,10 @@ use crate::value::stream::producers::Producers;
 use crate::value::{Value, ValueRef};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// As the limit of an entry: memory is far beyond `maxmemory`. Nothing is added, and no script begins to write.
+pub const NO_GROWTH: u64 = 1;
+const OVERDRAFT: u64 = 64 << 20;
 
 /// What an element takes besides its text.
 const ELEMENT: usize = 16;
@@ -25,6 +33,8 @@ pub(crate) struct Growth {
     pub(crate) taken: u64,
     /// What `taken` may become in this entry; 0: anything.
     pub(crate) limit: u64,
+    /// And so much more in this record.
+    pub(crate) overdraft: u64,
 }
 
 impl Growth {
@@ -32,22 +42,28 @@ impl Growth {
     #[inline]
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let taken = self.taken.saturating_add(bytes as u64);
-        let fits = self.limit == 0 || taken <= self.limit;
+        let fits = self.limit == 0 || taken <= self.limit.saturating_add(self.overdraft);
         if fits {
             self.taken = taken;
         }
         fits
     }
 
-    /// The same for a command that adds more than its own length.
-    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), CommandError> {
-        if self.take(bytes) { Ok(()) } else { Err(CommandError::Text(OUT_OF_MEMORY)) }
+    /// A script or a transaction begins to write; false: it could not go on.
+    pub(crate) fn allow_overdraft(&mut self, level: u16) -> bool {
+        let is_allowed = level >= 10 && self.limit != NO_GROWTH;
+        self.overdraft = if is_allowed { OVERDRAFT } else { 0 };
+        is_allowed || level < 10
     }
 
-    /// The same for a value that a command has made.
-    pub(crate) fn add_value(&mut self, value: &Value) -> Result<(), CommandError> {
-        // To look through it costs something, and without a limit nobody wants to know.
-        if self.limit == 0 { Ok(()) } else { self.add(content_len(value.into())) }
+    #[inline]
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.limit > NO_GROWTH && self.taken > self.limit
+    }
+
+    /// As [`Self::take`], for a command that adds more than its own length.
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), CommandError> {
+        if self.take(bytes) { Ok(()) } else { Err(CommandError::Text(OUT_OF_MEMORY)) }
     }
 
     /// The same for a value of any type that takes the place of so many bytes.
@@ -68,6 +84,23 @@ impl Growth {
         };
         self.add((content_len(value.into()) + beside).saturating_sub(freed))
     }
+}
+
+/// Counts a collection that a command has made, and is about to store under `key`.
+pub(crate) fn add_value(
+    keys: &mut Keys<'_>,
+    key: &[u8],
+    value: &Value,
+) -> Result<(), CommandError> {
+    // To look through it costs something, and without a limit nobody wants to know.
+    if keys.space().growth.limit == 0 {
+        return Ok(());
+    }
+    let former =
+        if keys.level() >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
+    // Replicas keep strings in different ways.
+    let freed = former.filter(|former| former.aggregate_len().is_some()).map_or(0, content_len);
+    keys.space().growth.add(content_len(value.into()).saturating_sub(freed))
 }
 
 /// About the bytes of a stream's groups and producers, as they follow from their content alone.
@@ -107,7 +140,7 @@ mod tests {
 
     #[test]
     fn what_is_refused_does_not_count() {
-        let mut growth = Growth { taken: 10, limit: 100 };
+        let mut growth = Growth { taken: 10, limit: 100, overdraft: 0 };
         assert!(growth.take(80) && !growth.take(11) && growth.take(10));
         assert_eq!(growth.taken, 100);
         growth.limit = 0;

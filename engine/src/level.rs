@@ -32,7 +32,8 @@
 //! | 8 | the patterns of a script's `SORT` keep to its slots; `XREADGROUP` refuses a `GROUP` that hides its keys; offsets out of range cost scripts nothing |
 //! | 9 | a shard keeps the co-location rules of its last move, and checks requests of another slots epoch by them |
 //! | 10 | a copy of a string that may be a number counts nothing towards `maxmemory` beyond its command; that count begins anew, and audits compare it |
-//! | 10 | `EXEC` fails if a watched key has expired and is not deleted yet |
+//! | 10 | `EXEC` fails if a watched key has expired and is not deleted yet; random picks avoid gaps; scripts pay for a step of `SCAN` and for places in lists what those take |
+//! | 10 | scripts and transactions may overdraw what is allowed to be under way (`growth`); a stored result counts less what it replaces |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

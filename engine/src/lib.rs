@@ -52,6 +52,7 @@ pub use effect::{Effect, Watched};
 pub use engine::{Engine, ReadOutcome, Stats, visit_loaded_code};
 pub use evict::{EvictionConfig, Victim};
 pub use expire::NAMES_BYTES_MAX;
+pub use growth::NO_GROWTH;
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use keyspace::DueFields;
 pub use level::LEVEL;

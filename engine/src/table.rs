@@ -39,6 +39,8 @@ const SHRINK_STEP: usize = 4;
 pub(crate) const PICK_AMONG: usize = 8;
 /// Of so many entries [`Table::pick`] chooses evenly; it looks at half of them on average.
 pub(crate) const RANKED_MAX: usize = 128;
+/// Among so many any gap is crossed quickly.
+pub(crate) const CROSSED_MAX: usize = 1024;
 
 union Cell<E> {
     entry: ManuallyDrop<E>,
@@ -327,12 +329,30 @@ impl<E: Keyed> Table<E> {
         found
     }
 
-    /// A nearly uniformly random entry, the same for any layout. For samples.
+    /// An entry of a random bucket: cheap, and another one with another layout.
+    pub(crate) fn sample(&self, rng: &mut Rng) -> Option<&E> {
+        let (mut found, mut met) = (None, 0);
+        while found.is_none() && !self.is_empty() {
+            self.scan(rng.next(), |entry| {
+                met += 1;
+                if rng.below(met) == 0 {
+                    found = Some(entry);
+                }
+            });
+        }
+        found
+    }
+
+    /// A nearly uniformly random entry, the same for any layout.
     pub(crate) fn random(&self, rng: &mut Rng) -> Option<&E> {
         if self.is_empty() {
             return None;
         }
-        let point = rng.next();
+        let point = random_point(rng, self.len(), |start, bits| {
+            let mut is_used = false;
+            self.visit_part(start.reverse_bits() as usize, bits, |_| is_used = true);
+            is_used
+        });
         let mut chosen = rng.below(self.len().min(PICK_AMONG));
         let mut found = None;
         self.successors(point, PICK_AMONG, |entry| {
@@ -693,6 +713,19 @@ unsafe fn take<E>(home: NonNull<Bucket<E>>, bucket: NonNull<Bucket<E>>, at: usiz
             return (entry, 1);
         }
         (entry, 0)
+    }
+}
+
+/// Where a pick among `len` entries begins, in the order of bit-reversed hashes. Who deletes what a scan finds leaves a
+/// gap in that order, which would take long to cross: so among many the point is drawn again until `is_used` says that an
+/// entry's place begins with the same bits.
+pub(crate) fn random_point(rng: &mut Rng, len: usize, is_used: impl Fn(u64, u8) -> bool) -> u64 {
+    let bits = bits_for(len);
+    loop {
+        let point = rng.next();
+        if len <= CROSSED_MAX || !rng.avoids_gaps || is_used(point & !(u64::MAX >> bits), bits) {
+            return point;
+        }
     }
 }
 

@@ -186,3 +186,15 @@ fn a_table_shrinks_as_fast_as_it_is_drained() {
         assert!(table.memory() <= 128 * (table.len() + 2), "{} entries", table.len());
     }
 }
+
+#[test]
+fn picks_do_not_cross_the_gap_that_a_scan_has_left() {
+    let mut table = Table::with_seed(5);
+    (0..20_000).for_each(|key| table.insert(Word::new(key)));
+    successors(&table, 0, 13_000).iter().for_each(|key| drop(table.remove(key)));
+    let (edge, mut rng) = (successors(&table, 0, PICK_AMONG), Rng::new(1, 2, 3));
+    for draw in [Table::pick, Table::sample] {
+        let drawn = (0..200).map(|_| draw(&table, &mut rng).unwrap().key().to_vec());
+        assert!(drawn.filter(|key| edge.contains(key)).count() < 5);
+    }
+}

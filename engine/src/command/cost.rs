@@ -59,6 +59,10 @@ fn rate_of(command: &str) -> Option<Rate> {
 pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
     match spec.name {
         "lcs" => return of_lcs(keys, args),
+        "scan" if keys.level() >= 10 => return of_scan_step(args).min(keys.count() * 5),
+        "lindex" | "lrange" | "lset" | "ltrim" if keys.level() >= 10 => {
+            return of_list_places(keys, spec, args).unwrap_or(0);
+        }
         "keys" | "scan" => return keys.count() * 5,
         // Zeros up to the place that is written to.
         "setrange" => return end_of_growth(keys, args, 1) / 128,
@@ -144,6 +148,28 @@ pub(crate) fn of_shape(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) 
         }
         _ => 0,
     }
+}
+
+/// For its buckets; the keys in them are charged when they are found.
+fn of_scan_step(args: &[&[u8]]) -> u64 {
+    let counts = args.windows(2).filter(|pair| is_option(pair[0], "COUNT"));
+    let count = counts.filter_map(|pair| parse_i64(pair[1])).fold(10, i64::max);
+    count.unsigned_abs().saturating_mul(100)
+}
+
+/// The way from the nearer end of a list, and what LTRIM removes.
+fn of_list_places(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> Option<u64> {
+    /// Elements of a node that may have to be passed.
+    const NODE: i64 = 2_000;
+    let ValueRef::List(list) = value_of(keys, args[1])? else { return None };
+    let len = list.len() as i64;
+    let place = |arg| parse_i64(arg).map(|at| if at < 0 { at + len } else { at }.clamp(0, len));
+    let first = place(args[2])?;
+    let cost = match spec.name {
+        "ltrim" => 3 * len.min(NODE + first + len - place(args[3])?),
+        _ => len.min(NODE + first.min(len - first)),
+    };
+    Some(cost as u64)
 }
 
 fn value_of<'a>(keys: &'a mut Keys<'_>, key: &[u8]) -> Option<ValueRef<'a>> {

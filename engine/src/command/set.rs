@@ -279,7 +279,7 @@ fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Com
             Operation::Difference => "sdiffstore",
         };
         let value = Value::Set(set);
-        ctx.keys.space().growth.add_value(&value)?;
+        crate::growth::add_value(&mut ctx.keys, args[1], &value)?;
         ctx.keys.insert(args[1], value, None);
         ctx.keys.notify(EventClasses::SET, event, args[1]);
     }

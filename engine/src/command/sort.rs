@@ -347,7 +347,7 @@ fn store<'a>(
         ctx.keys.delete(key);
     } else {
         let value = Value::List(list);
-        ctx.keys.space().growth.add_value(&value)?;
+        crate::growth::add_value(&mut ctx.keys, key, &value)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::LIST, "sortstore", key);
     }

@@ -247,7 +247,7 @@ pub(super) fn store(
         ctx.keys.delete(key);
     } else {
         let value = Value::ZSet(zset);
-        ctx.keys.space().growth.add_value(&value)?;
+        crate::growth::add_value(&mut ctx.keys, key, &value)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::ZSET, event, key);
     }

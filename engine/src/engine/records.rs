@@ -84,11 +84,23 @@ impl Engine {
         if self.overtakes(header, out) {
             return true;
         }
-        let puts_off = self.space.scripting.queue.puts_off(header.op, body);
+        let puts_off = self.space.scripting.queue.puts_off(header.op, body)
+            || self.space.growth.is_overdrawn() && self.waits_for_room(header, body);
         if puts_off {
             answer_busy(header, out);
         }
         puts_off
+    }
+
+    /// Behind an overdraft it would be refused, or torn, though there may be room.
+    #[cold]
+    fn waits_for_room(&self, header: &RecordHeader, body: &[u8]) -> bool {
+        let mut args = SmallVec::new();
+        let needs_memory = header.op == RecordOp::Command
+            && parse_array(body, &mut args).is_ok()
+            && (args.first().and_then(|name| command::lookup(name, self.space.level)))
+                .is_some_and(|command| command.needs_memory(&args, &self.space.scripting));
+        self.space.level >= 10 && (needs_memory || crate::may_run_script(header.op, body))
     }
 
     /// Answers a command of a backlog that the log puts off, unless its lane has an answer.
@@ -215,12 +227,13 @@ impl Engine {
             return None;
         }
         self.commands += 1;
+        let rng = Rng::new(place.seed, place.index, place.position).at_level(self.space.level);
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         let mut ctx = Ctx {
             keys: self.space.keys(place.db, clock),
             reply,
-            rng: Rng::new(place.seed, place.index, place.position),
+            rng,
             limits: &self.cfg.limits,
             in_exec: place.in_exec,
             out_of_memory: place.out_of_memory,
@@ -280,6 +293,7 @@ impl Engine {
             reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
             return Some(());
         }
+        self.space.growth.allow_overdraft(self.space.level);
         reply.array(exec.commands.len());
         place.in_exec = true;
         // Of the replies together. When it is used up the commands go on, and write no values.

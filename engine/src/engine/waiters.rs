@@ -104,8 +104,12 @@ impl Engine {
             let mut in_vain = BTreeSet::new();
             for _ in 0..together {
                 let Some(place) = self.space.waiters.take_ready() else { return };
+                let (mut kind, mut looked_at) = (None, None);
                 for order in self.space.waiters.waiting_for(&place) {
-                    let kind = self.kind_of(&place);
+                    // Only a waiter that has run can have changed it.
+                    if looked_at.replace(*position) != Some(*position) {
+                        kind = self.kind_of(&place);
+                    }
                     if !in_vain.contains(&order)
                         && self.serve(order, kind, turn, position, out)
                         && self.space.level >= 4

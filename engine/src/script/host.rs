@@ -226,6 +226,11 @@ impl Host {
         self.reply.clear();
         self.charged = 0;
         let spec = self.admit(args).inspect_err(|_| self.note_denial(args))?;
+        if let Some(space) = self.space.as_mut().filter(|_| self.clock.apply && spec.is_write())
+            && !space.growth.allow_overdraft(space.level)
+        {
+            return Err(OUT_OF_MEMORY.into());
+        }
         if (!self.changes || self.on_trial) && may_change(spec) {
             self.begin_to_change(meter)?;
         }
@@ -266,7 +271,7 @@ impl Host {
             return Err(refused(&format!("{name} is not available in scripts")));
         };
         let clock = self.clock;
-        let rng = Rng::new(self.rng.next(), 0, 0);
+        let rng = Rng::new(self.rng.next(), 0, 0).at_level(self.level());
         let Some(space) = &mut self.space else {
             return Err(refused("no command can be executed now"));
         };

@@ -9,7 +9,7 @@ use crate::hash;
 use crate::random::Rng;
 #[cfg(doc)]
 use crate::table::Table;
-use crate::table::{PICK_AMONG, RANKED_MAX};
+use crate::table::{CROSSED_MAX, PICK_AMONG, RANKED_MAX, random_point};
 
 /// Members in the order of the rule.
 pub(crate) struct Candidates(Vec<(u64, Vec<u8>)>);
@@ -51,10 +51,14 @@ impl Candidates {
         if self.len() <= RANKED_MAX {
             return rng.below(self.len());
         }
-        let point = rng.next();
+        let first_from = |point| self.0.partition_point(|(order, _)| *order < point);
+        let point = random_point(rng, self.len(), |start, bits| {
+            self.0
+                .get(first_from(start))
+                .is_some_and(|(order, _)| order - start <= u64::MAX >> bits)
+        });
         let chosen = rng.below(self.len().min(PICK_AMONG));
-        let first = self.0.partition_point(|(order, _)| *order < point);
-        (first + chosen) % self.len()
+        (first_from(point) + chosen) % self.len()
     }
 }
 
@@ -67,6 +71,9 @@ pub(crate) fn one(members: impl Iterator<Item = Vec<u8>>, len: usize, rng: &mut 
         let mut all: Vec<(u64, Vec<u8>)> = members.map(order).collect();
         let (_, (_, member), _) = all.select_nth_unstable(rng.below(len));
         return std::mem::take(member);
+    }
+    if len > CROSSED_MAX {
+        return Candidates::new(members).take(rng);
     }
     let point = rng.next();
     let chosen = rng.below(len.min(PICK_AMONG));
@@ -94,7 +101,7 @@ mod tests {
     #[test]
     fn picks_are_those_of_a_table() {
         hash::enter(77);
-        for len in [1usize, 2, 7, 8, 9, 100, 500] {
+        for len in [1usize, 2, 7, 8, 9, 100, 500, 1100] {
             let members: Vec<Vec<u8>> =
                 (0..len).map(|member| member.to_string().into_bytes()).collect();
             let mut table = Table::new();
