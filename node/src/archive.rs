@@ -4,6 +4,7 @@
 //! goes out in pieces; what another one has archived already is only stored twice.
 
 use crate::backups::{Backups, Failure};
+use crate::lock::lock;
 use crate::messages::ShardHandle;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
@@ -61,6 +62,9 @@ impl PieceSize {
         self.0.store(next.min(PIECE_BYTES), Ordering::Relaxed);
     }
 }
+
+/// The store may have been moved or emptied: what the sentinels remember of it is checked after each start, and so often.
+const LIST_EVERY: Duration = Duration::from_secs(3600);
 
 /// Carries out an order in a cluster of so many shards.
 pub(crate) async fn archive(
@@ -121,7 +125,9 @@ impl Archiver {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let last = shared.applied_index();
-        let mut next = self.next(request).await?;
+        let lists = request.archived_index == 0
+            || lock(&shared.store_listed).is_none_or(|at| begun >= at + LIST_EVERY);
+        let mut next = self.next(request, lists).await?;
         let until_ms = request.until_ms;
         if next.before.0 >= last {
             let (index, term) = (next.before.0.0, next.before.1.0);
@@ -138,17 +144,20 @@ impl Archiver {
             shared.note_archived(next.before.0);
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
+        if lists {
+            *lock(&shared.store_listed) = Some(begun);
+        }
         let more = next.before.0 < last;
         let until_ms = if more { 0 } else { until_ms };
         Ok(v1::ArchiveLogReply { index, term, until_ms, more, gap: next.gap })
     }
 
     /// Finds where the archive ends, and the log behind that.
-    async fn next(&self, request: &v1::ArchiveLogRequest) -> anyhow::Result<Next> {
+    async fn next(&self, request: &v1::ArchiveLogRequest, lists: bool) -> anyhow::Result<Next> {
         let shard = self.handle.shared.shard;
-        let archive = match request.archived_index {
-            0 => Some(self.store.log(&self.cluster_id, shard.0).await?),
-            _ => None,
+        let archive = match lists {
+            true => Some(self.store.log(&self.cluster_id, shard.0).await?),
+            false => None,
         };
         let has_old_gap = match &archive {
             Some(archive) => self.has_open_gap(archive).await,

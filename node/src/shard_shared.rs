@@ -69,6 +69,8 @@ pub(crate) struct ShardShared {
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
     pub(crate) piece_size: PieceSize,
+    /// When this replica last went on from what the store itself has.
+    pub(crate) store_listed: Mutex<Option<Duration>>,
     /// By the executor, for metrics.
     pub(crate) counters: Counters,
     /// Bytes of writes that wait for the consensus thread: the link server stops reading above a
@@ -182,6 +184,7 @@ impl ShardShared {
             engine: OnceLock::new(),
             archived: Mutex::default(),
             piece_size: PieceSize::default(),
+            store_listed: Mutex::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),
             reads_came: AtomicBool::new(false),

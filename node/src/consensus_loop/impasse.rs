@@ -66,7 +66,8 @@ impl Heard {
 
     /// Says it to a leader.
     pub(crate) fn tell(self, message: &mut v1::RaftMessage) {
-        message.reached = self.reached.0;
+        // 0 says nothing, and no record is in the first entry.
+        message.reached = self.reached.0.max(1);
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
         message.stands_still = self.stands_still;
@@ -427,5 +428,12 @@ mod tests {
         let mut impasse = heard(&[]);
         let out = impasse.way_out(Duration::ZERO, LEADER, STANDSTILL, &members(1), || None);
         assert_eq!(out, SET_ASIDE);
+    }
+
+    #[test]
+    fn a_new_replica_that_has_applied_no_record_says_so() {
+        let mut message = v1::RaftMessage::default();
+        said(0, &[]).tell(&mut message);
+        assert_eq!(message.reached, 1);
     }
 }

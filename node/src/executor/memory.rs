@@ -11,15 +11,19 @@ use super::duties::{may_propose, under_way_from};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
-use holdfast_engine::{EvictPolicy, EvictionConfig, Victim};
+use holdfast_engine::{EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// Keys given up by one proposal: a few milliseconds of choosing and applying.
-const VICTIMS_MAX: usize = 1024;
+/// Keys looked at for one proposal: a few milliseconds of choosing and applying.
+const SAMPLES_MAX: usize = 5 * 1024;
+/// So many times as many once the limit is exceeded by this part: large values push small ones out.
+const HURRY: usize = 16;
+/// Nothing is added any more when the limit is exceeded by a half and so many bytes.
+const OVERRUN: usize = 64 << 20;
 /// Each proposal frees this part of the limit more than needed, so that not every write needs one.
 const SLACK_PART: usize = 256;
 /// Keys make room for what clients hold for a while up to this part of the limit: they would not come back.
@@ -48,6 +52,8 @@ pub(super) struct MemoryLimit {
     proposed: Option<Instant>,
     /// Bytes of code that may be loaded, by what is applied.
     code_room: Cell<usize>,
+    /// Since this limit holds. It is not for writes to suffer if it was lowered.
+    least_excess: Cell<Option<usize>>,
 }
 
 impl MemoryLimit {
@@ -72,6 +78,13 @@ impl MemoryLimit {
         (used - borne).saturating_sub(max)
     }
 
+    /// Eviction does not keep up, or scripts go on adding beyond the limit.
+    fn is_overrun(&self, excess: usize) -> bool {
+        let least = self.least_excess.get().map_or(excess, |least| least.min(excess));
+        self.least_excess.set(Some(least));
+        excess - least > self.max.unwrap_or(0) / 2 + OVERRUN
+    }
+
     /// 0: no limit.
     pub(super) fn max_bytes(&self) -> u64 {
         self.max.unwrap_or(0) as u64
@@ -85,9 +98,12 @@ impl MemoryLimit {
 
 impl Executor {
     pub(super) fn configure_memory(&mut self, shards: u32) {
-        let under_way = self.memory.proposed;
-        self.memory = MemoryLimit::new(&self.settings, shards.into());
-        self.memory.proposed = under_way;
+        let former =
+            std::mem::replace(&mut self.memory, MemoryLimit::new(&self.settings, shards.into()));
+        self.memory.proposed = former.proposed;
+        if self.memory.max == former.max {
+            self.memory.least_excess = former.least_excess;
+        }
         self.engine.set_eviction(self.memory.eviction);
         self.limit_code();
     }
@@ -99,8 +115,11 @@ impl Executor {
     }
 
     /// Says how much what is proposed from now on may add.
-    fn limit_growth(&self, used: usize) {
+    fn limit_growth(&self, used: usize, excess: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
+            if self.memory.is_overrun(excess) {
+                return NO_GROWTH;
+            }
             let left = max.saturating_sub(used);
             let room = match self.memory.eviction.policy {
                 EvictPolicy::NoEviction => left.max(GROWTH_MIN),
@@ -135,10 +154,10 @@ impl Executor {
     /// Says what may be proposed from now on; returns the bytes that eviction has to free.
     pub(super) fn note_memory(&self) -> usize {
         let used = self.engine.memory_used();
-        self.limit_growth(used);
         self.limit_code();
         let of_clients = self.engine.clients_memory();
         let excess = self.memory.excess(used, of_clients);
+        self.limit_growth(used, excess);
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {
             return excess;
@@ -161,7 +180,9 @@ impl Executor {
         let now_ms = self.shared.now_ms().max(self.engine.time_ms());
         let wanted = excess + self.memory.max.unwrap_or(0) / SLACK_PART;
         let mut victims = Vec::new();
-        let freed = self.engine.choose_victims(now_ms, wanted, VICTIMS_MAX, &mut victims);
+        let hurry = if excess > self.memory.max.unwrap_or(0) / HURRY { HURRY } else { 1 };
+        let count = hurry * SAMPLES_MAX / self.memory.eviction.samples.clamp(5, 64) as usize;
+        let freed = self.engine.choose_victims(now_ms, wanted, count, &mut victims);
         // Nothing may go: as without eviction.
         self.shared.set_out_of_memory(freed == 0);
         if !victims.is_empty() {
@@ -209,5 +230,12 @@ mod tests {
             [limit.excess(1650, 50), limit.excess(3600, 2000), limit.excess(3000, 2000)],
             [50, 100, 0]
         );
+    }
+
+    #[test]
+    fn growth_ends_far_beyond_the_limit_but_not_because_that_was_lowered() {
+        let limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
+        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20));
+        assert_eq!(overrun, [false, false, false, true, false]);
     }
 }
