@@ -11,9 +11,11 @@ const BESIDE_KEYS_BYTES: u64 = 8 << 20;
 /// Without the end of one shard's log, the last minute before the resharding could be restored for none.
 pub(super) fn awaits_archive(view: &ClusterView) -> bool {
     let topology = &view.topology;
+    // That may be because of a shard that never comes to serve.
+    let is_aborted = topology.resharding.as_ref().is_some_and(|job| job.aborted);
     let is_open = |shard: &v1::ShardInfo| {
         view.is_emptied(shard)
-            && view.serving(shard.id()).is_some()
+            && (!is_aborted || view.serving(shard.id()).is_some())
             && !view.ended_logs.contains(&shard.id())
     };
     topology.nodes.iter().any(|node| node.stores_backups)
@@ -25,6 +27,13 @@ pub(super) fn awaits_archive(view: &ClusterView) -> bool {
 pub(super) fn overfull(view: &ClusterView, job: &v1::Resharding) -> Option<String> {
     let (shards, max) = (&view.topology.shards, settings(&view.topology).maxmemory);
     let shrinks = job.memory_shares > view.topology.spec.as_ref()?.memory_divisor();
+    if let Some(shard) =
+        shards.iter().find(|it| !it.slots.is_empty() && view.serving(it.id()).is_none())
+        && shrinks
+        && max > 0
+    {
+        return Some(format!("shard {} has no primary", shard.id));
+    }
     // A cache that is full gives keys up anyway.
     if !shrinks || shards.iter().map(|shard| size(view, shard)).sum::<u64>() >= max {
         return None;

@@ -252,6 +252,8 @@ fn the_end_waits_for_a_shard_that_has_outgrown_its_share() {
         ending::overfull(&view, &job).is_some()
     });
     assert_eq!(waits, [false, true, false]);
+    status_mut(&mut view, 1).serving = false;
+    assert!(ending::overfull(&view, &job).is_some(), "its size is not known");
 }
 
 #[test]
