@@ -101,6 +101,8 @@ impl Oracle {
     ) {
         let known = self.shards.entry(shard).or_default();
         match known.leaders.get(&term) {
+            // An only copy wins before its vote is stored, and may win that term again after a loss of power.
+            Some(first) if *first == id && recovery > known.recovery => {}
             Some(first) if *first == id => return,
             Some(first) => {
                 let text = format!("{shard}: replicas {first} and {id} lead in term {term}");
