@@ -192,6 +192,12 @@ fn a_script_is_not_torn_for_what_is_under_way() {
     let shift = "EVAL return(redis.call('RPUSH','b',redis.call('LPOP','a'))) 0";
     client.grow_to = crate::NO_GROWTH;
     assert!(client.run(shift).starts_with("-OOM"));
+    assert!(client.exec(&[], &["LPOP a", shift])[0].2.starts_with("-EXECABORT"));
+    let script = "#!lua flags=allow-oom\nreturn redis.call('DEL','none')";
+    let body = format!("*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n", script.len());
+    let header = client.header(RecordOp::Command, client.next);
+    client.next += 1;
+    assert_eq!(client.send(header, body.as_bytes())[0].2, ":0\r\n");
     client.grow_to = client.engine.growth() + 500;
     assert_eq!(client.run(shift), ":1\r\n");
     for behind in [shift, "SET k v"] {

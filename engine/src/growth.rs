@@ -18,7 +18,7 @@ use crate::value::{Value, ValueRef};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-/// As the limit of an entry: memory is far beyond `maxmemory`. Nothing is added, and no script begins to write.
+/// As the limit of an entry: memory is far beyond `maxmemory`. Nothing is added, and only scripts with `allow-oom` write.
 pub const NO_GROWTH: u64 = 1;
 const OVERDRAFT: u64 = 64 << 20;
 

@@ -293,7 +293,18 @@ impl Engine {
             reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
             return Some(());
         }
-        self.space.growth.allow_overdraft(self.space.level);
+        let is_script = |args: &SmallVec<_>| {
+            let name = acl::split_caller(args).1.first();
+            name.is_some_and(|name| {
+                ["EVAL", "EVALSHA"].iter().any(|it| command::is_option(name, it))
+            })
+        };
+        if !self.space.growth.allow_overdraft(self.space.level)
+            && exec.commands.iter().any(is_script)
+        {
+            reply.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
+            return Some(());
+        }
         reply.array(exec.commands.len());
         place.in_exec = true;
         // Of the replies together. When it is used up the commands go on, and write no values.

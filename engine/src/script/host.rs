@@ -228,6 +228,8 @@ impl Host {
         let spec = self.admit(args).inspect_err(|_| self.note_denial(args))?;
         if let Some(space) = self.space.as_mut().filter(|_| self.clock.apply && spec.is_write())
             && !space.growth.allow_overdraft(space.level)
+            // One with `allow-oom` may still make room.
+            && self.out_of_memory
         {
             return Err(OUT_OF_MEMORY.into());
         }
