@@ -274,6 +274,23 @@ async fn the_only_copy_of_a_shard_comes_back_by_itself() {
 }
 
 #[tokio::test]
+async fn a_node_that_starts_with_an_empty_store_archives_what_it_has_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    archived(&cluster, "first").await;
+    // By now the sentinels know of the first.
+    archived(&cluster, "second").await;
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    let store = cluster.folder.join("backups");
+    crate::losses::remove(&store);
+    std::fs::create_dir_all(&store).unwrap();
+    cluster.signal("node-1", Signal::KILL).unwrap();
+    until_it_serves(&cluster, "third").await;
+    find(&cluster.folder, &["--find", "set", "--key", "first"]).await;
+}
+
+#[tokio::test]
 async fn a_shard_that_has_lost_all_of_three_copies_is_restored_when_an_operator_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
@@ -353,7 +370,7 @@ fn change_folder(cluster: &Cluster, aside: &Path, other: &Path) {
 }
 
 /// Waits for an event, and returns its text.
-async fn event(cluster: &Cluster, kind: &str) -> String {
+pub(crate) async fn event(cluster: &Cluster, kind: &str) -> String {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let events = cluster.access().events_after(0).await.unwrap();

@@ -107,6 +107,27 @@ async fn a_single_copy_goes_on_as_well() {
 }
 
 #[tokio::test]
+async fn two_copies_go_on_though_their_primary_was_given_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 2), "0").await.unwrap();
+    fill(&cluster).await;
+    make_deadly(&cluster, "panic");
+    let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    let (former, begun) = (cluster.pid(&primary), Instant::now());
+    let mut client = cluster.connect().await.unwrap();
+    tokio::spawn(async move { client.call(&["SET", "victim", "deadly-panic"]).await });
+    while [None, former].contains(&cluster.pid(&primary))
+        || cluster.signal(&primary, Signal::STOP).is_err()
+    {
+        assert!(begun.elapsed() < SERVES_WITHIN, "it was not started again");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    crate::backups::event(&cluster, "copy-away").await;
+    cluster.signal(&primary, Signal::CONT).unwrap();
+    assert_eq!(ask(&cluster, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
+#[tokio::test]
 async fn many_deadly_records_in_the_log_cost_no_more_deaths_than_a_few() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();

@@ -63,7 +63,8 @@ impl PieceSize {
     }
 }
 
-/// The store may have been moved or emptied: what the sentinels remember of it is checked after each start, and so often.
+/// The store may have been moved, emptied, or mounted late: what the sentinels remember of it is checked after each start,
+/// and then after pauses that double up to this.
 const LIST_EVERY: Duration = Duration::from_secs(3600);
 
 /// Carries out an order in a cluster of so many shards.
@@ -126,7 +127,9 @@ impl Archiver {
         }
         let last = shared.applied_index();
         let lists = request.archived_index == 0
-            || lock(&shared.store_listed).is_none_or(|at| begun >= at + LIST_EVERY);
+            || lock(&shared.store_listed).is_none_or(|(first, last)| {
+                begun >= last + last.saturating_sub(first).min(LIST_EVERY)
+            });
         let mut next = self.next(request, lists).await?;
         let until_ms = request.until_ms;
         if next.before.0 >= last {
@@ -145,7 +148,7 @@ impl Archiver {
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
         if lists {
-            *lock(&shared.store_listed) = Some(begun);
+            lock(&shared.store_listed).get_or_insert((begun, begun)).1 = begun;
         }
         let more = next.before.0 < last;
         let until_ms = if more { 0 } else { until_ms };

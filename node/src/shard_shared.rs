@@ -69,8 +69,8 @@ pub(crate) struct ShardShared {
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
     pub(crate) piece_size: PieceSize,
-    /// When this replica last went on from what the store itself has.
-    pub(crate) store_listed: Mutex<Option<Duration>>,
+    /// When this replica first and last went on from what the store itself has.
+    pub(crate) store_listed: Mutex<Option<(Duration, Duration)>>,
     /// By the executor, for metrics.
     pub(crate) counters: Counters,
     /// Bytes of writes that wait for the consensus thread: the link server stops reading above a

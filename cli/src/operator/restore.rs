@@ -181,7 +181,7 @@ impl Filling<'_> {
             fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
                 .await;
         let loaded = loaded.with_context(|| {
-            format!("the cluster may be filled in part only; backup {former} has what it had")
+            format!("the cluster may be filled in part only; backup {former} has what it had (if memory is short, raise maxmemory first)")
         })?;
         mark.remove().await?;
         Ok(loaded)
