@@ -135,7 +135,7 @@ fn power_may_fail_while_voters_change() {
 /// Those of the table in docs/simulation.md.
 #[test]
 fn deadly_records_and_damage_may_meet_other_faults() {
-    for seed in [109, 240, 327, 454, 522, 807] {
+    for seed in [109, 240, 327, 454, 522, 807, 48_002_482] {
         assert_eq!(run_caught(&PlanKind::Medley.plan(seed), false).violation, None, "seed {seed}");
     }
 }

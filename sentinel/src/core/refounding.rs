@@ -62,12 +62,12 @@ pub fn examine(
     // A learner that is away, or still being opened, may have everything.
     let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(view, shard, r);
     let is_lost = copies.is_empty() && shard.replicas.iter().all(is_empty);
-    // Such as the one of two that went on alone, and is only stopped.
+    // Such as the one of two that went on alone, and is only stopped, or still being opened.
     let best_learns = copies.first().is_some_and(|best| {
         shard.replicas.iter().any(|r| r.raft_id == best.raft_id && is_unmade(r))
     });
     let mut others = shard.replicas.iter().filter(may_vote).filter(|r| !is_unmade(r));
-    let ahead = others.find(|r| best_learns && !view.is_live(r.node()));
+    let ahead = others.find(|r| best_learns && !is_open(view, shard, r));
     let gone = shard.replicas.iter().filter(gone).map(|r| r.node).collect();
     let (undecided_index, mut refusal) = (
         undecided_index(view, shard.id()),
@@ -80,7 +80,7 @@ pub fn examine(
     }
     if let Some(ahead) = ahead.filter(|_| refusal.is_empty()) {
         refusal = format!(
-            "shard {} has only a copy that is behind: start node {}. If its disk is gone for good, say so with \
+            "shard {} has only a copy that is behind: start node {} and let it load. If its disk is gone for good, say so with \
              `holdfast node remove`",
             shard.id, ahead.node
         );
