@@ -120,6 +120,7 @@ async fn two_copies_go_on_though_their_primary_was_given_up() {
         || cluster.signal(&primary, Signal::STOP).is_err()
     {
         assert!(begun.elapsed() < SERVES_WITHIN, "it was not started again");
+        // The supervisor tells nobody of a new process.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     crate::backups::event(&cluster, "copy-away").await;

@@ -117,7 +117,8 @@ impl Executor {
     /// Says how much what is proposed from now on may add.
     fn limit_growth(&self, used: usize, excess: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
-            if self.memory.is_overrun(excess) {
+            // Earlier levels would stop scripts half-way for it.
+            if self.memory.is_overrun(excess) && self.engine.level() >= 10 {
                 return NO_GROWTH;
             }
             let left = max.saturating_sub(used);
