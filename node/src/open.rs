@@ -39,6 +39,9 @@ use tokio::sync::watch;
 /// What is left of it is most of a failover when a process ends. Reads that find it lapsed wait for a round trip.
 const LEASE_MIN: Duration = Duration::from_millis(32);
 
+/// More elections than a group holds without any sentinel hearing of one.
+const TERMS_PER_RECOVERY: u64 = 100_000;
+
 /// Where replicas are found and left; calls block.
 pub(crate) trait ReplicaDisk: Send + Sync {
     /// For the checkpoints of a shard's replica.
@@ -346,7 +349,7 @@ pub(crate) fn open(
     restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
-    let found = find(disk, shard, &what.replica, put_back, engine_config.clone())?;
+    let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
@@ -419,19 +422,26 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
     let mut state = StoredState::founding(raft_id, &[raft_id]);
     (state.checkpoint.index, state.checkpoint.term) = (index, term);
     (state.hard_state.commit, state.hard_state.term) = (index, last_term);
-    let mut write = state.refounded(shard, raft_id, Term(origin.term));
+    let mut write = state.refounded(shard, raft_id, former_terms(&what.info, origin));
     write.reset = write.checkpoint.take();
     disk.write_log(write)
 }
 
+/// A term that the former group of a shard which is founded anew has not passed. The sentinels may not have heard of its
+/// last ones, but proxies may have, and they follow no primary of an earlier term.
+fn former_terms(info: &v1::ShardInfo, origin: v1::ReplicaOrigin) -> Term {
+    let recoveries = info.recovery.as_ref().map_or(0, |recovery| recovery.number);
+    Term(origin.term.max(recoveries * TERMS_PER_RECOVERY))
+}
+
 fn find(
     disk: &dyn ReplicaDisk,
-    shard: ShardId,
+    info: &v1::ShardInfo,
     replica: &v1::ReplicaInfo,
     put_back: bool,
     config: EngineConfig,
 ) -> Result<Found, OpenError> {
-    let raft_id = RaftId(replica.raft_id);
+    let (shard, raft_id) = (info.id(), RaftId(replica.raft_id));
     let (mut stored, mut reader) = disk.load_log(shard)?;
     if let Some(newer) = stored.as_ref().map(|s| s.raft_id).filter(|stored| *stored > raft_id) {
         // Ids only grow. A topology from before this replica came here must not cost its data.
@@ -451,7 +461,7 @@ fn find(
         && former.raft_id == RaftId(origin.raft_id)
     {
         tracing::warn!(%shard, former = %former.raft_id, now = %raft_id, "the shard goes on from this replica alone");
-        disk.write_log(former.refounded(shard, raft_id, Term(origin.term)))?;
+        disk.write_log(former.refounded(shard, raft_id, former_terms(info, origin)))?;
         (stored, reader) = disk.load_log(shard)?;
     }
     if put_back && stored.as_ref().is_none_or(|stored| stored.raft_id != raft_id) {
@@ -568,6 +578,26 @@ mod tests {
         }
     }
 
+    fn info(recoveries: u64) -> v1::ShardInfo {
+        let recovery = Some(v1::ShardRecovery { number: recoveries, ..Default::default() });
+        v1::ShardInfo { id: SHARD.0, recovery, ..Default::default() }
+    }
+
+    #[test]
+    fn a_shard_that_is_founded_anew_passes_terms_that_no_sentinel_has_heard_of() {
+        let term_after = |recoveries| {
+            let disk = Logs(MemoryStore::new());
+            disk.write_log(LogWrite { shard: SHARD, raft_id: RaftId(8), ..LogWrite::default() })
+                .unwrap();
+            let origin = Some(v1::ReplicaOrigin { raft_id: 8, last_index: 1, term: 2 });
+            let replica = v1::ReplicaInfo { raft_id: 9, origin, ..Default::default() };
+            let found = find(&disk, &info(recoveries), &replica, false, EngineConfig::default());
+            found.unwrap().stored.unwrap().hard_state.term.0
+        };
+        assert!(term_after(1) > 2 + 1_000);
+        assert!(term_after(2) > term_after(1) + 1_000);
+    }
+
     #[test]
     fn a_founder_that_comes_after_others_have_left_joins() {
         let founder = |raft_id| v1::ReplicaInfo { raft_id, founding: true, ..Default::default() };
@@ -588,7 +618,7 @@ mod tests {
         disk.0.clone().write(&[write], true).unwrap();
         let found = |raft_id| {
             let replica = v1::ReplicaInfo { raft_id, ..Default::default() };
-            find(&disk, SHARD, &replica, false, EngineConfig::default())
+            find(&disk, &info(0), &replica, false, EngineConfig::default())
         };
         let refused = found(7).err().unwrap().to_string();
         assert!(refused.contains("replica r8 is here"), "{refused}");
@@ -602,7 +632,7 @@ mod tests {
     fn a_replica_does_not_begin_anew_in_a_folder_from_before_it() {
         let disk = Logs(MemoryStore::new());
         let replica = v1::ReplicaInfo { raft_id: 9, ..Default::default() };
-        let found = || find(&disk, SHARD, &replica, true, EngineConfig::default());
+        let found = || find(&disk, &info(0), &replica, true, EngineConfig::default());
         assert!(matches!(found(), Err(OpenError::Amnesia(_))));
         disk.write_log(LogWrite { shard: SHARD, raft_id: RaftId(8), ..LogWrite::default() })
             .unwrap();
@@ -623,7 +653,7 @@ mod tests {
         };
         disk.write_log(write).unwrap();
         let replica = v1::ReplicaInfo { raft_id: 8, ..Default::default() };
-        let found = find(&disk, SHARD, &replica, false, EngineConfig::default());
+        let found = find(&disk, &info(0), &replica, false, EngineConfig::default());
         assert!(matches!(found, Err(OpenError::Unloadable(_))));
     }
 }

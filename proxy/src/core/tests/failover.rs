@@ -311,6 +311,28 @@ fn a_read_that_may_end_primaries_is_not_sent_to_a_third() {
     assert!(!RETRIED.contains(&ENDS_PRIMARIES.split(' ').next().unwrap()));
 }
 
+/// The sentinels never heard of the last term, and have the shard founded anew in an earlier one.
+#[test]
+fn a_primary_that_was_removed_is_not_waited_for_whatever_its_term() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.primary_is(0, 1, 7);
+    world.disconnect(0);
+    let mut without = v1::Topology { version: 2, ..topology(1, "") };
+    without.nodes[0].link_addr.clear();
+    without.shards[0].replicas.retain(|replica| replica.node == 2);
+    (without.shards[0].primary_node, without.shards[0].term) = (2, 4);
+    world.core.topology(Arc::new(without), world.now());
+    world.primary_is(1, 1, 4);
+    world.send(client, "INCR a");
+    world.pass(400, &[1, 2]);
+    let probe = world.received_one(1);
+    world.reply(1, &probe, ":1\r\n");
+    assert_eq!(world.told(client), ":1\r\n");
+    world.send(client, "INCR b");
+    assert_eq!(texts(&world.received(1)).last().unwrap(), "INCR b");
+}
+
 #[test]
 fn a_read_is_not_blamed_for_a_primary_that_was_cut_off() {
     let mut world = World::new(1);

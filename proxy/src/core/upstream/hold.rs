@@ -68,6 +68,18 @@ impl Upstream {
         self.flush(shard_index);
     }
 
+    /// A node without an address will never say that it leads no more. Whatever term it had, others are tried.
+    pub(super) fn forget_removed_primaries(&mut self) {
+        for shard in self.router.shards.indices() {
+            let link =
+                self.router.shards[shard].primary.node.and_then(|node| self.link_index(node));
+            if link.is_some_and(|link| self.link_addr(link).is_none()) {
+                self.router.shards[shard].primary.node = None;
+                self.hold(shard);
+            }
+        }
+    }
+
     /// The connection of a link is gone.
     pub(super) fn link_lost(&mut self, link_index: LinkIndex) {
         let node = self.links[link_index].node;

@@ -199,6 +199,7 @@ impl Upstream {
                 self.learn_primary(ShardId(shard.id), term, node);
             }
         }
+        self.forget_removed_primaries();
     }
 
     fn upsert_link(&mut self, node: NodeId, addr: &str) {
