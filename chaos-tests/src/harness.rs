@@ -6,8 +6,8 @@ use holdfast_cli::cluster::{ClusterAccess, ClusterFile};
 use holdfast_platform::faults;
 use holdfast_proto::v1::reshard_request::Order;
 use holdfast_proto::v1::{
-    NodeDuty, NodeHealth, PersistenceMode, ReplicaRole, ReshardRequest, SetPlanRequest, ShardList,
-    StatusReply,
+    NodeDuty, NodeHealth, PersistenceMode, ReplicaRole, ReplicaStatus, ReshardRequest,
+    SetPlanRequest, ShardList, StatusReply,
 };
 use holdfast_sentinel::core::metadata::copies::mode_name;
 use std::path::{Path, PathBuf};
@@ -298,7 +298,10 @@ pub(crate) fn unhealthy(status: &StatusReply, replicas: usize) -> Option<String>
             return Some(format!("shard {} has no serving primary", shard.id));
         };
         // Under load the last few entries are always in flight.
-        if states.iter().any(|state| state.applied_index + 5_000 < primary.applied_index) {
+        let lags = |state: &&ReplicaStatus| {
+            state.catches_up || state.applied_index + 5_000 < primary.applied_index
+        };
+        if states.iter().any(lags) {
             return Some(format!("a replica of shard {} lags", shard.id));
         }
     }

@@ -65,6 +65,7 @@ mod node;
 mod open;
 mod page;
 mod pull;
+mod readiness;
 mod records;
 mod restore;
 mod script_kill;

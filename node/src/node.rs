@@ -555,7 +555,13 @@ impl Starter {
             let more = tokio::task::spawn_blocking(move || crate::footprint::render(&folder));
             async move { page + more.await.unwrap_or_default().as_str() }
         };
-        let pages = http::pages(render, || None);
+        let (node, topology) = (Arc::clone(&self.shared), control.topology.clone());
+        let waits_for = move || {
+            let status = |shard| Some(node.shards.get(shard)?.shared.status());
+            let topology = Arc::clone(&topology.borrow());
+            crate::readiness::waits_for(&topology, node.node, status)
+        };
+        let pages = http::pages(render, waits_for);
         self.control.spawn(http::serve(listener, pages));
         self.control.spawn(watchdog::run(Arc::clone(&self.shared), Beats::new(watchdog::PERIOD)?));
         self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));

@@ -67,6 +67,23 @@ fn all_killed_at_once_come_back_with_everything() {
 }
 
 #[test]
+fn a_node_is_not_ready_before_its_copy_counts() {
+    let mut cluster = Cluster::start(3, 1, PersistenceMode::AofEverysec);
+    let says = |cluster: &Cluster, id, text: &str| {
+        wait_until(text, Duration::from_secs(60), || cluster.page(id, "/ready").contains(text));
+    };
+    (1..=3).for_each(|id| says(&cluster, id, "200 OK"));
+    cluster.kill(3);
+    cluster.change_topology(|topology| {
+        let replica = &mut topology.shards[0].replicas[2];
+        (replica.raft_id, replica.founding) = (9, false);
+        replica.set_role(holdfast_proto::v1::ReplicaRole::Learner);
+    });
+    cluster.start_node(3);
+    says(&cluster, 3, "its copy of shard 1 to get its vote");
+}
+
+#[test]
 fn a_pipeline_is_answered_in_full_and_strangers_are_refused() {
     let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
     let topology = cluster.topology.clone();

@@ -17,5 +17,6 @@ impl ReplicaStatus {
         self.applied_index + LAG_ENTRIES_MAX >= commit_index
             && (self.serving || !self.applies_late)
             && !self.needs_checkpoint
+            && !self.catches_up
     }
 }

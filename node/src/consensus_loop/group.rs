@@ -3,6 +3,7 @@
 mod orders;
 
 use super::Shell;
+use super::catch_up::CatchUp;
 use super::impasse::{Heard, Impasse, WayOut};
 use super::pacing::Pacing;
 use super::proposal::Pending;
@@ -121,6 +122,7 @@ pub(crate) struct Group {
     followers_in: u32,
     impasse: Impasse,
     scrubs: Scrubs,
+    catch_up: CatchUp,
     backlog_reported: Option<Duration>,
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
@@ -176,6 +178,7 @@ impl Group {
             followers_in: 0,
             impasse: Impasse::default(),
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
+            catch_up: CatchUp::new(clock::monotonic()),
             backlog_reported: None,
             awaited: Vec::new(),
             disks: Disks::default(),
@@ -308,6 +311,9 @@ impl Group {
             // Not the beginning of this turn: the process may have been paused since.
             self.follow_clock(clock::monotonic(), shell);
             self.retire(retired, shell);
+        }
+        if !self.catch_up.is_over() {
+            self.catch_up.look(now, &self.replica.status());
         }
         self.publish_status();
         self.tick_awaited();
@@ -845,7 +851,9 @@ impl Group {
     }
 
     fn publish_status(&self) {
-        self.handle.shared.publish_status(self.replica.status());
+        let mut status = self.replica.status();
+        status.catches_up = !status.serving && !self.catch_up.is_over();
+        self.handle.shared.publish_status(status);
     }
 
     fn not_primary(&self) -> [u8; 16] {

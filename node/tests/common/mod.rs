@@ -293,10 +293,15 @@ impl Cluster {
     }
 
     pub(crate) fn metrics(&self, id: u64) -> String {
+        self.page(id, "/metrics")
+    }
+
+    /// Empty while the node does not listen.
+    pub(crate) fn page(&self, id: u64, path: &str) -> String {
         let addr = &self.topology.nodes[id as usize - 1].metrics_addr;
         let mut text = String::new();
         if let Ok(mut stream) = TcpStream::connect(addr) {
-            stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
+            stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
             stream.read_to_string(&mut text).unwrap();
         }
         text

@@ -63,7 +63,11 @@ fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId, reply: &mu
         let info = view.topology.nodes.iter().find(|info| info.id() == n);
         n != node && info.is_some_and(|info| info.duty() != NodeDuty::Restarts)
     };
-    let left = places(shard).filter(|r| stays(r.node()) && view.has_caught_up(shard, r));
+    let is_back = |r: &v1::ReplicaInfo| {
+        let status = view.status(r.node(), shard.id(), r.raft_id());
+        view.has_caught_up(shard, r) && status.is_some_and(|status| !status.catches_up)
+    };
+    let left = places(shard).filter(|r| stays(r.node()) && is_back(r));
     let copies = places(shard).count();
     // Of two copies either may go on.
     let (left, needed) = (left.count(), if copies == 2 { 1 } else { quorum(shard) });
@@ -120,6 +124,7 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
     };
     if wanted.copies != 0 && wanted.copies != spec.replicas {
         copies(view, spec.replicas, wanted.copies, &mut reply);
+        keep_writable(&spec, wanted.copies, &mut reply);
     }
     bear_data(view, &spec, &wanted, &mut reply);
     if wanted.memory_bytes != 0 {
@@ -194,6 +199,17 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
             .to_owned(),
         _ => format!("a shard then goes on without {} of its nodes", (copies - 1) / 2),
     });
+}
+
+/// Fewer copies than clients ask for would refuse every write.
+fn keep_writable(spec: &v1::ClusterSpec, copies: u32, reply: &mut SetPlanReply) {
+    let settings = settings_of(spec);
+    let wanted = settings.min_replicas_to_write;
+    if copies < spec.replicas && wanted >= copies as usize && settings.min_replicas_max_lag > 0 {
+        reply.obstacles.push(format!(
+            "min-replicas-to-write asks for {wanted} beside the primary, so no write would be taken: lower it first"
+        ));
+    }
 }
 
 /// The nodes have the memory for the limit that is to hold, also with the copies that are to come.
@@ -318,6 +334,9 @@ mod tests {
         let reply = drain(&view, NodeId(1), NodeDuty::Restarts);
         assert_eq!((reply.obstacles.len(), reply.steps.len()), (0, 1), "{reply:?}");
         assert!(drain(&view, NodeId(2), NodeDuty::Restarts).steps.is_empty());
+        status_mut(&mut view, 3).catches_up = true;
+        assert_eq!(drain(&view, NodeId(2), NodeDuty::Restarts).obstacles.len(), 1);
+        status_mut(&mut view, 3).catches_up = false;
         duty(&mut view, 3, NodeDuty::Restarts);
         let reply = drain(&view, NodeId(2), NodeDuty::Restarts);
         assert!(reply.obstacles[0].contains("wait until the others are back"), "{reply:?}");
@@ -377,6 +396,17 @@ mod tests {
         topology_mut(&mut view).spec.as_mut().unwrap().replicas = 1;
         topology_mut(&mut view).shards[0].replicas.truncate(1);
         assert_eq!(copies(&view, 3).steps[0], "shard 1: another copy is made on node 4");
+    }
+
+    #[test]
+    fn no_copy_goes_that_writes_need() {
+        let mut view = three_nodes();
+        let settings = [("min-replicas-to-write".to_owned(), "1".to_owned())].into();
+        let spec = v1::ClusterSpec { replicas: 3, settings, ..Default::default() };
+        topology_mut(&mut view).spec = Some(spec);
+        let obstacles =
+            |copies| plan(&view, &SetPlanRequest { copies, ..Default::default() }).obstacles;
+        assert!(obstacles(2).is_empty() && obstacles(1)[0].contains("min-replicas-to-write"));
     }
 
     #[test]
