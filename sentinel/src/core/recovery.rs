@@ -77,8 +77,10 @@ impl Recoveries {
             |status: &&v1::ReplicaStatus| status.held || group.is_late(status) || still(status);
         // Who leaves anyway is not replaced, but its vote may be missed.
         let serving = group.is_served();
+        let stays = |status: &&v1::ReplicaStatus| !serving || !group.leaves(status.raft_id());
+        // Learners first: a voter may have to wait until one of them has its vote.
         let idle =
-            group.present().filter(|status| !serving || !group.leaves(status.raft_id())).find(idle);
+            group.present().filter(stays).filter(idle).min_by_key(|it| !group.learns(it.raft_id()));
         if idle.is_none() && (serving || !group.present().any(|status| status.recovering)) {
             self.since.remove(&shard.id());
             return None;
@@ -543,6 +545,19 @@ mod tests {
         assert!(matches!(
             recoveries.plan(SETTLED, &view)[..],
             [Step::Replace { node: NodeId(2), .. }]
+        ));
+    }
+
+    #[test]
+    fn a_voter_that_cannot_be_replaced_yet_holds_no_learner_up() {
+        let (mut recoveries, mut view) = (Recoveries::default(), three_nodes());
+        topology_mut(&mut view).shards[0].replicas[2].role = v1::ReplicaRole::Learner.into();
+        status_mut(&mut view, 2).held = true;
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        status_mut(&mut view, 3).held = true;
+        assert!(matches!(
+            recoveries.plan(SETTLED, &view)[..],
+            [Step::Replace { node: NodeId(3), .. }]
         ));
     }
 
