@@ -64,7 +64,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.command.len() * 2 + 256 + self.request.keys.len() * 256
     }
 }

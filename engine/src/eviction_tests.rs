@@ -218,3 +218,65 @@ fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
     assert!(client.run("SUNIONSTORE new all").starts_with("-OOM"));
     assert_eq!(client.exec(&[], &["SUNIONSTORE new all", "DEL all"])[0].2, "*2\r\n:1\r\n:1\r\n");
 }
+
+#[test]
+fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
+    const ADDING: [&str; 8] = [
+        "XREADGROUP GROUP g known COUNT 1 STREAMS x >",
+        "XREADGROUP GROUP g reader STREAMS x 0",
+        "XCLAIM x g claimer 0 1-1",
+        "XCLAIM x g known 0 1-2 FORCE",
+        "XAUTOCLAIM x g sweeper 0 0",
+        "XNACK x g FAIL IDS 1 1-3 FORCE",
+        "RENAME k longer",
+        "SMOVE s new a",
+    ];
+    let mut client = Client::new();
+    for command in ["XADD x 1-1 a b", "XADD x 1-2 a b", "XADD x 1-3 a b", "XGROUP CREATE x g 0"] {
+        client.run(command);
+    }
+    for command in [ADDING[0], "SET k v", "SET other v", "SADD s a b", "RPUSH list job"] {
+        client.run(command);
+    }
+    client.grow_to = crate::NO_GROWTH;
+    let before = client.engine.memory_used() - client.engine.clients_memory();
+    for command in ADDING.into_iter().chain(["BLPOP empty 0"]) {
+        assert!(client.run(command).starts_with("-OOM"), "{command}");
+    }
+    assert_eq!(client.engine.memory_used() - client.engine.clients_memory(), before);
+    for command in ["XREADGROUP GROUP g known STREAMS x 0", "RENAME other o", "BLPOP list 0"] {
+        assert!(!client.run(command).starts_with('-'), "{command}");
+    }
+    // Merely full.
+    client.grow_to = client.engine.growth();
+    for command in ADDING {
+        assert!(!client.run(command).starts_with('-'), "{command}");
+    }
+    assert_eq!(client.all("BLPOP empty 0")[0].1, AnswerStatus::Blocked);
+}
+
+#[test]
+fn a_group_is_given_no_more_entries_than_may_be_pending() {
+    let mut client = Client::new();
+    for id in 1..=10 {
+        client.run(&format!("XADD x 1-{id} a b"));
+    }
+    client.run("XGROUP CREATE x g 0");
+    client.run("XGROUP CREATECONSUMER x g c");
+    client.grow_to = 2;
+    client.engine.space.growth.taken = 2 + (64 << 20) - 3 * crate::growth::PENDING as u64;
+    client.run("XREADGROUP GROUP g c STREAMS x >");
+    assert!(client.run("XPENDING x g").starts_with("*4\r\n:3\r\n"));
+    assert!(client.run("XREADGROUP GROUP g c STREAMS x >").starts_with("-OOM"));
+}
+
+#[test]
+fn the_scripts_of_a_transaction_share_one_budget() {
+    let mut client = Client::new();
+    client.engine = Engine::new(EngineConfig { script_budget: 100_000, ..EngineConfig::default() });
+    let (endless, short) = ("EVAL while(1)do\tend 0", "EVAL return(1) 0");
+    let replies = client.exec(&[], &[short, endless, endless, short, "INCR n"]).remove(0).2;
+    let starts: Vec<&str> = replies.lines().map(|line| &line[..line.len().min(15)]).collect();
+    assert_eq!(starts, ["*5", ":1", "-ERR Script sto", "-ERR Script not", "-ERR Script not", ":1"]);
+    assert_eq!(client.run(short), ":1\r\n");
+}

@@ -7,12 +7,15 @@
 //!
 //! A script or transaction must not fail half-way for what others have under way. So it may overdraw the count, and what
 //! comes behind it is put off until the primary has seen what it really took.
+//!
+//! Some commands add memory and are not refused by Redis when it is short: consumers must be able to work a full shard off.
+//! They overdraw as well ([`Growth::tolerate`]), and end only far beyond the limit.
 
 use crate::error::CommandError;
 use crate::keyspace::Keys;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
-use crate::value::stream::group::Groups;
+use crate::value::stream::group::{Group, Groups};
 use crate::value::stream::producers::Producers;
 use crate::value::{Value, ValueRef};
 
@@ -24,6 +27,8 @@ const OVERDRAFT: u64 = 64 << 20;
 
 /// What an element takes besides its text.
 const ELEMENT: usize = 16;
+/// What an entry takes while it is pending in a group.
+pub(crate) const PENDING: usize = 4 * ELEMENT;
 const NUMBER_LEN_MAX: usize = "-9223372036854775808".len();
 
 /// The count. Part of the replicated state and of its audits, but not of its digest: it tells how the data came about.
@@ -66,7 +71,28 @@ impl Growth {
         if self.take(bytes) { Ok(()) } else { Err(CommandError::Text(OUT_OF_MEMORY)) }
     }
 
-    /// The same for a value of any type that takes the place of so many bytes.
+    /// How much [`Self::tolerate`] would take.
+    pub(crate) fn tolerance(&self, level: u16) -> usize {
+        match self.limit {
+            _ if level < 10 => usize::MAX,
+            0 => usize::MAX,
+            NO_GROWTH => 0,
+            limit => limit.saturating_add(OVERDRAFT).saturating_sub(self.taken) as usize,
+        }
+    }
+
+    /// As [`Self::add`], for a command that is executed while memory is short.
+    pub(crate) fn tolerate(&mut self, bytes: usize, level: u16) -> Result<(), CommandError> {
+        if bytes > self.tolerance(level) {
+            return Err(CommandError::Text(OUT_OF_MEMORY));
+        }
+        if level >= 10 {
+            self.taken = self.taken.saturating_add(bytes as u64);
+        }
+        Ok(())
+    }
+
+    /// [`Self::add`] for a value of any type that takes the place of so many bytes.
     pub(crate) fn add_copy(
         &mut self,
         value: &Value,
@@ -103,11 +129,22 @@ pub(crate) fn add_value(
     keys.space().growth.add(content_len(value.into()).saturating_sub(freed))
 }
 
+/// See [`Growth::tolerate`].
+pub(crate) fn tolerate(keys: &mut Keys<'_>, bytes: usize) -> Result<(), CommandError> {
+    let level = keys.level();
+    keys.space().growth.tolerate(bytes, level)
+}
+
+/// What a group grows by when it sees this consumer.
+pub(crate) fn of_consumer(group: &Group, name: &[u8]) -> usize {
+    if group.find_consumer(name).is_some() { 0 } else { name.len() + 8 * ELEMENT }
+}
+
 /// About the bytes of a stream's groups and producers, as they follow from their content alone.
 pub(crate) fn beside_entries(stream: &Stream) -> usize {
     let groups = stream.groups().into_iter().flat_map(Groups::iter).map(|group| {
         let consumers: usize = group.consumers().map(|it| it.name.len() + 8 * ELEMENT).sum();
-        group.name.len() + 16 * ELEMENT + consumers + group.pending_len() * 4 * ELEMENT
+        group.name.len() + 16 * ELEMENT + consumers + group.pending_len() * PENDING
     });
     let producers =
         stream.producers().into_iter().flat_map(Producers::iter).map(|(name, entries)| {

@@ -34,6 +34,7 @@
 //! | 10 | a copy of a string that may be a number counts nothing towards `maxmemory` beyond its command; that count begins anew, and audits compare it |
 //! | 10 | `EXEC` fails if a watched key has expired and is not deleted yet; random picks avoid gaps; scripts pay for a step of `SCAN` and for places in lists what those take |
 //! | 10 | scripts and transactions may overdraw what is allowed to be under way (`growth`); a stored result counts less what it replaces |
+//! | 10 | waiters, pending entries, consumers and longer names count too, and end far beyond `maxmemory`; the scripts of a transaction share one budget |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

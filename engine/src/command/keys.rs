@@ -3,6 +3,7 @@
 use super::database::db_arg;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth;
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -72,6 +73,9 @@ fn renamenx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 fn move_to(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> CommandResult {
     if from == to {
         return if ctx.keys.exists(from) { Ok(()) } else { Err(CommandError::NoSuchKey) };
+    }
+    if to.len() > from.len() && ctx.keys.peek_live(from).is_some() {
+        growth::tolerate(&mut ctx.keys, to.len() - from.len())?;
     }
     let (value, expire_at) = ctx.keys.take(from).ok_or(CommandError::NoSuchKey)?;
     ctx.keys.replace(to, value, expire_at);

@@ -59,6 +59,9 @@ fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
+/// About what a key with a set takes besides its name and its members.
+const NEW_SET_BYTES: usize = 96;
+
 fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (source, target, member) = (args[1], args[2], args[3]);
     if !ctx.keys.exists(source) {
@@ -66,8 +69,11 @@ fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Ok(());
     }
     let present = ctx.keys.set_mut(source)?.is_some_and(|set| set.contains(member));
-    ctx.keys.set_mut(target)?;
+    let is_new = ctx.keys.set_mut(target)?.is_none();
     if present && source != target {
+        if is_new {
+            crate::growth::tolerate(&mut ctx.keys, target.len() + NEW_SET_BYTES)?;
+        }
         if let Some(set) = ctx.keys.set_mut(source)? {
             set.remove(member);
         }

@@ -6,6 +6,7 @@ use super::stream::{id_args, quoted, references_option};
 use super::stream_group::no_group;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::value::stream::group::Pending;
 use crate::value::stream::{References, StreamId};
@@ -204,12 +205,14 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if level < 2 && args.iter().rposition(|arg| is_option(arg, "IDS")) != Some(4) {
         return Err(CommandError::Syntax);
     }
-    let stream = ctx.keys.stream_mut(args[1])?;
-    let stream = stream
-        .filter(|stream| stream.group(args[2]).is_some())
-        .ok_or_else(|| no_group(args[1], args[2]))?;
+    if ctx.keys.stream_mut(args[1])?.is_none_or(|stream| stream.group(args[2]).is_none()) {
+        return Err(no_group(args[1], args[2]));
+    }
     let release = Release::parse(&args[3..])?;
-    let (log, groups) = stream.parts();
+    if release.force {
+        growth::tolerate(&mut ctx.keys, release.ids.len() * PENDING)?;
+    }
+    let (log, groups) = ctx.keys.stream_mut(args[1])?.expect("just seen").parts();
     let mut group = groups.get_mut(args[2]).expect("just seen");
     let mut released = 0;
     for &id in &release.ids {

@@ -4,10 +4,11 @@ use super::object::{check_subcommand, help};
 use super::stream::{end_arg, id_arg, id_args, id_or_edge_arg, quoted, start_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::value::Value;
+use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
-use crate::value::stream::{Stream, StreamId};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -336,15 +337,14 @@ impl Claim {
 fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
     let clock_ahead_ms = ctx.keys.clock_ahead_ms();
-    let stream = ctx.keys.stream_mut(args[1])?;
-    let stream: &mut Stream = stream
-        .filter(|stream| stream.group(args[2]).is_some())
-        .ok_or_else(|| no_group(args[1], args[2]))?;
+    let consumer_bytes = consumer_bytes(ctx, args)?;
     let min_idle = parse_i64(args[4])
         .ok_or(CommandError::Text("ERR Invalid min-idle-time argument for XCLAIM"))?;
     let ids: Vec<StreamId> = args[5..].iter().map_while(|arg| id_arg(arg).ok()).collect();
     let (claim, last_id) = claim_options(&args[5 + ids.len()..], now_ms, clock_ahead_ms, min_idle)?;
-    let (log, groups) = stream.parts();
+    let forced = if claim.force { ids.len() } else { 0 };
+    growth::tolerate(&mut ctx.keys, consumer_bytes + forced * PENDING)?;
+    let (log, groups) = ctx.keys.stream_mut(args[1])?.expect("just seen").parts();
     let mut group = groups.get_mut(args[2]).expect("just seen");
     group.last_id = group.last_id.max(last_id);
     let (consumer, created) = group.see_consumer(args[3], now_ms);
@@ -370,6 +370,12 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", args[1]);
     }
     Ok(())
+}
+
+/// What the group of a claim grows by for its consumer; an error if there is no such group.
+fn consumer_bytes(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<usize, CommandError> {
+    let group = ctx.keys.stream_mut(args[1])?.and_then(|stream| stream.group(args[2]));
+    Ok(growth::of_consumer(group.ok_or_else(|| no_group(args[1], args[2]))?, args[3]))
 }
 
 fn claim_options(
@@ -453,10 +459,9 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    let stream = ctx.keys.stream_mut(args[1])?;
-    let stream: &mut Stream = stream
-        .filter(|stream| stream.group(args[2]).is_some())
-        .ok_or_else(|| no_group(args[1], args[2]))?;
+    let consumer_bytes = consumer_bytes(ctx, args)?;
+    growth::tolerate(&mut ctx.keys, consumer_bytes)?;
+    let stream = ctx.keys.stream_mut(args[1])?.expect("just seen");
     let claim =
         Claim { now_ms, min_idle, delivered_ms: now_ms, retry_count: None, just_id, force: false };
     let (log, groups) = stream.parts();

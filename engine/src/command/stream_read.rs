@@ -5,6 +5,7 @@ use super::stream::{id_arg, quoted};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
+use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
 use crate::value::stream::StreamId;
@@ -278,16 +279,17 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let request = Request::parse(args, ctx, true)?;
     let (mut allowance, level) = (request.allowance, ctx.keys.level());
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
-    let mut wanted = Vec::with_capacity(request.keys.len());
+    let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
-        if stream.and_then(|stream| stream.group(group_name)).is_none() {
+        let Some(group) = stream.and_then(|stream| stream.group(group_name)) else {
             return Err(CommandError::Owned(format!(
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
                 quoted(key),
                 quoted(group_name)
             )));
-        }
+        };
+        consumers_bytes += growth::of_consumer(group, consumer_name);
         wanted.push(match *id {
             b">" => Wanted::New,
             b"+" => {
@@ -309,6 +311,13 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                 id => Wanted::Pending(id),
             },
         });
+    }
+    // The first entry must fit, the others are delivered as far as they do.
+    let adds_pending = !request.noack && wanted.iter().any(|it| matches!(it, Wanted::New));
+    growth::tolerate(&mut ctx.keys, consumers_bytes + usize::from(adds_pending) * PENDING)?;
+    if adds_pending {
+        let more = ctx.keys.space().growth.tolerance(level) / PENDING;
+        allowance.entries_max = allowance.entries_max.min(1 + more);
     }
     let whole = ctx.reply.deferred();
     let mut served = 0;
@@ -348,6 +357,10 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         if created {
             ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", key);
         }
+    }
+    if adds_pending {
+        growth::tolerate(&mut ctx.keys, allowance.taken.saturating_sub(1) * PENDING)
+            .expect("no more are delivered than there is room for");
     }
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);

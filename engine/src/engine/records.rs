@@ -184,9 +184,8 @@ impl Engine {
             return out.finish(worker, tag, AnswerStatus::Reply, start);
         };
         out.buf.truncate(start);
-        self.lanes.keep(slot, worker, Kept::Blocked);
         let command = request.command.take().unwrap_or_else(|| body.into());
-        self.space.waiters.add(Waiter {
+        let waiter = Waiter {
             name: WaiterName { worker, slot, seq },
             db: place.db,
             resp3: place.resp3,
@@ -194,7 +193,14 @@ impl Engine {
             suspended: false,
             request,
             command,
-        });
+        };
+        if self.space.growth.tolerate(waiter.memory(), self.space.level).is_err() {
+            Reply::new(&mut out.buf, place.resp3).error(OUT_OF_MEMORY);
+            self.lanes.keep(slot, worker, Kept::from_bytes(&out.buf[start..]));
+            return out.finish(worker, tag, AnswerStatus::Reply, start);
+        }
+        self.lanes.keep(slot, worker, Kept::Blocked);
+        self.space.waiters.add(waiter);
         out.finish(worker, tag, AnswerStatus::Blocked, start);
     }
 

@@ -102,7 +102,13 @@ fn run(
 ) -> CommandResult {
     let resp3 = ctx.reply.is_resp3();
     let logged = ctx.keys.clock().apply;
-    let bounds = ctx.keys.space().scripting.bounds(logged);
+    let level = ctx.keys.level();
+    let bounds = ctx.keys.space().scripting.bounds(logged, level);
+    if bounds.budget == 0 {
+        return Err(CommandError::Text(
+            "ERR Script not run: those before it in its transaction have used up script-instructions-max.",
+        ));
+    }
     let (busy, on_trial) = (bounds.busy.clone(), bounds.turns.is_some());
     if let Some(busy) = &busy {
         busy.begin(match code {

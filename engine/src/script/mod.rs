@@ -200,9 +200,10 @@ impl Scripting {
         known
     }
 
-    /// What the next script may do. `logged`: it stands in the log.
-    fn bounds(&mut self, logged: bool) -> Bounds {
-        let (budget, turns) = (self.budget, self.turns.take());
+    /// What the next script may do. `logged`: it stands in the log, where those of a transaction share one budget.
+    fn bounds(&mut self, logged: bool, level: u16) -> Bounds {
+        let used = if logged && level >= 10 { self.queue.of_record } else { 0 };
+        let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
         let promised = if logged && !self.whole { budget.saturating_sub(FIRST) } else { 0 };
         Bounds { budget, promised, busy, turns }

@@ -25,6 +25,8 @@ pub(crate) struct Queue {
     /// Tells the entry from the last one, whose first record may have been set aside.
     seed: u64,
     used: u64,
+    /// The part of it that is the present record's.
+    pub(super) of_record: u64,
     turn: u64,
     /// Bytes of long replies.
     replied: usize,
@@ -37,6 +39,7 @@ impl Queue {
         Self {
             seed: 0,
             used: 0,
+            of_record: 0,
             replied: 0,
             differs: false,
             turn: (script_budget / TURN_SHARE).clamp(1, FIRST),
@@ -46,7 +49,7 @@ impl Queue {
     /// A record of the entry with this seed comes.
     #[inline]
     pub(crate) fn look(&mut self, seed: u64, index: u32) {
-        self.differs = false;
+        (self.differs, self.of_record) = (false, 0);
         if index == 0 || seed != self.seed {
             (self.seed, self.used, self.replied) = (seed, 0, 0);
         }
@@ -54,6 +57,7 @@ impl Queue {
 
     pub(super) fn ran(&mut self, instructions: u64) {
         self.used += instructions;
+        self.of_record += instructions;
     }
 
     /// A command has a reply of this length; `alike`: on every replica.

@@ -85,6 +85,11 @@ impl MemoryLimit {
         excess - least > self.max.unwrap_or(0) / 2 + OVERRUN
     }
 
+    /// Clients wait for more names than the shard may have data. No eviction makes up for that.
+    fn is_flooded(&self, of_clients: usize, by: usize) -> bool {
+        self.max.is_some_and(|max| of_clients > max.saturating_add(by))
+    }
+
     /// 0: no limit.
     pub(super) fn max_bytes(&self) -> u64 {
         self.max.unwrap_or(0) as u64
@@ -115,10 +120,12 @@ impl Executor {
     }
 
     /// Says how much what is proposed from now on may add.
-    fn limit_growth(&self, used: usize, excess: usize) {
+    fn limit_growth(&self, used: usize, excess: usize, of_clients: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
             // Earlier levels would stop scripts half-way for it.
-            if self.memory.is_overrun(excess) && self.engine.level() >= 10 {
+            let is_overrun =
+                self.memory.is_overrun(excess) || self.memory.is_flooded(of_clients, OVERRUN);
+            if is_overrun && self.engine.level() >= 10 {
                 return NO_GROWTH;
             }
             let left = max.saturating_sub(used);
@@ -158,12 +165,12 @@ impl Executor {
         self.limit_code();
         let of_clients = self.engine.clients_memory();
         let excess = self.memory.excess(used, of_clients);
-        self.limit_growth(used, excess);
+        self.limit_growth(used, excess, of_clients);
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {
             return excess;
         }
-        let is_flooded = self.primary && self.memory.max.is_some_and(|max| of_clients > max);
+        let is_flooded = self.primary && self.memory.is_flooded(of_clients, 0);
         self.shared.set_out_of_memory(is_over || is_flooded);
         0
     }
