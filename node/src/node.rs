@@ -567,7 +567,9 @@ impl Starter {
         self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
-        let service = grpc::serve(listener, mtls, internal_strangers_max(), callers_of, services);
+        // The longest message is tonic's default.
+        let limits = grpc::Limits { connections: internal_strangers_max(), message_bytes: 4 << 20 };
+        let service = grpc::serve(listener, mtls, limits, callers_of, services);
         let stop = self.shared.stop.clone();
         self.control.spawn(async move {
             if let Err(error) = service.await {

@@ -89,7 +89,7 @@ pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
 /// Answers operators, their programs and browsers until the process ends: with TLS if there are settings for it,
 /// and on connections that stay open for a while. The peer's `SocketAddr` is among the extensions of each request.
 pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<TlsSettings>) {
-    let strangers = Arc::new(Strangers::new(internal_strangers_max()));
+    let strangers = Strangers::new(internal_strangers_max());
     let mut http = server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     loop {
@@ -101,7 +101,7 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
         let _ = stream.set_nodelay(true);
         let (http, pages) =
             (http.clone(), TowerToHyperService::new(pages.clone().layer(Extension(peer))));
-        let (tls, strangers) = (tls.as_ref().map(TlsSettings::current), Arc::clone(&strangers));
+        let (tls, stranger) = (tls.as_ref().map(TlsSettings::current), strangers.enter());
         tokio::spawn(async move {
             let answered = async {
                 let Some(tls) = tls else {
@@ -112,8 +112,10 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
                     let _ = http.serve_connection(TokioIo::new(stream), pages).await;
                 }
             };
-            strangers.enter().during(answered).await;
+            stranger.during(answered).await;
         });
+        // In a flood there is always another one to accept, and those that are dismissed must come to close.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! gRPC over [`Mtls`], with roles checked for each method.
 
+use super::arrivals::Arrivals;
 use super::{Caller, Mtls, Role, Stream};
 use crate::door::{Crowd, Guest, Strangers, internal_strangers_max};
 use hyper_util::rt::TokioIo;
@@ -19,6 +20,17 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 /// Each frame is written by itself, and with the default of 16 KiB as two records of TLS.
 const FRAME_BYTES: u32 = 256 * 1024;
+/// On one connection; further ones wait at their sender.
+const CALLS_MAX: u32 = 1024;
+
+/// What a port takes at most.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// At a time.
+    pub connections: usize,
+    /// Of a request; as the service has it.
+    pub message_bytes: usize,
+}
 
 /// Who may call the method of this name.
 pub type Policy = fn(&str) -> &'static [Role];
@@ -33,7 +45,7 @@ pub fn connector(mtls: &Mtls, role: Role) -> impl Fn(Endpoint) -> Channel + Send
 pub async fn serve<S>(
     listener: TcpListener,
     mtls: Mtls,
-    connections_max: usize,
+    limits: Limits,
     policy: Policy,
     service: S,
 ) -> Result<(), tonic::transport::Error>
@@ -42,10 +54,11 @@ where
     S: Clone + Send + Sync + 'static,
 {
     let (admitted, incoming) = mpsc::channel(1);
-    let (guard, incoming) = (Guard { policy, service }, ReceiverStream::new(incoming));
+    let guard = Guard { policy, service, arrivals: Arc::new(Arrivals::new(limits.message_bytes)) };
+    let server = Server::builder().max_frame_size(FRAME_BYTES).max_concurrent_streams(CALLS_MAX);
     tokio::select! {
-        served = Server::builder().max_frame_size(FRAME_BYTES).serve_with_incoming(guard, incoming) => served,
-        never = admit(listener, mtls, Crowd::new(connections_max), admitted) => match never {},
+        served = server.serve_with_incoming(guard, ReceiverStream::new(incoming)) => served,
+        never = admit(listener, mtls, Crowd::new(limits.connections), admitted) => match never {},
     }
 }
 
@@ -80,11 +93,12 @@ type Answer = BoxFuture<Response<Body>, Infallible>;
 struct Guard<S> {
     policy: Policy,
     service: S,
+    arrivals: Arc<Arrivals>,
 }
 
 impl<S> Service<Request<Body>> for Guard<S>
 where
-    S: Service<Request<Body>, Error = Infallible, Future = Answer>,
+    S: Service<Request<Body>, Error = Infallible, Future = Answer> + Clone + Send + 'static,
 {
     type Response = Response<Body>;
     type Error = Infallible;
@@ -98,6 +112,18 @@ where
         let caller = request.extensions().get().copied().unwrap_or(Caller::Stranger);
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         match caller.check((self.policy)(method)) {
+            Ok(()) if caller == Caller::Unchecked => {
+                let (mut service, arrivals) = (self.service.clone(), Arc::clone(&self.arrivals));
+                Box::pin(async move {
+                    let (head, body) = request.into_parts();
+                    let body = match arrivals.receive(body).await {
+                        Ok(body) => body,
+                        Err(refusal) => return Ok(refusal.into_http()),
+                    };
+                    std::future::poll_fn(|cx| service.poll_ready(cx)).await?;
+                    service.call(Request::from_parts(head, body)).await
+                })
+            }
             Ok(()) => self.service.call(request),
             Err(reason) => {
                 let refusal = Status::permission_denied(format!("{method}: {reason}"));

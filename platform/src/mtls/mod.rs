@@ -4,6 +4,7 @@
 //! says which roles may come in; addresses play no part, so they may change. Ports tell TLS from plain TCP by the
 //! first bytes, which lets a cluster change over one process at a time ([`Mode`]).
 
+mod arrivals;
 mod config;
 mod credentials;
 pub mod grpc;
