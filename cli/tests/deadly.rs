@@ -181,6 +181,38 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
     }
 }
 
+/// A client can end primaries itself, so the next one must be able to put off what the last has left.
+#[tokio::test]
+async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
+    const LEFT: i64 = 120;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    ask(&cluster, &["MSET", "a", &"a".repeat(4000), "b", &"b".repeat(4000)]).await;
+    make_deadly(&cluster, "loop");
+    let mut clients = Vec::new();
+    for _ in 0..=LEFT {
+        clients.push(cluster.connect().await.unwrap());
+    }
+    // Not a cheap command, which would hang the thread that fills the log.
+    let sent = clients[0].call(&["SUNIONSTORE", "victim", "deadly-loop"]);
+    assert!(tokio::time::timeout(Duration::from_millis(300), sent).await.is_err());
+    for client in &mut clients[1..] {
+        client.push(&["MULTI"]);
+        client.push(&["RPUSH", "left", "1"]);
+        (0..4).for_each(|_| client.push(&["LCS", "a", "b", "LEN"]));
+        client.push(&["EXEC"]);
+        client.flush().await.unwrap();
+    }
+    // They are to be in the log when their clients leave, and no reply tells of that.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    drop(clients);
+    let executed = ask(&cluster, &["LLEN", "left"]).await;
+    // None, if they were too late for the log.
+    assert!(matches!(executed, Value::Integer(0..LEFT)), "{executed:?}");
+    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+}
+
 /// Such as one that meets a value whose digest never ends.
 #[tokio::test]
 async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {

@@ -5,6 +5,9 @@
 //! clients are still there. Nobody can have been told what came of them: they are of the primary's own term, it has not executed
 //! them, and a later one answers nothing before it has come to the decision.
 //!
+//! A leader that has set a deadly record aside knows the same of all that is behind it, and may put that off before it serves:
+//! a client could otherwise end primaries itself, and leave them any amount of work.
+//!
 //! A replica that has executed them has to begin again (`executor/aside.rs`). So the others do not go far beyond what
 //! the primary has applied (`executor/backlog.rs`), and it decides only if all say that they are behind it.
 //!
@@ -29,6 +32,8 @@ pub(crate) struct Backlog {
     /// All decisions about entries up to this one were given to the executor; and what will take its place.
     certain: AtomicU64,
     next_certain: AtomicU64,
+    /// In this term its leader has found that nobody has answered anything from this entry on.
+    inherited: Mutex<Option<(Term, LogIndex)>>,
     request: Mutex<Option<Request>>,
     /// Committed, and perhaps not seen yet by an executor that is at work: the first record, and the entry that says so.
     decisions: Mutex<Vec<(Place, LogIndex)>>,
@@ -77,6 +82,17 @@ impl Backlog {
     /// Whether the leader may still put off something of this entry.
     pub(crate) fn is_open(&self, index: LogIndex) -> bool {
         (1..index.0).contains(&self.leader_settled.load(Ordering::Relaxed))
+    }
+
+    /// No decision about an earlier entry may be pending. Followers wait from there on as for a primary.
+    pub(crate) fn inherit(&self, term: Term, first: LogIndex) {
+        *lock(&self.inherited) = Some((term, first));
+        self.settle(LogIndex(first.0 - 1));
+    }
+
+    /// From which entry on the leader of this term may put off what former ones have written.
+    pub(crate) fn inherited(&self, term: Term) -> Option<LogIndex> {
+        lock(&self.inherited).filter(|(of, _)| *of == term).map(|(_, first)| first)
     }
 
     pub(crate) fn ask(&self, first: Place, term: Term) {

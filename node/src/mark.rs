@@ -284,6 +284,11 @@ impl Mark {
         self.notes().iter().any(|note| note.decided_at > Some(index) && is_deadly(note))
     }
 
+    /// Whether this entry or a later one is known to set anything aside, or to put it off.
+    pub(crate) fn has_decision_from(&self, index: LogIndex) -> bool {
+        self.notes().iter().any(|note| note.decided_at >= Some(index))
+    }
+
     /// The replica leads in this term.
     pub(crate) fn lead(&self, term: Term) {
         let count = self.word(LED_COUNT);

@@ -635,6 +635,7 @@ impl SimNode {
                 }
                 let mut inputs = Vec::new();
                 hosted.inbox.take(&mut inputs);
+                hosted.find_inherited_backlog();
                 if hosted.slow.is_some() {
                     hosted.held.append(&mut inputs);
                     if hosted.is_slow() {

@@ -403,6 +403,10 @@ impl Group {
                         index.0
                     );
                     shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
+                } else if !self.impasse.is_ordered(index)
+                    && shared.mark.get().is_some_and(|mark| !mark.has_decision_from(index))
+                {
+                    shared.backlog.inherit(self.term, index);
                 }
                 tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
             }
@@ -421,15 +425,17 @@ impl Group {
             let level = shell.level.max(shared.level());
             let members = self.replica.progress();
             let others = members.iter().map(|member| member.raft_id);
+            let is_own = self.serves && first.index > self.replica.own_entry();
+            let is_inherited = shared.backlog.inherited(term).is_some_and(|from| from <= first.index);
             // Replicas reckon with it from the first entry of that level on.
             let may = shared.level() >= SetAside::BACKLOG_LEVEL
-                && self.serves
                 && term == self.term
-                && first.index > self.replica.own_entry()
+                && (is_own || is_inherited)
                 && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
             let decision = SetAside::backlog(first.index, first.record);
             let entry = decision.entry(level, shared.cluster_time_ms());
-            if !may || self.replica.propose(now, entry).is_err() {
+            let propose = if is_own { Replica::propose } else { Replica::propose_remedy };
+            if !may || propose(&mut self.replica, now, entry).is_err() {
                 tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be put off now");
                 return false;
             }
@@ -658,7 +664,9 @@ impl Group {
         self.handle.shared.publish_lease(self.replica.lease_until());
         for message in &mut out.messages {
             match message.kind {
-                HEARTBEAT if self.serves => {
+                HEARTBEAT
+                    if self.serves || self.handle.shared.backlog.inherited(self.term).is_some() =>
+                {
                     message.settled = self.handle.shared.backlog.settled().0
                 }
                 HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),

@@ -296,6 +296,11 @@ impl Executor {
         kept.entries
     }
 
+    /// What waits while it stands still.
+    pub(crate) fn kept_entries(&self) -> &[Committed] {
+        self.kept.as_ref().map_or(&[], |kept| &kept.entries)
+    }
+
     /// Does not go on before it is decided about `place`.
     pub(super) fn stand_still(
         &mut self,

@@ -60,6 +60,21 @@ impl Hosted {
         false
     }
 
+    /// Behind every other deadly record, a leader takes the later half of the commands for slow ones.
+    pub(super) fn find_inherited_backlog(&mut self) {
+        let term = self.shared.term();
+        let from = self.shared.backlog.inherited(term).filter(|from| from.0 % 2 == 0);
+        let Some(from) = from.filter(|_| self.slow.is_none()) else { return };
+        let behind = self.executor.kept_entries().iter().filter(|entry| entry.index > from);
+        let commands: Vec<Place> = behind.flat_map(commands_of).collect();
+        if let Some(first) = commands.get(commands.len() / 2)
+            && self.shared.standstill().is_some_and(|still| still.place.index == from)
+        {
+            self.shared.backlog.ask(*first, term);
+            self.slow = Some(Slow::Asked(term));
+        }
+    }
+
     /// One of the executor. A record that is to be deadly ends the process; any other panic is the simulation's.
     pub(super) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, stop: &Stop, blame: bool) {
         let Self { executor, next_duty, .. } = self;
@@ -81,16 +96,15 @@ impl Hosted {
 
 /// Where clients' commands stand in what an executor is given.
 pub(super) fn commands_in(inputs: &[ToExecutor]) -> Vec<Place> {
-    let mut places = Vec::new();
-    for input in inputs {
-        let ToExecutor::Committed(entries) = input else { continue };
-        for Committed { index, data, .. } in entries {
-            let Ok((_, records)) = holdfast_engine::replay::records(index.0, data) else {
-                continue;
-            };
-            let commands = records.flatten().filter(|record| record.header.is_command());
-            places.extend(commands.map(|record| Place { index: *index, record: record.number }));
-        }
-    }
-    places
+    let entries = inputs.iter().flat_map(|input| match input {
+        ToExecutor::Committed(entries) => &entries[..],
+        _ => &[],
+    });
+    entries.flat_map(commands_of).collect()
+}
+
+fn commands_of(Committed { index, data, .. }: &Committed) -> impl Iterator<Item = Place> {
+    let records = holdfast_engine::replay::records(index.0, data).into_iter();
+    let commands = records.flat_map(|(_, it)| it).flatten().filter(|it| it.header.is_command());
+    commands.map(|record| Place { index: *index, record: record.number })
 }
