@@ -444,10 +444,11 @@ fn find(
     let (shard, raft_id) = (info.id(), RaftId(replica.raft_id));
     let (mut stored, mut reader) = disk.load_log(shard)?;
     if let Some(newer) = stored.as_ref().map(|s| s.raft_id).filter(|stored| *stored > raft_id) {
-        // Ids only grow. A topology from before this replica came here must not cost its data.
+        // Ids only grow. A topology from before this replica came here must not cost its data. If it is the sentinels'
+        // own, since they went on from an earlier one, they replace what they know while the others serve.
         let text =
             format!("{shard}: replica {newer} is here, and the topology still has {raft_id}");
-        return Err(anyhow::Error::msg(text).into());
+        return Err(OpenError::Unloadable(text));
     }
     if let Some(former) = &stored
         && former.raft_id == RaftId(replica.continues)
@@ -620,7 +621,7 @@ mod tests {
             let replica = v1::ReplicaInfo { raft_id, ..Default::default() };
             find(&disk, &info(0), &replica, false, EngineConfig::default())
         };
-        let refused = found(7).err().unwrap().to_string();
+        let Err(OpenError::Unloadable(refused)) = found(7) else { panic!("it is not reported") };
         assert!(refused.contains("replica r8 is here"), "{refused}");
         assert_eq!(found(8).unwrap().stored.unwrap().raft_id, RaftId(8));
         // Its successor takes the place.

@@ -368,6 +368,7 @@ impl ShardShared {
         status.undecided_index = self.undecided.load(Ordering::Relaxed);
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
+        status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);
         status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();
         status.used_memory = self.used_memory.load(Ordering::Relaxed);

@@ -42,7 +42,8 @@ pub fn examine(
     if let Some(at) = intact.filter(|at| copies[*at].last_index >= copies[0].last_index) {
         copies[..=at].rotate_right(1);
     }
-    let put_back = copies.iter().filter(|copy| is_put_back(copy)).map(|copy| copy.node).collect();
+    let is_old = |copy: &&v1::ShardCopy| is_put_back(copy) || view.has_missed_moves(shard.id());
+    let put_back = copies.iter().filter(is_old).map(|copy| copy.node).collect();
     // A learner took the place of one that is gone, and never had its vote.
     let voter = |replica: &&v1::ReplicaInfo| replica.role() == ReplicaRole::Voter;
     let left: Vec<NodeId> =
@@ -194,6 +195,9 @@ fn refusal(
     none: bool,
 ) -> String {
     let id = shard.id;
+    if view.has_missed_moves(ShardId(id)) && !none {
+        return String::new();
+    }
     if view.serving(ShardId(id)).is_some() {
         return format!("shard {id} serves");
     }

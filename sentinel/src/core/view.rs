@@ -24,6 +24,9 @@ const LAG_ENTRIES_MAX: u64 = 1024;
 /// A script that uses up its budget takes some seconds.
 const APPLIED_WITHIN: Duration = Duration::from_secs(15);
 
+/// A move is recorded as ended when its shards have settled it, and their heartbeats soon say so.
+const SETTLED_WITHIN: Duration = Duration::from_secs(3);
+
 /// Beyond every pause that a process recovers from in time.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
@@ -53,6 +56,8 @@ pub struct NodeView {
     backlogs: BTreeMap<(u32, u64), Backlog>,
     /// By shard and Raft id: the terms in which it has reported that it serves, until its heartbeats are as new.
     reported: BTreeMap<(u32, u64), u64>,
+    /// By shard and the topology's slots epoch: since when it has served with an earlier one.
+    outdated: BTreeMap<(u32, u64), Duration>,
 }
 
 /// One committed entry at a time is watched until it is applied.
@@ -125,6 +130,7 @@ impl NodeView {
             replicas: Vec::new(),
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
+            outdated: BTreeMap::new(),
         }
     }
 
@@ -160,6 +166,23 @@ impl NodeView {
                 });
             status.applies_late = backlog.was_late || backlog.due < now;
             self.backlogs.insert(replica, backlog);
+        }
+    }
+
+    /// Marks the primaries that have missed moves of slots: their folders were put back, and no sentinel remembered.
+    fn note_slots(&mut self, former: Option<&Self>, topology: &v1::Topology) {
+        for status in self.replicas.iter_mut().filter(|s| s.serving && topology.slot_move.is_none())
+        {
+            let Some(shard) = topology.shards.iter().find(|shard| shard.id == status.shard) else {
+                continue;
+            };
+            if status.slots_epoch.is_some_and(|epoch| epoch < shard.slots_epoch) {
+                let key = (shard.id, shard.slots_epoch);
+                let since =
+                    *former.and_then(|it| it.outdated.get(&key)).unwrap_or(&self.last_reply);
+                status.missed_moves = self.last_reply >= since + SETTLED_WITHIN;
+                self.outdated.insert(key, since);
+            }
         }
     }
 }
@@ -209,8 +232,10 @@ impl ClusterView {
             replicas: reply.replicas,
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
+            outdated: BTreeMap::new(),
         };
         view.note_lag(former);
+        view.note_slots(former, &self.topology);
         if let Some(former) = former.filter(|_| restarted.is_none()) {
             view.keep_reports(former);
         }
@@ -342,6 +367,11 @@ impl ClusterView {
     /// The primary that serves as far as live nodes say: the greatest term.
     pub fn serving(&self, shard: ShardId) -> Option<Primary> {
         self.leaders(shard).filter(|(p, s)| s.serving && self.is_live(p.node)).map(|(p, _)| p).max()
+    }
+
+    /// Its primary serves other slots than it owns, and only an operator can say that no better folders exist.
+    pub fn has_missed_moves(&self, shard: ShardId) -> bool {
+        self.leading(shard).is_some_and(|(_, leader)| leader.missed_moves)
     }
 
     /// It goes with the resharding, which has nothing left to move.
@@ -541,6 +571,20 @@ mod tests {
             view.heartbeat(Duration::from_secs(second), reply);
             assert_eq!(view.copies(&view.topology.shards[0]), copies, "second {second}");
         }
+    }
+
+    #[test]
+    fn a_primary_whose_slots_stay_behind_has_missed_moves() {
+        let mut view = three_nodes();
+        topology_mut(&mut view).shards[0].slots_epoch = 4;
+        let heard = [(1, Some(3)), (2, Some(4)), (9, Some(3)), (12, Some(3)), (13, None)];
+        let missed = heard.map(|(second, slots_epoch)| {
+            let mut reply = reply(1);
+            reply.replicas[0].slots_epoch = slots_epoch;
+            view.heartbeat(Duration::from_secs(second), reply);
+            view.has_missed_moves(ShardId(SHARD))
+        });
+        assert_eq!(missed, [false, false, false, true, false]);
     }
 
     #[test]

@@ -188,6 +188,13 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         }
         return report.add(Condition::Down, text);
     };
+    if primary.missed_moves {
+        let id = shard.id;
+        let text = format!(
+            "shard {id} runs on data folders from before its slots moved, and lacks keys: see `holdfast recover {id}`"
+        );
+        return report.add(Condition::Down, text);
+    }
     let is_copy = |replica: &&&ReplicaStatus| {
         let member = shard.replicas.iter().find(|member| member.raft_id == replica.raft_id);
         let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
