@@ -127,6 +127,11 @@ impl Conductor {
             return None;
         }
         let primary = view.serving(shard.id())?.node;
+        // Its next heartbeats tell whether it has missed a move, and would be stored with the wrong keys.
+        let (_, leader) = view.leading(shard.id())?;
+        if leader.slots_epoch.is_some_and(|it| it < shard.slots_epoch) && !leader.missed_moves {
+            return None;
+        }
         let mut nodes: Vec<NodeId> =
             view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
         // Followers first, and not all shards from the same node.
