@@ -214,6 +214,11 @@ impl Engine {
         self.lanes.next(slot, worker)
     }
 
+    /// How many workers have lanes, and how many ranges of retired ones are remembered. Visits every slot.
+    pub fn sessions(&self) -> (usize, usize) {
+        (self.lanes.workers().len(), self.lanes.retired().len())
+    }
+
     /// Cluster time of the last applied batch.
     pub fn time_ms(&self) -> u64 {
         self.time_ms

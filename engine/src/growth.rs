@@ -18,6 +18,7 @@ use crate::value::stream::Stream;
 use crate::value::stream::group::{Group, Groups};
 use crate::value::stream::producers::Producers;
 use crate::value::{Value, ValueRef};
+use holdfast_proto::bugs::{self, Bug};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -47,7 +48,9 @@ impl Growth {
     #[inline]
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let taken = self.taken.saturating_add(bytes as u64);
-        let fits = self.limit == 0 || taken <= self.limit.saturating_add(self.overdraft);
+        let fits = self.limit == 0
+            || taken <= self.limit.saturating_add(self.overdraft)
+            || bugs::active(Bug::GrowthNotCounted);
         if fits {
             self.taken = taken;
         }

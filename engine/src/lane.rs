@@ -173,8 +173,9 @@ impl Lanes {
 
     /// Keeps the reply of the record that was just executed.
     pub(crate) fn keep(&mut self, slot: Slot, worker: WorkerId, reply: Kept) {
-        let reply =
-            if self.kept + reply.memory() > KEPT_BYTES_MAX { reply.in_short() } else { reply };
+        let fits =
+            self.kept + reply.memory() <= KEPT_BYTES_MAX || bugs::active(Bug::KeptRepliesPileUp);
+        let reply = if fits { reply } else { reply.in_short() };
         let memory = reply.memory();
         let lane = self.lane_mut(slot, worker).expect("the record was admitted to its lane");
         if reply == Kept::Blocked {
@@ -221,7 +222,7 @@ impl Lanes {
         for (slot, lanes) in self.slots.iter_mut().enumerate() {
             let from = lanes.partition_point(|lane| lane.worker < *workers.start());
             let to = lanes.partition_point(|lane| lane.worker <= *workers.end());
-            if from >= to {
+            if from >= to || bugs::active(Bug::RetiredLanesKept) {
                 continue;
             }
             if let Some(recorder) = &mut self.recorder {

@@ -128,7 +128,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         replicas,
         fsync_latency_us: node.log.stats().last_write_us(),
         unix_us: clock::wall_us(),
-        level: holdfast_engine::LEVEL.into(),
+        level: node.level.into(),
         clock_ahead_ms: node.clock.machine_ahead_ms(),
         short_of_room: node.room.is_short(),
         disk_left_bytes: node.room.left(),

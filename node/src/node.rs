@@ -176,6 +176,7 @@ impl Node {
             mtls,
             node: cluster.node,
             incarnation: start.number,
+            level: holdfast_engine::LEVEL,
             folder_age: Mutex::default(),
             put_back_up_to: age.put_back_up_to(),
             clock,

@@ -24,6 +24,8 @@ pub(crate) struct NodeShared {
     pub(crate) node: NodeId,
     /// Counts the starts on this data directory.
     pub(crate) incarnation: u64,
+    /// The highest behaviour level that this build knows; the simulation plays earlier ones too.
+    pub(crate) level: u16,
     /// For the sentinels to remember; see [`crate::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
     /// See [`crate::age::Age::put_back_up_to`].

@@ -65,6 +65,8 @@ pub struct SimCheckpoints {
     jobs: Arc<Mutex<Vec<Job>>>,
     /// What the executors were doing.
     marks: Arc<Mutex<BTreeMap<RaftId, Mark>>>,
+    /// The behaviour level of the build that loads them; `None`: this one's.
+    level: Option<u16>,
 }
 
 #[derive(Clone)]
@@ -189,7 +191,11 @@ impl CheckpointDisk for SimCheckpoints {
         let file = files.get(&(shard, index));
         let file = file.with_context(|| format!("{shard}: no whole checkpoint at {index}"))?;
         anyhow::ensure!(crc32fast::hash(&file.bytes) == file.crc32, "the checkpoint is damaged");
-        Ok(Engine::load(config, &file.bytes[..])?)
+        let engine = Engine::load(config, &file.bytes[..])?;
+        if self.level.is_some_and(|known| known < engine.level()) {
+            return Err(holdfast_engine::LoadError::Level(engine.level().into()).into());
+        }
+        Ok(engine)
     }
 
     fn scrub(&self, _folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {
@@ -294,6 +300,8 @@ pub struct SimStart {
     pub secret: [u8; 32],
     pub node: u64,
     pub incarnation: u64,
+    /// The highest behaviour level that its build knows.
+    pub level: u16,
     /// Replicas with this id or a lower one have been on a later state of the disk.
     pub put_back_up_to: RaftId,
     pub seed: u64,
@@ -399,7 +407,8 @@ pub struct SimNode {
 
 impl SimNode {
     /// A process that hosts nothing yet.
-    pub fn new(start: SimStart) -> Self {
+    pub fn new(mut start: SimStart) -> Self {
+        start.checkpoints.level = Some(start.level);
         let disk_is_free = Arc::new(AtomicBool::new(false));
         let (free, store) = (Arc::clone(&disk_is_free), start.store.clone());
         let write_now = Arc::new(move |writes: &[LogWrite]| {
@@ -416,6 +425,7 @@ impl SimNode {
             secret: start.secret,
             node: NodeId(start.node),
             incarnation: start.incarnation,
+            level: start.level,
             folder_age: Mutex::default(),
             put_back_up_to: start.put_back_up_to,
             clock: ClusterClock::default(),

@@ -108,11 +108,53 @@ pub enum Bug {
     OldFolderVotes = 73,
     /// A shard believes the slot that a proxy has found by former co-location rules.
     RulesUnknown = 74,
+    /// A shard whose majority has lost power waits for ever.
+    NoRecovery = 75,
+    /// The behaviour level rises when one node knows the next.
+    LevelRisesEarly = 76,
+    /// A replica applies every entry as its own build would.
+    LevelIgnored = 77,
+    /// The lanes of retired workers stay.
+    RetiredLanesKept = 78,
+    /// A node goes by the clock of its machine.
+    OwnClockBelieved = 100,
+    /// What is under way may add any amount.
+    GrowthNotCounted = 101,
+    /// Lanes keep replies without a bound.
+    KeptRepliesPileUp = 102,
+    /// The hash function multiplies by published constants.
+    HashWithoutSecret = 103,
+    /// Clients may leave any amount unread.
+    UnreadRepliesPileUp = 104,
+    /// A script that has changed nothing runs in the log with its whole budget.
+    ScriptsNotTried = 105,
+    /// Scripts do not pay for what commands look at.
+    CommandsCostNothing = 106,
+    /// Users and settings may have any length.
+    MetadataUnbounded = 107,
+    /// Connections that say nothing keep their places.
+    StrangersStay = 108,
+    /// Clients that wait for room have no deadline.
+    HeldBackForEver = 109,
 }
 
 impl Bug {
-    /// All of them.
-    pub const ALL: [Self; 49] = [
+    /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
+    const OF_TESTS: [Self; 10] = [
+        Self::OwnClockBelieved,
+        Self::GrowthNotCounted,
+        Self::KeptRepliesPileUp,
+        Self::HashWithoutSecret,
+        Self::UnreadRepliesPileUp,
+        Self::ScriptsNotTried,
+        Self::CommandsCostNothing,
+        Self::MetadataUnbounded,
+        Self::StrangersStay,
+        Self::HeldBackForEver,
+    ];
+
+    /// All others.
+    pub const ALL: [Self; 53] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -162,15 +204,35 @@ impl Bug {
         Self::BacklogKept,
         Self::OldFolderVotes,
         Self::RulesUnknown,
+        Self::NoRecovery,
+        Self::LevelRisesEarly,
+        Self::LevelIgnored,
+        Self::RetiredLanesKept,
     ];
 }
 
-static ACTIVE: AtomicU32 = AtomicU32::new(0);
+static ACTIVE: AtomicU32 = AtomicU32::new(UNREAD);
+/// The environment was not looked at yet.
+const UNREAD: u32 = u32::MAX;
 
 /// Whether the process has this bug: never in a release.
 #[inline]
 pub fn active(bug: Bug) -> bool {
-    EXIST && ACTIVE.load(Ordering::Relaxed) == bug as u32
+    EXIST
+        && match ACTIVE.load(Ordering::Relaxed) {
+            UNREAD => of_environment() == Some(bug),
+            active => active == bug as u32,
+        }
+}
+
+#[cold]
+fn of_environment() -> Option<Bug> {
+    let name = std::env::var("HOLDFAST_BUG").unwrap_or_default();
+    let bug = Bug::OF_TESTS.into_iter().find(|bug| format!("{bug:?}") == name);
+    let number = bug.map_or(0, |bug| bug as u32);
+    // Another thread may have chosen one meanwhile.
+    let _ = ACTIVE.compare_exchange(UNREAD, number, Ordering::Relaxed, Ordering::Relaxed);
+    bug
 }
 
 /// Gives the process one bug, or none. Only the simulation and tests do.

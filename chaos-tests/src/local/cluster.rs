@@ -1,5 +1,6 @@
 //! A whole cluster as processes of this machine, each with an address of its own.
 
+use super::disks::Disks;
 use super::network::{LinkFault, Network};
 use super::processes::{Processes, Spec, Supervisor};
 use crate::harness::unhealthy;
@@ -7,7 +8,7 @@ use crate::random::Random;
 use crate::target::{
     Ability, ClusterEvent, Death, Endpoint, ErrorMeaning, Later, Role, Subject, Target, meaning,
 };
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use holdfast_backup::StoreConfig;
 use holdfast_cli::Authority;
 use holdfast_cli::client::{ClientTls, Connection, Uri};
@@ -49,6 +50,10 @@ pub struct Shape {
     pub builds: [String; 2],
     /// Where its backups go, if anywhere.
     pub backup: Option<StoreConfig>,
+    /// Each node has a file system of so many megabytes.
+    pub disk_mb: Option<u32>,
+    /// No process can have more; the data may take a quarter of it.
+    pub memory_mb: Option<u32>,
 }
 
 /// A running cluster. Dropped, its processes are killed.
@@ -66,6 +71,7 @@ pub struct LocalCluster {
     // Dropped before the processes, so that it starts none of them again.
     _supervisor: Supervisor,
     processes: Arc<Processes>,
+    disks: Disks,
 }
 
 fn names(role: &str, count: usize) -> Vec<String> {
@@ -94,12 +100,17 @@ impl LocalCluster {
         };
         let configs = Configs::new(&shape, &network, data, &sentinels);
 
+        let mut disks = Disks::default();
+        ensure!(shape.disk_mb.is_none() || network.cuts(), "small disks need namespaces");
         let processes = Arc::new(Processes::new(network.clone()));
         for (role, names) in [("sentinel", &sentinels), ("node", &nodes), ("proxy", &proxies)] {
             for (index, name) in names.iter().enumerate() {
                 let path = data.join(format!("{name}.toml"));
                 let folder = data.join(name);
                 std::fs::create_dir_all(&folder)?;
+                if let Some(megabytes) = shape.disk_mb.filter(|_| role == "node") {
+                    disks.mount(&folder, megabytes)?;
+                }
                 // A power cut is told by a change, so the first start names one too.
                 write_faults(&folder, 0, "")?;
                 let mut value = match role {
@@ -125,6 +136,7 @@ impl LocalCluster {
                     .map(str::to_owned)
                     .to_vec(),
                     environment: vec![("HOLDFAST_FAULTS".to_owned(), "1".to_owned())],
+                    memory_mb: shape.memory_mb,
                     log: logs.join(format!("{name}.log")),
                 })?;
             }
@@ -167,6 +179,7 @@ impl LocalCluster {
             boots: Mutex::default(),
             by_link_addr,
             _supervisor: supervisor,
+            disks,
         };
         cluster.wait_serving(Duration::from_secs(60))?;
         Ok(cluster)
@@ -280,6 +293,9 @@ impl<'a> Configs<'a> {
         } else {
             json!({})
         };
+        if let Some(megabytes) = self.shape.memory_mb {
+            settings["maxmemory"] = json!(format!("{}mb", megabytes / 4));
+        }
         if let Some(rules) = &self.shape.rules {
             settings[placement::SETTING] = json!(rules);
         }
@@ -401,8 +417,12 @@ impl Target for LocalCluster {
     fn lose_machine(&self, name: &str) -> anyhow::Result<()> {
         self.processes.kill(name)?;
         let folder = self.data.join(name);
-        std::fs::remove_dir_all(&folder).with_context(|| format!("delete {}", folder.display()))?;
-        std::fs::create_dir_all(&folder)?;
+        // The folder itself may be a disk.
+        for entry in std::fs::read_dir(&folder)? {
+            let path = entry?.path();
+            let remove = if path.is_dir() { std::fs::remove_dir_all } else { std::fs::remove_file };
+            remove(path.clone()).with_context(|| format!("delete {}", path.display()))?;
+        }
         write_faults(&folder, *self.boots().entry(name.to_owned()).or_default(), "")
     }
 
@@ -440,13 +460,18 @@ impl Target for LocalCluster {
     }
 
     fn inject(&self, name: &str, faults: &str) -> anyhow::Result<()> {
+        let folder = self.data.join(name);
+        self.disks.relieve(&folder)?;
+        if faults == "full" && self.disks.fill(&folder)? {
+            return Ok(());
+        }
         // Whoever is told to fail its disk or to die at a point ends of itself, and may do so again
         // at its start until the fault is gone.
         if !faults.is_empty() {
             self.processes.set_may_die(name, true)?;
         }
         let boot = *self.boots().entry(name.to_owned()).or_default();
-        write_faults(&self.data.join(name), boot, faults)?;
+        write_faults(&folder, boot, faults)?;
         if faults.is_empty() {
             // The process looks at the file every 20 ms; until then it may still die of the fault.
             std::thread::sleep(Duration::from_millis(300));

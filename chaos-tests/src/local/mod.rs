@@ -1,6 +1,7 @@
 //! `chaos local`: a cluster as processes of this machine, each with a network of its own.
 
 pub mod cluster;
+mod disks;
 pub mod network;
 mod processes;
 

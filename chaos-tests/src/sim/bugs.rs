@@ -53,6 +53,9 @@ impl Run {
         let kinds = match bug {
             Bug::DeadlyRecordRetried | Bug::BacklogKept => &[PlanKind::Deadly],
             Bug::RulesUnknown => &[PlanKind::Rules],
+            Bug::NoRecovery => &[PlanKind::Blackout],
+            Bug::LevelRisesEarly | Bug::LevelIgnored => &[PlanKind::Upgrade],
+            Bug::RetiredLanesKept => &[PlanKind::Weeks],
             Bug::VoteBeforeCopy | Bug::NoMassGuard => &[PlanKind::Moves],
             _ if matches!(known(bug), Self::Cluster(PlanKind::Reshard, _)) => &[PlanKind::Reshard],
             _ => kinds,
@@ -96,7 +99,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
 /// The run that noticed each bug when the table in docs/simulation.md was made. The quick gate tries it
 /// first; any change of the code may make it another one, so the gate then goes on with others.
 const fn known(bug: Bug) -> Run {
-    use PlanKind::{Deadly, Moves, Plain, Reshard, Rules, Rush, Staged};
+    use PlanKind::{Blackout, Deadly, Moves, Plain, Reshard, Rules, Rush, Staged, Upgrade, Weeks};
     use Run::{Cluster, Replicas};
     match bug {
         Bug::PromiseBeforePersisted | Bug::LeaseKeptInHandOver | Bug::EmptySentinelVotes => {
@@ -140,6 +143,11 @@ const fn known(bug: Bug) -> Run {
         Bug::MoveNotSynced => Cluster(Reshard, 11),
         Bug::ReadOvertakesRound | Bug::OrderLostInMove => Cluster(Reshard, 13),
         Bug::SnapshotNotValidated => Cluster(Reshard, 21),
+        Bug::NoRecovery => Cluster(Blackout, 0),
+        Bug::LevelRisesEarly => Cluster(Upgrade, 8),
+        Bug::LevelIgnored => Cluster(Upgrade, 0),
+        Bug::RetiredLanesKept => Cluster(Weeks, 0),
+        _ => panic!("a test notices that one, and no run"),
     }
 }
 

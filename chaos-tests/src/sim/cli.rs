@@ -55,6 +55,12 @@ pub struct SimArgs {
     /// Deadly records and backlogs among the faults of the other kinds, or damage to most disks.
     #[arg(long, group = "kind")]
     medley: bool,
+    /// Nodes get a newer build one by one, and some go back.
+    #[arg(long, group = "kind")]
+    upgrade: bool,
+    /// Eight weeks in fast motion, after which nothing may have piled up.
+    #[arg(long, group = "kind")]
+    weeks: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -123,6 +129,8 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.rules, PlanKind::Rules),
         (args.regroup, PlanKind::Regroup),
         (args.medley, PlanKind::Medley),
+        (args.upgrade, PlanKind::Upgrade),
+        (args.weeks, PlanKind::Weeks),
     ];
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }

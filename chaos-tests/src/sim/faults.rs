@@ -155,6 +155,7 @@ impl World {
             Fault::Rules { choice } => return self.order_rules(choice),
             Fault::Reshard { choice } => return self.order_resharding(choice),
             Fault::MachineLost { node } => return self.lose_machine(node),
+            Fault::Build { node, level } => self.switch_build(node, level),
             Fault::Scene(ref scene) => return self.play(scene),
         }
         if let Some(lasts) = lasts {

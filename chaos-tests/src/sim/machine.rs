@@ -85,6 +85,9 @@ pub(crate) struct Machine {
     /// Of the process; changes when it ends, so that nothing reaches its successor by mistake.
     pub(crate) incarnation: u64,
     pub(crate) paused: bool,
+    /// The behaviour level that its build knows, and the highest that any has known here.
+    pub(crate) level: u16,
+    pub(crate) highest_level: u16,
     /// Orders that it has not answered yet.
     pub(crate) orders: super::orders::Orders,
     pub(crate) clock: Clock,
@@ -136,8 +139,10 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock, level: u16) -> Self {
         Self {
+            level,
+            highest_level: level,
             process: None,
             incarnation: 0,
             paused: false,

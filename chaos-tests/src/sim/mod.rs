@@ -35,6 +35,7 @@ pub mod search;
 mod sentinels;
 #[cfg(test)]
 mod tests;
+mod uptime;
 mod world;
 
 pub use plan::Plan;

@@ -67,6 +67,7 @@ impl World {
             secret: SECRET,
             node: at as u64 + 1,
             incarnation: machine.incarnation,
+            level: machine.level,
             put_back_up_to: machine.put_back_up_to,
             seed,
             loops: self.plan.loops,
@@ -179,6 +180,7 @@ impl World {
             process.turn(part, disk_is_free);
         }
         if let Part::Executor(shard) = part {
+            self.check_behaviour(at, shard);
             self.check_digest(at, shard, false);
         }
         self.settle_node(at);

@@ -3,6 +3,7 @@
 //! failing run is made short.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
@@ -216,6 +217,11 @@ pub enum Fault {
     MachineLost {
         node: usize,
     },
+    /// The node is started again with a build that knows this behaviour level.
+    Build {
+        node: usize,
+        level: u16,
+    },
     /// Several of these, aimed at whoever leads when it begins.
     Scene(Scene),
 }
@@ -259,6 +265,7 @@ impl Fault {
             Self::Rules { .. } => "co-location rules",
             Self::Copies { .. } => "number of copies",
             Self::MachineLost { .. } => "machine lost",
+            Self::Build { .. } => "another build",
             Self::Scene(scene) => scene.name(),
         }
     }
@@ -348,11 +355,15 @@ pub enum PlanKind {
     Regroup,
     /// [`Plan::medley`].
     Medley,
+    /// [`Plan::upgrade`].
+    Upgrade,
+    /// [`Plan::weeks`].
+    Weeks,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -365,6 +376,8 @@ impl PlanKind {
         Self::Rules,
         Self::Regroup,
         Self::Medley,
+        Self::Upgrade,
+        Self::Weeks,
     ];
     /// Those that look for deliberate bugs.
     pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
@@ -384,6 +397,8 @@ impl PlanKind {
             Self::Rules => Plan::rules(seed),
             Self::Regroup => Plan::regroup(seed),
             Self::Medley => Plan::medley(seed),
+            Self::Upgrade => Plan::upgrade(seed),
+            Self::Weeks => Plan::weeks(seed),
         };
         plan.lose_sentinels();
         plan
@@ -404,6 +419,8 @@ impl PlanKind {
             Self::Rules => " --rules",
             Self::Regroup => " --regroup",
             Self::Medley => " --medley",
+            Self::Upgrade => " --upgrade",
+            Self::Weeks => " --weeks",
         }
     }
 }
@@ -444,6 +461,10 @@ pub struct Plan {
     pub sets_aside: bool,
     /// The cluster is still at the first behaviour level, unless slots are to move.
     pub just_upgraded: bool,
+    /// The nodes begin with a build that knows only this level, and end with the present one.
+    pub old_level: Option<u16>,
+    /// These times pass at once, as if all machines were suspended.
+    pub nights: Vec<Range<Duration>>,
     pub clocks: Clocks,
     /// One way.
     pub latency: (Duration, Duration),
@@ -496,6 +517,8 @@ impl Plan {
             with_operator: false,
             sets_aside: false,
             just_upgraded: seed % 8 == 7,
+            old_level: None,
+            nights: Vec::new(),
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },
             latency: if slow { (ms(1), ms(30)) } else { (Duration::from_micros(50), ms(2)) },
             far: Duration::ZERO,

@@ -36,6 +36,8 @@ use super::world::{Event, World, spec};
 const SNAPSHOT_EVERY: u64 = 24;
 /// Beyond the hold deadline of the simulated proxies, as in the product.
 const PROXY_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Much shorter than in the product.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(2);
 /// Topologies are pushed again this often.
 const PUSH_EVERY: Duration = Duration::from_millis(500);
 
@@ -148,6 +150,11 @@ impl Sentinel {
         self.wounded = true;
     }
 
+    /// How many its disk has.
+    pub(crate) fn snapshots(&self) -> usize {
+        self.disk.snapshots.len()
+    }
+
     pub(crate) fn is_member(&self) -> bool {
         self.disk.place.standing == Standing::Member
     }
@@ -205,6 +212,7 @@ impl Sentinel {
             sentinels: members.map(|id| v1::SentinelInfo { id, ..Default::default() }).collect(),
             founding_nodes: plan.nodes,
             proxy_silence_max: PROXY_SILENCE_MAX,
+            level_patience: LEVEL_PATIENCE,
             ..ObserverConfig::new(SentinelId(self.id), Bytes::copy_from_slice(&CLUSTER), spec(plan))
         };
         Process {
@@ -350,8 +358,24 @@ impl World {
             }
         }
         self.heard(at, |heard, now| heard.tick(now, late));
+        self.register_builds(at);
         self.settle_sentinel(at);
         self.push_topology(at);
+    }
+
+    /// A node that was started with another build registers again.
+    fn register_builds(&mut self, at: usize) {
+        if self.plan.old_level.is_none() || !self.sentinels[at].leads() {
+            return;
+        }
+        for known in &self.sentinels[at].topology().nodes {
+            let machine = &self.machines[known.id as usize - 1];
+            if machine.process.is_some() && known.level != u32::from(machine.level) {
+                let node = Some(v1::NodeInfo { level: machine.level.into(), ..known.clone() });
+                let command = Command::RegisterNode(RegisterNode { node });
+                self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
+            }
+        }
     }
 
     fn node_is_gone(&mut self, at: usize, node: usize, first: bool) {
@@ -413,6 +437,7 @@ impl World {
                 self.totals.replaced += u64::from(replaces);
                 match &command {
                     Command::RetireProxy(retired) => self.check_retirement(at, retired.proxy),
+                    Command::SetLevel(raised) => self.check_level(raised.level),
                     Command::TakePlace(taken) => self.check_take_place(taken),
                     Command::RecoverShard(recovery) => self.check_recovery(recovery.shard),
                     Command::Reshard(_) => {
@@ -640,6 +665,7 @@ impl World {
     /// Equal logs give equal states: if not, a change that was acknowledged is forgotten.
     fn check_metadata(&mut self, at: usize, published: &Published) {
         let Published { applied_index: index, metadata, .. } = published;
+        self.newest_level = self.newest_level.max(published.topology.level);
         let known = self.metadata.entry(*index).or_insert_with(|| Arc::clone(metadata));
         if known != metadata {
             let text = format!("sentinel {} has other metadata after entry {index}", at + 1);
@@ -685,7 +711,7 @@ impl World {
             level: if self.plan.ambush_percent.is_none() && self.plan.just_upgraded {
                 1
             } else {
-                holdfast_node::sim::LEVEL.into()
+                self.machines[id - 1].level.into()
             },
             ..Default::default()
         };

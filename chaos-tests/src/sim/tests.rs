@@ -6,7 +6,8 @@ use super::search::{run_caught, search};
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let mut traces = std::collections::HashSet::new();
-    for (seed, kind) in (3..).zip(PlanKind::ALL) {
+    // Those take long, and add nothing to how things are drawn.
+    for (seed, kind) in (3..).zip(PlanKind::ALL).filter(|(_, kind)| *kind != PlanKind::Weeks) {
         let plan = kind.plan(seed);
         let (first, second) = (run_caught(&plan, false), run_caught(&plan, false));
         assert_eq!(first.trace, second.trace, "{kind:?} {seed}");
@@ -20,7 +21,11 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
         // Those take several times as long.
-        let seeds = if matches!(kind, PlanKind::Reshard | PlanKind::Rules) { 3 } else { 4 };
+        let seeds = match kind {
+            PlanKind::Weeks => 1,
+            PlanKind::Reshard | PlanKind::Rules | PlanKind::Upgrade => 3,
+            _ => 4,
+        };
         let found = search(0, seeds, 1, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert_eq!(found.seeds, seeds);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
-use holdfast_node::sim::Part;
+use holdfast_node::sim::{LEVEL, Part};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_sentinel::core::metadata::Metadata;
@@ -157,6 +157,10 @@ pub(crate) enum Event {
     Start {
         proc: Proc,
     },
+    /// One of the plan's nights begins, and is over.
+    Night {
+        until: Duration,
+    },
     /// The logs are archived.
     Archive,
     Heal,
@@ -264,6 +268,8 @@ pub(crate) struct World {
     pub(crate) next_appointment: u64,
     /// The sentinels' state after each entry of their log.
     pub(crate) metadata: BTreeMap<u64, Arc<Metadata>>,
+    /// The highest behaviour level in any of them.
+    pub(crate) newest_level: u32,
     /// Without sentinels: what everybody knows.
     pub(crate) fixed: Arc<v1::Topology>,
     pub(crate) next_worker: u64,
@@ -277,10 +283,12 @@ impl World {
     pub(crate) fn new(plan: Plan, verbose: bool) -> Self {
         let mut rng = Rng(plan.seed ^ 0xc0ff_ee00);
         let mut clock = |_| {
-            let per_mille = 960 + rng.below(81);
+            // Over weeks no clock is as far off.
+            let per_mille = if plan.nights.is_empty() { 960 + rng.below(81) } else { 1000 };
             Clock::new(&mut rng, per_mille)
         };
-        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at))).collect();
+        let level = plan.old_level.unwrap_or(LEVEL);
+        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at), level)).collect();
         let proxies = (0..plan.proxies).map(|at| Proxy::new(clock(at))).collect();
         let sentinels = (0..plan.sentinels).map(|at| Sentinel::new(at, clock(at))).collect();
         let mut world = Self {
@@ -293,6 +301,7 @@ impl World {
             proxies,
             sentinels,
             metadata: BTreeMap::new(),
+            newest_level: 0,
             conns: BTreeMap::new(),
             next_conn: 0,
             oracle: Oracle::default(),
@@ -336,6 +345,9 @@ impl World {
         }
         for fault in 0..self.plan.faults.len() {
             self.at(self.plan.faults[fault].0, Event::Begin { fault });
+        }
+        for night in self.plan.nights.clone() {
+            self.at(night.start, Event::Night { until: night.end });
         }
         if self.plan.archived {
             self.at(BOOT, Event::Archive);
@@ -512,6 +524,7 @@ impl World {
             Event::Begin { fault } => self.begin(fault),
             Event::End { fault } => self.end(fault),
             Event::Start { proc } => self.start(proc),
+            Event::Night { until } => self.now = until,
             Event::Archive => self.archive_logs(),
             Event::Heal => self.heal(),
             Event::Settled => self.check_settled(),
@@ -547,6 +560,11 @@ impl World {
                 self.set_paused(proc, false);
             }
             self.start(proc);
+        }
+        for node in 0..self.machines.len() {
+            if self.machines[node].level < LEVEL {
+                self.switch_build(node, LEVEL);
+            }
         }
         self.clients.stop_at = self.now + AFTERMATH;
         self.after(AFTERMATH, Event::Settled);
@@ -598,7 +616,8 @@ impl World {
         let unregistered = || self.unregistered();
         let outside = || self.outside();
         let missing = self.clients.waiting().or_else(unconnected).or_else(unregistered);
-        missing.or_else(outside).or_else(|| self.unequal())
+        let missing = missing.or_else(outside).or_else(|| self.unequal());
+        missing.or_else(|| self.not_upgraded()).or_else(|| self.piled_up())
     }
 }
 

@@ -14,6 +14,7 @@ use crate::num::parse_i64;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
 use crate::value::{Aggregate, ValueRef};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec};
 
 /// Instructions for what a command looks at in the values of its keys.
@@ -58,6 +59,7 @@ fn rate_of(command: &str) -> Option<Rate> {
 /// What a call costs beside its arguments and its reply. Looks, and changes nothing.
 pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
     match spec.name {
+        _ if bugs::active(Bug::CommandsCostNothing) => return 0,
         "lcs" => return of_lcs(keys, args),
         "scan" if keys.level() >= 10 => return of_scan_step(args).min(keys.count() * 5),
         "lindex" | "lrange" | "lset" | "ltrim" if keys.level() >= 10 => {

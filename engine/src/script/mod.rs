@@ -44,6 +44,7 @@ mod trial;
 mod vm;
 
 use holdfast_proto::acl;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push::Denied;
 use holdfast_proto::placement::Placement;
@@ -205,7 +206,8 @@ impl Scripting {
         let used = if logged && level >= 10 { self.queue.of_record } else { 0 };
         let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
-        let promised = if logged && !self.whole { budget.saturating_sub(FIRST) } else { 0 };
+        let is_tried = logged && !self.whole && !bugs::active(Bug::ScriptsNotTried);
+        let promised = if is_tried { budget.saturating_sub(FIRST) } else { 0 };
         Bounds { budget, promised, busy, turns }
     }
 

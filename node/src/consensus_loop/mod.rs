@@ -336,7 +336,7 @@ impl ConsensusLoop {
         self.retired = group::retired(topology);
         self.shell.has_rules = holdfast_proto::placement::text_in(topology).is_some();
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
-        self.shell.level = level.clamp(1, holdfast_engine::LEVEL);
+        self.shell.level = level.clamp(1, self.shell.node.level);
     }
 }
 

@@ -37,7 +37,7 @@ use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind, StoredState};
-use holdfast_engine::{EncodingLimits, Engine, LEVEL, Lookahead, Outcomes, Watched};
+use holdfast_engine::{EncodingLimits, Engine, Lookahead, Outcomes, Watched};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::bugs;
@@ -375,8 +375,11 @@ impl Executor {
         let Ok(mut batch) = BatchHeader::decode(&entry.data) else {
             return self.stop_at(entry.index, "its header is not understood");
         };
-        if batch.level > LEVEL {
-            let (level, known) = (batch.level, LEVEL);
+        if bugs::active(bugs::Bug::LevelIgnored) {
+            batch.level = self.node.level;
+        }
+        if batch.level > self.node.level {
+            let (level, known) = (batch.level, self.node.level);
             let why = format!("it has behaviour level {level}, this build knows {known}");
             return self.stop_at(entry.index, &why);
         }

@@ -393,7 +393,7 @@ impl Leader {
         self.rebuild_different(now, view, out);
         self.recover(now, view, out);
         self.repair(now, view, out);
-        if let Some(command) = self.levels.next(now, view) {
+        if let Some(command) = self.levels.next(now, config.level_patience, view) {
             self.propose(now, command, out);
         }
         let busy = self.policy.busy() > 0 || !self.hand_overs.is_empty();

@@ -1,6 +1,7 @@
 //! When the cluster begins to behave as a newer build can: the behaviour level of what enters the shards' logs
 //! rises when every node knows the next one, and never falls.
 
+use holdfast_proto::bugs::{self, Bug};
 use std::time::Duration;
 
 use super::metadata::Command;
@@ -9,7 +10,7 @@ use super::quorum::Verdict;
 use super::view::ClusterView;
 
 /// All nodes have known the level and been up for so long. Until then an upgrade can be taken back.
-const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Of the leading sentinel.
 #[derive(Debug, Default)]
@@ -19,8 +20,13 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// The change that is due.
-    pub fn next(&mut self, now: Duration, view: &ClusterView) -> Option<Command> {
+    /// The change that is due; see [`PATIENCE`].
+    pub fn next(
+        &mut self,
+        now: Duration,
+        patience: Duration,
+        view: &ClusterView,
+    ) -> Option<Command> {
         let level = known_by_all(view).filter(|level| *level > view.topology.level);
         // A level also changes what the sentinels write.
         let level = level.filter(|_| view.old_sentinels.is_empty());
@@ -34,20 +40,19 @@ impl Levels {
             self.known = Some((level, now));
             return None;
         }
-        (now >= since + PATIENCE).then_some(Command::SetLevel(SetLevel { level }))
+        (now >= since + patience).then_some(Command::SetLevel(SetLevel { level }))
     }
 }
 
 /// The highest level that every node knows; `None` if one is not up.
 fn known_by_all(view: &ClusterView) -> Option<u32> {
     let nodes = view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
-    nodes
-        .map(|info| {
-            let node = view.nodes.get(&info.id()).filter(|node| node.verdict == Verdict::Up)?;
-            // The node may have been started with another build since it registered.
-            Some(info.level.min(node.level))
-        })
-        .min()?
+    let levels = nodes.map(|info| {
+        let node = view.nodes.get(&info.id()).filter(|node| node.verdict == Verdict::Up)?;
+        // The node may have been started with another build since it registered.
+        Some(info.level.min(node.level))
+    });
+    if bugs::active(Bug::LevelRisesEarly) { levels.max()? } else { levels.min()? }
 }
 
 #[cfg(test)]
@@ -68,12 +73,12 @@ mod tests {
         topology_mut(&mut view).level = 1;
         (1..=3).for_each(|node| set(&mut view, node, 2));
         let mut levels = Levels::default();
-        assert_eq!(levels.next(ms(0), &view), None);
-        assert_eq!(levels.next(PATIENCE - ms(1), &view), None);
+        assert_eq!(levels.next(ms(0), PATIENCE, &view), None);
+        assert_eq!(levels.next(PATIENCE - ms(1), PATIENCE, &view), None);
         let raised = Some(Command::SetLevel(SetLevel { level: 2 }));
-        assert_eq!(levels.next(PATIENCE, &view), raised);
+        assert_eq!(levels.next(PATIENCE, PATIENCE, &view), raised);
         topology_mut(&mut view).level = 2;
-        assert_eq!(levels.next(2 * PATIENCE, &view), None);
+        assert_eq!(levels.next(2 * PATIENCE, PATIENCE, &view), None);
     }
 
     #[test]
@@ -81,8 +86,8 @@ mod tests {
         let (mut view, mut levels) = (three_nodes(), Levels::default());
         (1..=3).for_each(|node| set(&mut view, node, 4));
         view.below_level_4.insert(holdfast_proto::ids::SentinelId(2));
-        levels.next(ms(0), &view);
-        assert_eq!(levels.next(PATIENCE, &view), None);
+        levels.next(ms(0), PATIENCE, &view);
+        assert_eq!(levels.next(PATIENCE, PATIENCE, &view), None);
     }
 
     #[test]
@@ -91,15 +96,15 @@ mod tests {
         topology_mut(&mut view).level = 1;
         (1..=3).for_each(|node| set(&mut view, node, 2));
         let mut levels = Levels::default();
-        levels.next(ms(0), &view);
+        levels.next(ms(0), PATIENCE, &view);
         verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
-        assert_eq!(levels.next(PATIENCE, &view), None);
+        assert_eq!(levels.next(PATIENCE, PATIENCE, &view), None);
         verdict(&mut view, 3, Verdict::Up);
         // It began anew with another build, and has not registered yet.
         view.nodes.get_mut(&NodeId(3)).unwrap().level = 1;
-        assert_eq!(levels.next(2 * PATIENCE, &view), None);
+        assert_eq!(levels.next(2 * PATIENCE, PATIENCE, &view), None);
         set(&mut view, 3, 2);
-        assert_eq!(levels.next(2 * PATIENCE, &view), None, "it counts from now");
-        assert!(levels.next(3 * PATIENCE, &view).is_some());
+        assert_eq!(levels.next(2 * PATIENCE, PATIENCE, &view), None, "it counts from now");
+        assert!(levels.next(3 * PATIENCE, PATIENCE, &view).is_some());
     }
 }

@@ -39,13 +39,16 @@ pub struct ObserverConfig {
     pub founding_nodes: usize,
     /// A proxy that is silent for longer is retired; default 60 s.
     pub proxy_silence_max: Duration,
+    /// The behaviour level rises when all nodes have known the next for so long; default 10 min.
+    pub level_patience: Duration,
 }
 
 impl ObserverConfig {
     pub fn new(own: SentinelId, cluster_id: Bytes, spec: v1::ClusterSpec) -> Self {
         let founding_nodes = spec.replicas as usize;
         let (sentinels, proxy_silence_max) = (Vec::new(), PROXY_SILENCE_MAX);
-        Self { own, sentinels, cluster_id, spec, founding_nodes, proxy_silence_max }
+        let level_patience = super::levels::PATIENCE;
+        Self { own, sentinels, cluster_id, spec, founding_nodes, proxy_silence_max, level_patience }
     }
 }
 

@@ -9,6 +9,7 @@
 //!
 //! A replica whose folder was put back is replaced likewise, but takes part in no recovery: what it lacks has no bound.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,7 +93,8 @@ impl Recoveries {
         }
         let waited = now.saturating_sub(since.1);
         if !serving {
-            return group.recover(waited >= PATIENCE, &self.closed);
+            let step = group.recover(waited >= PATIENCE, &self.closed);
+            return step.filter(|_| !bugs::active(Bug::NoRecovery));
         }
         let raft_id = idle.filter(|_| waited >= SETTLED)?.raft_id;
         let node = shard.replicas.iter().find(|replica| replica.raft_id == raft_id)?.node;

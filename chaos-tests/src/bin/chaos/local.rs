@@ -28,6 +28,12 @@ pub(crate) struct LocalArgs {
     /// Keep about half of the objects under co-location rules.
     #[arg(long)]
     rules: bool,
+    /// Give each node a file system of this size, which the fault `disk-full` really fills.
+    #[arg(long, value_name = "MB")]
+    disk_mb: Option<u32>,
+    /// Let no process allocate more, and the data take a quarter of it.
+    #[arg(long, value_name = "MB")]
+    memory_mb: Option<u32>,
     /// End with a FLUSHALL amid the work, and judge what comes back in new clusters of so many shards, like 1,2,5.
     #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
     restore: Vec<u32>,
@@ -59,13 +65,20 @@ impl LocalArgs {
             rules: self.rules.then(workload::colocation_rules),
             internal_tls: !self.no_internal_tls,
             backup: None,
+            disk_mb: self.disk_mb,
+            memory_mb: self.memory_mb,
         }
     }
 
     fn options(&self) -> anyhow::Result<RunOptions> {
         let rules = if self.rules { " --rules" } else { "" };
+        let limits = [("disk", self.disk_mb), ("memory", self.memory_mb)];
+        let limits: String = limits
+            .iter()
+            .filter_map(|(what, mb)| Some(format!(" --{what}-mb {}", (*mb)?)))
+            .collect();
         let own = format!(
-            "--shards {} --nodes {} --sentinels {} --proxies {} --persistence {}{rules}",
+            "--shards {} --nodes {} --sentinels {} --proxies {} --persistence {}{rules}{limits}",
             self.shards, self.nodes, self.sentinels, self.proxies, self.persistence,
         );
         let defaults =

@@ -8,6 +8,7 @@
 use super::Clients;
 use super::client::{Client, Stall};
 use crate::core::index::ClientIndex;
+use holdfast_proto::bugs::{self, Bug};
 use std::collections::BTreeSet;
 
 /// Unread replies beyond which nothing more is processed for a client; of one that has not
@@ -80,7 +81,9 @@ impl Budget {
 
     /// Replies that this client may leave unread before nothing more is processed.
     pub(super) fn unread_max(&self, client: &Client) -> usize {
-        if !client.authenticated {
+        if bugs::active(Bug::UnreadRepliesPileUp) {
+            usize::MAX
+        } else if !client.authenticated {
             STRANGER_UNREAD_BYTES_MAX
         } else if self.is_scarce() {
             SCARCE_UNREAD_BYTES_MAX
@@ -170,7 +173,9 @@ impl Clients {
 
     /// Makes room for one more that has not authenticated: the oldest of them goes.
     pub(crate) fn admit_stranger(&mut self) {
-        while self.budget.strangers.len() >= self.budget.strangers_max {
+        while self.budget.strangers.len() >= self.budget.strangers_max
+            && !bugs::active(Bug::StrangersStay)
+        {
             let Some((_, index)) = self.budget.strangers.pop_first() else { return };
             self.cut_off(index);
         }

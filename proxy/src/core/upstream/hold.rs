@@ -227,6 +227,9 @@ impl Upstream {
             }
             index = next;
         }
+        if bugs::active(bugs::Bug::HeldBackForEver) {
+            return;
+        }
         // Writes that were sent leave something in their place, so there may be no room for long.
         let now_us = self.now_us;
         let stalled = &mut self.router.shards[shard_index].stalled_clients;

@@ -1,6 +1,7 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
 pub(super) use holdfast_proto::acl::USER_LEN_MAX;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
@@ -51,7 +52,8 @@ pub(super) fn cut(mut text: String) -> String {
 
 pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     let len = spec.encoded_len();
-    if len > SPEC_LEN_MAX { Err(Rejection::SpecTooLong { len }) } else { Ok(()) }
+    let fits = len <= SPEC_LEN_MAX || bugs::active(Bug::MetadataUnbounded);
+    if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len }) }
 }
 
 pub(super) fn check_names<'a>(
