@@ -280,3 +280,14 @@ fn the_scripts_of_a_transaction_share_one_budget() {
     assert_eq!(starts, ["*5", ":1", "-ERR Script sto", "-ERR Script not", "-ERR Script not", ":1"]);
     assert_eq!(client.run(short), ":1\r\n");
 }
+
+#[test]
+fn a_reader_leaves_no_script_behind_and_nobody_a_huge_one() {
+    let mut client = Client::new();
+    let cached = |client: &Client| client.engine.space.scripting.cache.len();
+    assert_eq!(client.exec(&[], &["EVAL_RO return(1) 0"])[0].2, "*1\r\n:1\r\n");
+    assert_eq!(client.run(&format!("EVAL return(2)--{} 0", "x".repeat(32 << 20))), ":2\r\n");
+    assert_eq!(cached(&client), 0);
+    client.exec(&[], &["EVAL return(1) 0"]);
+    assert_eq!(cached(&client), 1);
+}

@@ -35,6 +35,7 @@
 //! | 10 | `EXEC` fails if a watched key has expired and is not deleted yet; random picks avoid gaps; scripts pay for a step of `SCAN` and for places in lists what those take |
 //! | 10 | scripts and transactions may overdraw what is allowed to be under way (`growth`); a stored result counts less what it replaces |
 //! | 10 | waiters, pending entries, consumers and longer names count too, and end far beyond `maxmemory`; the scripts of a transaction share one budget |
+//! | 10 | `EVAL_RO` in a transaction leaves no script in the cache, nor does an `EVAL` of over 32 MiB |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -11,7 +11,7 @@ pub(crate) type Sha = [u8; 20];
 /// programs that build script texts would fill the memory of all replicas otherwise (Redis 7.4
 /// keeps 500). Scripts of SCRIPT LOAD stay until SCRIPT FLUSH. Guesses.
 const EVALUATED_MAX: usize = 4096;
-const EVALUATED_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(super) const EVALUATED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// What a script takes besides its body.
 const SCRIPT_BYTES: usize = size_of::<Sha>() * 2 + size_of::<Script>() + 48;

@@ -1,7 +1,7 @@
 //! EVAL, EVALSHA, SCRIPT and FCALL, FUNCTION.
 
 use super::busy::Busy;
-use super::cache::Sha;
+use super::cache::{EVALUATED_BYTES_MAX, Sha};
 use super::convert::{self, Writer};
 use super::host::Failure;
 use super::library::{self, Libraries};
@@ -69,7 +69,9 @@ fn run_script(
     let known = ctx.keys.space().scripting.cache.contains(sha);
     if !known {
         with_vm(ctx, |vm, _| vm.compile(sha, code, SOURCE).map(drop)).map_err(compile_error)?;
-        if ctx.keys.clock().apply {
+        // It would push keys out: for a user who may only read, or with no bound but that of a command.
+        let is_passing = (read_only || body.len() > EVALUATED_BYTES_MAX) && ctx.keys.level() >= 10;
+        if ctx.keys.clock().apply && !is_passing {
             ctx.keys.space().scripting.cache.insert(body, false);
         }
     }
