@@ -199,3 +199,24 @@ fn a_planned_stop_hands_leadership_over_first() {
         std::net::TcpStream::connect(cluster.link_addr(old)).is_ok()
     });
 }
+
+/// With a slice for each turn of the executor it would take 250 of these reads at least.
+#[test]
+fn long_commands_do_not_starve_a_checkpoint() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    let value: Vec<u8> = (0..8000u32).map(|i| (i.wrapping_mul(i) >> 3) as u8).collect();
+    client.write(&[b"SET", b"a", &value]);
+    for i in 0..1024 {
+        client.write(&[b"SET", format!("key:{i}").as_bytes(), &value.repeat(8)]);
+    }
+    std::thread::scope(|scope| {
+        let checkpoint = scope.spawn(|| cluster.checkpoint(1, 1));
+        let mut reads = 0;
+        while !checkpoint.is_finished() {
+            assert_eq!(client.read(&[b"LCS", b"a", b"a", b"LEN"]), ":8000\r\n");
+            reads += 1;
+        }
+        assert!(reads < 200, "{reads}");
+    });
+}

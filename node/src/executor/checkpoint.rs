@@ -22,6 +22,10 @@ use std::time::{Duration, Instant};
 const SLICE_BYTES: usize = 128 * 1024;
 /// Between the slices of an idle executor: a checkpoint takes at most half a core.
 const SLICE_PAUSE: Duration = Duration::from_micros(500);
+/// After a turn that took longer a checkpoint gets a quarter of that time, up to the second figure: a turn may have been
+/// long because the process stood still.
+const LONG_TURN: Duration = Duration::from_millis(20);
+const MAKE_UP_MAX: Duration = Duration::from_millis(500);
 /// Slices that wait for the disk; beyond that the executor does not serialise.
 const SLICES_QUEUED_MAX: usize = 16;
 /// A checkpoint is due when the entries applied since the last one have this many bytes, or as many
@@ -277,6 +281,24 @@ impl Executor {
             }
             State::Running { slices, .. } if slices.len() < SLICES_QUEUED_MAX => self.take_slice(),
             State::Running { .. } | State::Finishing => {}
+        }
+    }
+
+    /// With one slice for each turn of seconds a checkpoint would never end, and the log to replay would grow for ever.
+    pub(super) fn make_up_for(&mut self, turn: Duration) {
+        if turn < LONG_TURN {
+            return;
+        }
+        self.mark.turn();
+        let until = clock::instant() + MAKE_UP_MAX.min(turn / 4);
+        while let State::Running { slices, .. } = &self.checkpoint.state
+            && clock::instant() < until
+        {
+            if slices.len() < SLICES_QUEUED_MAX {
+                self.take_slice();
+            } else {
+                std::thread::sleep(SLICE_PAUSE);
+            }
         }
     }
 

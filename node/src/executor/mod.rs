@@ -182,6 +182,7 @@ impl Executor {
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.mark.turn();
         self.effort.begin_turn();
+        let begun = self.checkpoint.is_running().then(clock::instant);
         self.reads.long_turn = false;
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
@@ -212,8 +213,13 @@ impl Executor {
             self.serve_ready_reads();
         }
         self.keep_within_memory();
-        self.step_checkpoint();
+        if !self.stopped {
+            self.step_checkpoint();
+        }
         self.replies.flush();
+        if let Some(begun) = begun.filter(|_| !self.stopped) {
+            self.make_up_for(clock::since(begun));
+        }
         self.engine.collect_garbage();
         self.try_script();
     }
@@ -322,7 +328,8 @@ impl Executor {
         if self.primary {
             self.watch_for_others();
         }
-        if self.lost {
+        // More may have come in the turn in which it stopped, and is not what follows on its state.
+        if self.lost || self.stopped {
             return;
         }
         let begun = clock::instant();
