@@ -100,17 +100,30 @@ pub(crate) struct DataDisk {
     pub(crate) began: Instant,
 }
 
+/// Whether the shard is known to be able to do without a copy that it has given up.
+fn has_live_majority(topology: &v1::Topology, info: &v1::ShardInfo) -> bool {
+    let is_live = |replica: &&v1::ReplicaInfo| {
+        let node = topology.nodes.iter().find(|node| node.id == replica.node);
+        node.is_some_and(|node| !node.peer_addr.is_empty() && node.health() == v1::NodeHealth::Up)
+    };
+    let voters = info.replicas.iter().filter(|replica| replica.role() == v1::ReplicaRole::Voter);
+    voters.clone().filter(is_live).count() * 2 > voters.count()
+}
+
 impl DataDisk {
     /// Before a replica is removed: see [`crate::kept`].
     fn keep_only_copy(&self, shard: ShardId) -> anyhow::Result<()> {
         let topology = self.topology.borrow().clone();
         let info = topology.shards.iter().find(|info| info.id() == shard);
-        if info.is_none() && lock(&self.opened).contains(&shard) {
+        let was_open = lock(&self.opened).contains(&shard);
+        if info.is_none() && was_open {
             // It has handed its slots over itself.
             return Ok(());
         }
         let (Some(stored), log) = self.load_log(shard)? else { return Ok(()) };
-        if !is_only_voter(&*log, shard, &stored).context("read who votes")? {
+        let is_only = is_only_voter(&*log, shard, &stored).context("read who votes")?;
+        let may_be_last = !was_open && info.is_some_and(|info| !has_live_majority(&topology, info));
+        if !is_only && !may_be_last {
             return Ok(());
         }
         let own_seed = info.is_some_and(|info| !info.common_seed);
@@ -141,7 +154,13 @@ impl DataDisk {
                 )
             }
         };
-        let text = format!("shard {shard:#} was given up while its only copy was away. {fate}");
+        let text = if is_only {
+            format!("shard {shard:#} was given up while its only copy was away. {fate}")
+        } else {
+            format!(
+                "a former copy of shard {shard:#} is back while most present ones are away. {fate}"
+            )
+        };
         self.report(shard, "only-copy-kept", text);
         Ok(())
     }
@@ -656,5 +675,28 @@ mod tests {
         let replica = v1::ReplicaInfo { raft_id: 8, ..Default::default() };
         let found = find(&disk, &info(0), &replica, false, EngineConfig::default());
         assert!(matches!(found, Err(OpenError::Unloadable(_))));
+    }
+
+    #[test]
+    fn a_shard_whose_voters_are_displaced_or_down_may_need_a_former_copy() {
+        let node = |id, peer_addr: &str, health: v1::NodeHealth| v1::NodeInfo {
+            id,
+            peer_addr: peer_addr.to_owned(),
+            health: health.into(),
+            ..Default::default()
+        };
+        let voter = |node| v1::ReplicaInfo {
+            node,
+            role: v1::ReplicaRole::Voter.into(),
+            ..Default::default()
+        };
+        let info = v1::ShardInfo { replicas: [1, 2, 3].map(voter).into(), ..Default::default() };
+        let with = |second| {
+            let nodes = vec![node(1, "a:1", v1::NodeHealth::Up), second];
+            has_live_majority(&v1::Topology { nodes, ..Default::default() }, &info)
+        };
+        assert!(with(node(2, "b:1", v1::NodeHealth::Up)));
+        assert!(!with(node(2, "", v1::NodeHealth::Up)));
+        assert!(!with(node(2, "b:1", v1::NodeHealth::ObjectivelyDown)));
     }
 }
