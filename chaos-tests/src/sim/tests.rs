@@ -98,6 +98,21 @@ fn no_checkpoint_has_a_backlog_that_was_replayed_before_it_was_put_off() {
     assert_eq!(run_caught(&PlanKind::Deadly.plan(29_002_777), false).violation, None);
 }
 
+/// It would go past a deadly record on a state that is given up, and pass for one that may have answered it.
+#[test]
+fn an_executor_that_is_to_begin_again_applies_nothing_more() {
+    assert_eq!(run_caught(&PlanKind::Deadly.plan(52_001_769), false).violation, None);
+}
+
+/// Of two that stay one has lost power, and the one that leaves stands still before a deadly record.
+#[test]
+fn a_leaver_that_only_votes_stays_instead_of_one_that_does_not() {
+    let mut plan = PlanKind::Medley.plan(52_002_527);
+    assert_eq!(run_caught(&plan, false).violation, None);
+    plan.faults.retain(|(at, _)| [2075, 2796, 3349, 5452].contains(&at.as_millis()));
+    assert_eq!(run_caught(&plan, false).violation, None);
+}
+
 /// It is behind a partition when its proxy gives up, and arrives after another client's.
 #[test]
 fn a_write_of_unknown_outcome_may_come_late() {

@@ -346,17 +346,28 @@ impl Round<'_> {
     /// replaced: one that has failed goes instead.
     fn keep_leaver(&self, shard: &v1::ShardInfo) -> Option<Next> {
         let leaver = only_leaver(shard)?;
-        self.voters_with(shard, leaver)?;
+        // One that stands still votes all the same: it is of more use than one that does not, and is replaced afterwards.
+        let only_votes = self.voters_with(shard, leaver).is_none();
+        if only_votes && !self.stands_still_and_votes(shard, leaver) {
+            return None;
+        }
         let has_failed = |replica: &&v1::ReplicaInfo| {
             let status = self.view.status(replica.node(), shard.id(), replica.raft_id());
             self.stays_away(replica.node())
                 || is_left_out(shard, replica.raft_id())
                 || self.view.is_live(replica.node())
-                    && status.is_none_or(|status| status.held || status.stands_still)
+                    && status.is_none_or(|status| status.held || status.stands_still && !only_votes)
         };
         let failed = places(shard).find(has_failed)?;
         let is_due = places(shard).filter(|replica| !has_failed(replica)).count() < quorum(shard);
         is_due.then(|| self.return_place(shard, failed, leaver, &self.view.knowing_kept_copies))
+    }
+
+    fn stands_still_and_votes(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
+        let mut live = self.view.live_voters(shard);
+        self.settled_voters(shard).is_some_and(|voters| voters.contains(&replica.raft_id))
+            && !is_left_out(shard, replica.raft_id())
+            && live.any(|(r, status)| r.raft_id == replica.raft_id && status.stands_still)
     }
 
     fn stays_away(&self, node: NodeId) -> bool {
