@@ -79,6 +79,14 @@ async fn until(cluster: &Cluster, holds: impl Fn(&StatusReply) -> bool) {
     }
 }
 
+async fn await_proxy(cluster: &Cluster) {
+    let begun = Instant::now();
+    while let Err(error) = cluster.connect().await {
+        assert!(begun.elapsed() < LIMIT, "{error:#}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 fn put_back_count(status: &StatusReply) -> usize {
     status.nodes.iter().flat_map(|node| &node.replicas).filter(|it| it.put_back).count()
 }
@@ -138,4 +146,43 @@ async fn a_shard_goes_on_from_folders_of_before_a_move_when_an_operator_says_so(
     assert_eq!(client.call(&["INCR", "b"]).await.unwrap(), Value::Integer(2));
     assert!(client.call(&["MSET", "b", "3", "c", "3"]).await.unwrap().is_ok());
     assert_eq!(client.call(&["DBSIZE"]).await.unwrap(), Value::Integer(2), "no key is there twice");
+}
+
+#[tokio::test]
+async fn a_cluster_that_was_founded_again_without_its_volumes_leaves_the_first_one_whole() {
+    const SENTINELS: [&str; 3] = ["sentinel-1", "sentinel-2", "sentinel-3"];
+    let (folder, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    let proxies = cluster.names("proxy");
+    let signal = |names: &[&str], signal| {
+        names.iter().for_each(|name| cluster.signal(name, signal).unwrap());
+    };
+    let proxies: Vec<&str> = proxies.iter().map(String::as_str).collect();
+    assert_eq!(increment(&cluster).await, 1);
+    cluster.wait_healthy(LIMIT).await.unwrap();
+
+    let all = [&NODES[..], &SENTINELS, &proxies].concat();
+    signal(&all, Signal::STOP);
+    for name in [NODES, SENTINELS].concat() {
+        std::fs::rename(cluster.folder.join(name), volumes.path().join(name)).unwrap();
+    }
+    signal(&all, Signal::KILL);
+    await_proxy(&cluster).await;
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    // Its log is the longer one.
+    for count in 1..=100 {
+        assert_eq!(increment(&cluster).await, count);
+    }
+
+    put_back(&cluster, &SENTINELS, volumes.path());
+    for name in NODES {
+        put_back(&cluster, &[name], volumes.path());
+        // Long enough for an election, and for a log to be overwritten.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+    signal(&proxies, Signal::KILL);
+    await_proxy(&cluster).await;
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    all_vote(&cluster).await;
+    assert_eq!(increment(&cluster).await, 2);
 }

@@ -28,6 +28,7 @@ use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
 use holdfast_platform::tcp::{delay_acknowledgements, make_room};
 use holdfast_proto::ids::ShardId;
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, PeerHello, RaftMessage};
 use prost::Message;
 use raft::eraftpb::MessageType;
@@ -74,6 +75,8 @@ pub struct TransportConfig {
     pub own: u64,
     /// Tells this process from earlier ones.
     pub start: Start,
+    /// Until [`TransportHandle::set_founding`].
+    pub founding: Founding,
     /// Payload that may wait for one peer on its bulk connection; more is dropped.
     pub queue_bytes_max: usize,
     /// Messages that may wait for one peer on either connection.
@@ -92,6 +95,7 @@ impl TransportConfig {
             peer_role: Role::Node,
             own,
             start,
+            founding: Founding::default(),
             queue_bytes_max: 128 << 20,
             queue_messages_max: 1 << 16,
             bulk_threads: 1,
@@ -134,6 +138,8 @@ struct Shared {
     newest: Mutex<BTreeMap<(u64, bool), Name>>,
     /// See [`TransportHandle::set_last_starts`].
     last_starts: Mutex<BTreeMap<u64, u64>>,
+    /// See [`TransportHandle::set_founding`].
+    founding: AtomicU64,
     epoch: AtomicU64,
 }
 
@@ -194,6 +200,7 @@ impl Transport {
             .build()?;
         let handle = TransportHandle {
             shared: Arc::new(Shared {
+                founding: AtomicU64::new(cfg.founding.0),
                 cfg,
                 events: Box::new(events),
                 bulk: bulk.handle().clone(),
@@ -286,6 +293,14 @@ impl TransportHandle {
     /// data, and is refused.
     pub fn set_last_starts(&self, starts: BTreeMap<u64, u64>) {
         *lock(&self.shared.last_starts) = starts;
+    }
+
+    /// Peers of another one are not heard. If it is news, all peers are forgotten until [`Self::set_peers`]: they
+    /// were not told.
+    pub fn set_founding(&self, founding: Founding) {
+        if self.shared.founding.swap(founding.0, Ordering::Relaxed) != founding.0 {
+            self.set_peers(&BTreeMap::new());
+        }
     }
 
     /// Queues one message.
@@ -488,6 +503,7 @@ impl Dialer {
             incarnation: cfg.start.number,
             epoch: self.shared.epoch.fetch_add(1, Ordering::Relaxed) + 1,
             urgent: self.urgent,
+            founding: self.shared.founding.load(Ordering::Relaxed),
         };
         let mut out = BytesMut::new();
         put_frame(&mut out, &hello);
@@ -598,6 +614,8 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     {
         return Err(invalid("a later start of this peer is known"));
     }
+    let founding = Founding(hello.founding);
+    check_founding(shared, founding)?;
     let place = (hello.from_node, hello.urgent);
     let start = Start { directory: hello.directory, number: hello.incarnation };
     let name = Name { start, epoch: hello.epoch };
@@ -611,11 +629,12 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     }
     let _newest = Newest { shared, place, name };
     if hello.urgent {
-        return receive_messages(shared, stream, buf, place, name).await;
+        return receive_messages(shared, stream, buf, place, name, founding).await;
     }
     let shared = Arc::clone(shared);
     let received = shared.bulk.clone().spawn(async move {
-        receive_messages(&shared, stream.move_to_current_runtime()?, buf, place, name).await
+        receive_messages(&shared, stream.move_to_current_runtime()?, buf, place, name, founding)
+            .await
     });
     received.await.map_err(io::Error::other)?
 }
@@ -643,6 +662,7 @@ async fn receive_messages(
     mut buf: BytesMut,
     place: (u64, bool),
     name: Name,
+    founding: Founding,
 ) -> io::Result<()> {
     let mut batches = 0u32;
     loop {
@@ -660,8 +680,16 @@ async fn receive_messages(
         if lock(&shared.newest).get(&place) != Some(&name) {
             return Err(invalid("superseded by a newer connection"));
         }
+        check_founding(shared, founding)?;
         shared.events.received(place.0, messages);
     }
+}
+
+fn check_founding(shared: &Shared, peers: Founding) -> io::Result<()> {
+    if peers.differs_from(Founding(shared.founding.load(Ordering::Relaxed))) {
+        return Err(invalid("of another founding of the cluster"));
+    }
+    Ok(())
 }
 
 fn decode_messages(frame: Bytes, out: &mut Vec<(ShardId, RaftMessage)>) -> io::Result<()> {

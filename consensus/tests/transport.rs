@@ -173,6 +173,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 fn hello(epoch: u64) -> PeerHello {
     PeerHello {
+        founding: 0,
         cluster_id: Bytes::from_static(CLUSTER),
         secret: Bytes::from_static(SECRET),
         from_node: 9,
@@ -233,6 +234,25 @@ fn a_peer_on_an_old_folder_is_not_heard() {
     let mut last = dial(a.local_addr(), &PeerHello { incarnation: 5, ..hello(1) });
     write(&mut last, &frame(1));
     wait("the last one works", || seen.count() == 1);
+}
+
+#[test]
+fn a_peer_of_another_founding_is_not_heard() {
+    let (a, seen) = start(1);
+    let of = |founding, epoch| dial(a.local_addr(), &PeerHello { founding, ..hello(epoch) });
+    let mut early = of(8, 1);
+    write(&mut early, &frame(1));
+    wait("nothing is known yet", || seen.count() == 1);
+    a.handle().set_founding(holdfast_proto::topology::Founding(7));
+    write(&mut early, &frame(2));
+    assert!(is_closed(&mut early));
+    assert!(is_closed(&mut of(8, 2)));
+    // One of an earlier build does not tell.
+    for (count, founding) in [(2, 7), (3, 0)] {
+        let mut peer = of(founding, count as u64 + 1);
+        write(&mut peer, &frame(3));
+        wait("it is heard", || seen.count() == count);
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::mtls::{Role, Stream};
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use prost::Message;
 use std::cell::Cell;
@@ -23,6 +24,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A request is well under 200 bytes.
@@ -38,7 +40,11 @@ const IMPAIRED_FOR: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct Health(Cell<Option<Instant>>);
 
-pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) -> std::io::Result<()> {
+pub(crate) async fn serve(
+    node: Arc<NodeShared>,
+    topology: watch::Receiver<Arc<v1::Topology>>,
+    listener: TcpListener,
+) -> std::io::Result<()> {
     let health = Rc::new(Health::default());
     tokio::task::spawn_local(watch_own_timers(Rc::clone(&health), Beats::new(SELF_CHECK_PERIOD)?));
     let strangers = Strangers::new(internal_strangers_max());
@@ -46,9 +52,9 @@ pub(crate) async fn serve(node: Arc<NodeShared>, listener: TcpListener) -> std::
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (node, health) = (Arc::clone(&node), Rc::clone(&health));
-                let stranger = strangers.enter();
+                let (topology, stranger) = (topology.clone(), strangers.enter());
                 tokio::task::spawn_local(async move {
-                    if let Err(error) = answer(&node, &health, stream, stranger).await {
+                    if let Err(error) = answer(&node, &topology, &health, stream, stranger).await {
                         tracing::debug!(error = format!("{error:#}"), "heartbeat link closed");
                     }
                 });
@@ -71,6 +77,7 @@ async fn watch_own_timers(health: Rc<Health>, mut beats: Beats) {
 
 async fn answer(
     node: &NodeShared,
+    topology: &watch::Receiver<Arc<v1::Topology>>,
     health: &Health,
     stream: TcpStream,
     stranger: Stranger,
@@ -93,6 +100,9 @@ async fn answer(
             }
             None => read_request(&mut stream).await?,
         };
+        // It would take this node for its own of the same number, and give it orders.
+        let is_foreign = topology.borrow().founding().differs_from(Founding(request.founding));
+        anyhow::ensure!(!is_foreign, "another founding of the cluster");
         node.clock.hear_heartbeat(&request);
         let impaired = health.0.get().is_some_and(|at| at.elapsed() < IMPAIRED_FOR);
         let reply = reply(node, impaired, request.sequence);

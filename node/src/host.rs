@@ -85,6 +85,7 @@ impl Host {
         let topology = self.topology.borrow_and_update().clone();
         self.bring_limits_to_the_log(&topology);
         self.follow_persistence(&topology);
+        self.transport.set_founding(topology.founding());
         // Ahead of the loops, which then find everybody that they send to.
         let peers = topology.nodes.iter().map(|node| (node.id, node.peer_addr.clone()));
         self.transport.set_peers(&peers.collect());

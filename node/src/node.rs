@@ -32,6 +32,7 @@ use holdfast_platform::{clock, faults, http};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -363,7 +364,7 @@ impl Joining<'_> {
             data.record(&identity)?;
         }
         tracing::info!(node = reply.id, "registered");
-        let topology = sentinels.watch_topology(reply.topology);
+        let topology = sentinels.watch_one_founding(reply.topology);
         let info = v1::NodeInfo { id: reply.id, ..info };
         tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone(), stop.clone()));
         Ok(Cluster {
@@ -378,13 +379,14 @@ impl Joining<'_> {
 /// A copy of a data folder that is refused must not overtake its original by starting again and again.
 fn stay_refused(error: anyhow::Error, data: &DataDir, start: Start) -> anyhow::Error {
     let Some(ClientError::Refused(status)) = error.downcast_ref() else { return error };
-    // Then the configuration is wrong, not the folder.
-    let is_stranger = status.code() == tonic::Code::Unauthenticated;
+    // Then the configuration is wrong, or it may be the sentinels' folders.
+    let is_stranger =
+        matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied);
     match starts::take_back(&data.path, start) {
         Ok(()) if is_stranger || data.shard_dirs().next().is_none() => error,
         Ok(()) => error.context(
-            "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve, the node gets new \
-             copies with an empty one",
+            "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve with their keys, the node \
+             gets new copies with an empty one",
         ),
         Err(failure) => error.context(failure),
     }
@@ -467,7 +469,7 @@ impl Starter {
     ) -> anyhow::Result<Node> {
         let sentinels = cluster.sentinels.clone();
         let (events, host_events) = mpsc::unbounded_channel();
-        let transport = self.start_transport()?;
+        let transport = self.start_transport(cluster.topology.borrow().founding())?;
         for index in 0..self.shared.consensus.all().len() {
             let shell = Shell::new(&self.shared, Box::new(transport.handle()), events.clone());
             let loops = self.shared.consensus.clone();
@@ -520,7 +522,7 @@ impl Starter {
         Ok(Node { shared, control, host, log, transport, sentinels, data, threads })
     }
 
-    fn start_transport(&self) -> anyhow::Result<Transport> {
+    fn start_transport(&self, founding: Founding) -> anyhow::Result<Transport> {
         let node = &self.shared;
         let config = TransportConfig::new(
             Bytes::copy_from_slice(&node.cluster_id),
@@ -530,6 +532,7 @@ impl Starter {
         );
         let config = TransportConfig {
             mtls: node.mtls.clone(),
+            founding,
             bulk_threads: node.consensus.all().len(),
             ..config
         };
@@ -541,11 +544,11 @@ impl Starter {
     /// Starts everything that listens.
     fn serve(&mut self, control: Handlers) -> anyhow::Result<()> {
         self.serve_links()?;
-        let node = Arc::clone(&self.shared);
+        let (node, topology) = (Arc::clone(&self.shared), control.topology.clone());
         let listener = self.bound.heartbeat.try_clone()?;
         self.local_runtime("heartbeat", move || async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            heartbeat::serve(node, listener).await
+            heartbeat::serve(node, topology, listener).await
         })?;
         let _entered = self.control.enter();
         let listener = tokio::net::TcpListener::from_std(self.bound.metrics.try_clone()?)?;

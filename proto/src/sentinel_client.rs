@@ -41,6 +41,9 @@ const WATCH_PING: Duration = Duration::from_secs(2);
 /// fit into one: the sentinels accept no change that would make them longer.
 pub const MESSAGE_LEN_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// Whether a topology that is heard takes the place of the current one.
+type Follows = fn(&v1::Topology, &v1::Topology) -> bool;
+
 /// Why a call gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -508,20 +511,38 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
+        self.watch(known, |heard, current| heard.rank() > current.rank())
+    }
+
+    /// The same for a process whose data belong to one [`Founding`](crate::topology::Founding).
+    pub fn watch_one_founding(
+        &self,
+        known: Option<v1::Topology>,
+    ) -> watch::Receiver<Arc<v1::Topology>> {
+        self.watch(known, |heard, current| {
+            heard.rank() > current.rank() && !heard.founding().differs_from(current.founding())
+        })
+    }
+
+    fn watch(
+        &self,
+        known: Option<v1::Topology>,
+        follows: Follows,
+    ) -> watch::Receiver<Arc<v1::Topology>> {
         let (sender, receiver) = watch::channel(Arc::new(known.unwrap_or_default()));
         let client = self.clone();
-        tokio::spawn(async move { client.follow_topology(sender).await });
+        tokio::spawn(async move { client.follow_topology(sender, follows).await });
         receiver
     }
 
-    async fn follow_topology(&self, sender: watch::Sender<Arc<v1::Topology>>) {
+    async fn follow_topology(&self, sender: watch::Sender<Arc<v1::Topology>>, follows: Follows) {
         let mut backoff = BACKOFF_FIRST;
         for turn in 0_usize.. {
             let addrs = self.addrs();
             let Some(addr) = addrs.get(turn % addrs.len().max(1)).cloned() else { return };
             tokio::select! {
                 () = sender.closed() => return,
-                got_any = self.follow_one(&addr, &sender) => {
+                got_any = self.follow_one(&addr, &sender, follows) => {
                     if got_any { backoff = BACKOFF_FIRST; }
                 }
             }
@@ -537,7 +558,12 @@ impl SentinelClient {
     }
 
     /// Follows one sentinel until it fails; true if it sent anything.
-    async fn follow_one(&self, addr: &str, sender: &watch::Sender<Arc<v1::Topology>>) -> bool {
+    async fn follow_one(
+        &self,
+        addr: &str,
+        sender: &watch::Sender<Arc<v1::Topology>>,
+        follows: Follows,
+    ) -> bool {
         let Ok(endpoint) = endpoint(addr) else { return false };
         let endpoint = endpoint
             .http2_keep_alive_interval(WATCH_PING)
@@ -559,7 +585,7 @@ impl SentinelClient {
             self.learn(&topology);
             if topology.cluster_id == self.shared.cluster_id {
                 sender.send_if_modified(|current| {
-                    let newer = topology.rank() > current.rank();
+                    let newer = follows(&topology, current);
                     if newer {
                         *current = Arc::new(topology);
                     }

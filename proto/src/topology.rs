@@ -22,7 +22,25 @@ pub struct Rank {
     version: u64,
 }
 
+/// Tells clusters of one configuration apart. If all processes are started on empty folders, as when no volume is mounted, they
+/// found a second one, whose nodes, replicas and terms have the same numbers: its logs would be spliced into those of the first.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Founding(pub u64);
+
+impl Founding {
+    /// Both are known, and not the same.
+    pub fn differs_from(self, other: Self) -> bool {
+        self.0 != 0 && other.0 != 0 && self.0 != other.0
+    }
+}
+
 impl v1::Topology {
+    /// Not known before there are shards: sentinels without any may still go on from what the nodes know.
+    pub fn founding(&self) -> Founding {
+        let spec = self.spec.as_ref().filter(|_| !self.shards.is_empty());
+        Founding(spec.map_or(0, |spec| spec.hash_seed))
+    }
+
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();

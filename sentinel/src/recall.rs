@@ -128,9 +128,11 @@ impl Inquiry {
                 return found;
             }
             for (answer, addr) in answers.join_all().await {
-                let Some(heard) = answer.ok().filter(|t| t.cluster_id == start.cluster_id) else {
-                    continue;
+                let is_ours = |heard: &v1::Topology| {
+                    heard.cluster_id == start.cluster_id
+                        && !heard.founding().differs_from(start.founding())
                 };
+                let Some(heard) = answer.ok().filter(is_ours) else { continue };
                 found.answered.insert(addr, heard.rank());
                 if found.newest.as_ref().is_none_or(|newest| newest.rank() < heard.rank()) {
                     found.newest = Some(heard);

@@ -42,6 +42,10 @@ use crate::{backups, certificates, now, roles};
 /// Settings in one request; Redis has some 200 parameters.
 const SETTINGS_MAX: usize = 512;
 const SETTING_LEN_MAX: usize = 64 * 1024;
+/// Only an operator knows which of the two has the data.
+const TWO_FOUNDINGS: &str = "this node's folder and those of the sentinels are of two foundings of the cluster, as after a start \
+    without volumes. Start all sentinels and nodes on the folders that have the data, then restart the proxies. If those of the \
+    sentinels are lost, start them on empty ones, then only the nodes that have data, and run `holdfast recover sentinels`";
 
 /// Within the time that a node gives an attempt to register.
 const SUCCESSION_MAX: Duration = Duration::from_millis(800);
@@ -181,6 +185,9 @@ impl Service {
     /// A node may know more than these sentinels. Then it starts as if none had answered.
     fn check_memory(&self, known: Option<&v1::Topology>) -> Result<(), Status> {
         let own = self.sentinel.group.published().topology;
+        if known.is_some_and(|known| known.founding().differs_from(own.founding())) {
+            return Err(Status::permission_denied(TWO_FOUNDINGS));
+        }
         let ahead = known.filter(|known| !known.shards.is_empty() && known.rank() > own.rank());
         // A leader that has only begun may not have applied its log yet.
         if ahead.is_some() && own.sentinel_leader != self.sentinel.config.id {

@@ -7,6 +7,7 @@
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub(crate) struct Sight {
     pub(crate) ages: Ages,
     pub(crate) certificates: Certificates,
     heard: Mutex<Heard>,
+    /// Of the topology whose nodes are watched.
+    founding: AtomicU64,
     news: Notify,
     /// The same instants for every connection, so that one wake-up serves them all.
     beat: watch::Sender<()>,
@@ -63,6 +66,7 @@ impl Sight {
             ages,
             certificates: Certificates::default(),
             heard: Mutex::default(),
+            founding: AtomicU64::new(0),
             news: Notify::new(),
             beat: watch::Sender::new(()),
         }
@@ -117,6 +121,7 @@ pub(crate) async fn watch_nodes(
     loop {
         let nodes: Vec<(NodeId, String)> = {
             let published = published.borrow_and_update();
+            sight.founding.store(published.topology.founding().0, Ordering::Relaxed);
             let reachable =
                 published.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
             reachable.map(|n| (n.id(), n.heartbeat_addr.clone())).collect()
@@ -206,6 +211,7 @@ async fn converse(
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 request.sequence += 1;
+                request.founding = sight.founding.load(Ordering::Relaxed);
                 (request.time_us, request.earliest_us) =
                     sight.lock().times_us(clock::monotonic(), clock::wall_us());
                 encode(&request, &mut output);

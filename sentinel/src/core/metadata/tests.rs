@@ -348,6 +348,7 @@ fn users_and_settings_fit_into_a_message_or_are_refused() {
     };
     let mut count = 0;
     let refused = loop {
+        assert!(count * 60_000 <= SPEC_LEN_MAX, "too many were accepted");
         match apply(&mut state, user(format!("user-{count}"), 60_000)) {
             Ok(_) => count += 1,
             Err(refused) => break refused,
