@@ -213,6 +213,27 @@ async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
     cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_transaction_with_minutes_of_reads_ends_no_process() {
+    const READS: usize = 5000;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    ask(&cluster, &["MSET", "a", &"a".repeat(3000), "b", &"b".repeat(3000)]).await;
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["MULTI"]).await;
+    for _ in 0..READS {
+        call(&mut client, &["LCS", "a", "b", "LEN"]).await;
+    }
+    call(&mut client, &["INCR", "n"]).await;
+    // On a busy machine the proxy gives up waiting.
+    if let Value::Array(replies) = call(&mut client, &["EXEC"]).await {
+        assert!(replies[0] == Value::Integer(0) && replies[READS - 1].is_error());
+    }
+    assert_eq!(ask(&cluster, &["GET", "n"]).await, Value::Bulk("1".into()));
+    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+    assert!(set_aside(&cluster).await.is_empty());
+}
+
 /// Such as one that meets a value whose digest never ends.
 #[tokio::test]
 async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {

@@ -98,6 +98,66 @@ fn the_patterns_of_a_transaction_share_one_bound() {
 }
 
 #[test]
+fn the_reads_that_a_replica_leaves_out_of_a_transaction_change_nothing() {
+    let [mut patient, mut hurried] = [(); 2].map(|()| Client::new());
+    hurried.engine.heed(Arc::new(crate::Overdue::always()));
+    let commands =
+        ["LRANGE l 0 0", "LCS a due LEN", "GET a", "LINDEX l 0", "SUNION s", "EVAL_RO return(1) 0"];
+    let [all, some] = [&mut patient, &mut hurried].map(|client| {
+        for command in ["RPUSH l x", "SET a 1", "SET due 1 PX 5", "SADD s m", "PEXPIRE s 5"] {
+            client.run(command);
+        }
+        client.time_ms += 10;
+        client.exec(&[], &[&commands[..], &["INCR a"]].concat()).remove(0).2
+    });
+    let (x, out) = ("$1\r\nx\r\n", format!("-{}\r\n", crate::overdue::LEFT_OUT));
+    assert_eq!(all, format!("*7\r\n*1\r\n{x}:0\r\n$1\r\n1\r\n{x}*0\r\n:1\r\n:2\r\n"));
+    assert_eq!(some, format!("*7\r\n*1\r\n{x}{out}$1\r\n1\r\n{out}{out}:1\r\n:2\r\n"));
+    assert_eq!(patient.engine.digest(), hurried.engine.digest());
+    assert_eq!(patient.run("DBSIZE"), hurried.run("DBSIZE"));
+    let many = hurried.exec(&[], &["LINDEX l 0"; 1002]).remove(0).2;
+    assert!(many.ends_with(&format!("{x}{out}{out}")));
+}
+
+#[test]
+fn only_the_transaction_that_was_meant_is_overdue() {
+    let (mut client, overdue) = (Client::new(), Arc::new(crate::Overdue::default()));
+    client.engine.heed(Arc::clone(&overdue));
+    client.exec(&[], &["SUNION s"]);
+    overdue.declare(overdue.transaction());
+    assert_eq!(client.exec(&[], &["SUNION s"])[0].2, "*1\r\n*0\r\n");
+}
+
+#[test]
+fn a_transaction_that_would_store_the_same_for_minutes_is_not_begun() {
+    let mut client = Client::new();
+    let members: String = (0..20_000).map(|number| format!(" m{number}")).collect();
+    for command in ["SETRANGE long 16000000 x", &format!("SADD big{members}"), "SADD small m1"] {
+        client.run(command);
+    }
+    let mut is_refused = |before: &str, command: &str, times: usize| {
+        let commands = [&[before][..], &vec![command; times]].concat();
+        client.exec(&[], &commands)[0].2.starts_with("-EXECABORT")
+    };
+    for command in [
+        "BITOP NOT d long",
+        "COPY big d REPLACE",
+        "SORT big ALPHA STORE d",
+        "SUNIONSTORE d small big",
+        "SDIFFSTORE d big small",
+        "ZINTERSTORE d 2 big big",
+    ] {
+        assert!(is_refused("INCR n", command, 5000), "{command}");
+        assert!(!is_refused("DEL d", command, 3), "{command}");
+        assert!(!is_refused("SELECT 1", command, 5000), "{command}");
+    }
+    for command in ["SINTERSTORE d big small", "SDIFFSTORE d small big", "BITOP"] {
+        assert!(!is_refused("DEL d", command, 5000), "{command}");
+    }
+    assert_eq!(client.run("EXISTS n"), ":0\r\n");
+}
+
+#[test]
 fn only_fast_commands_on_small_values_are_cheap() {
     let mut client = Client::new();
     let members: String = (0..2000).map(|number| format!(" m{number}")).collect();

@@ -18,6 +18,7 @@ use crate::keyspace::{DueFields, Keyspace};
 use crate::lane::{Kept, Lanes};
 use crate::migration::Migration;
 use crate::outcome::Outcomes;
+use crate::overdue::Overdue;
 use crate::random::Rng;
 use crate::reply::Reply;
 use crate::script::BusyScript;
@@ -38,6 +39,8 @@ pub struct Engine {
     commands: u64,
     /// Random numbers of reads; not replicated.
     read_rng: Rng,
+    /// Whether the reads of a transaction are to be left out; not replicated.
+    overdue: Arc<Overdue>,
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
     /// Where commands are evaluated on values of several shards; empty between them.
@@ -110,6 +113,7 @@ impl Engine {
             time_ms: 0,
             commands: 0,
             read_rng,
+            overdue: Arc::default(),
             expiry_cycle: ExpiryCycle::default(),
             scratch: None,
         }
@@ -293,6 +297,11 @@ impl Engine {
     /// From now on `busy` tells what script runs, and may end one that only reads.
     pub fn report_scripts_to(&mut self, busy: Arc<BusyScript>) {
         self.space.scripting.busy = Some(busy);
+    }
+
+    /// From now on `overdue` may cut the reads of a transaction short.
+    pub fn heed(&mut self, overdue: Arc<Overdue>) {
+        self.overdue = overdue;
     }
 
     /// How keys' use is followed from now on. Not replicated: each replica may do as it likes.

@@ -36,6 +36,7 @@
 //! | 10 | scripts and transactions may overdraw what is allowed to be under way (`growth`); a stored result counts less what it replaces |
 //! | 10 | waiters, pending entries, consumers and longer names count too, and end far beyond `maxmemory`; the scripts of a transaction share one budget |
 //! | 10 | `EVAL_RO` in a transaction leaves no script in the cache, nor does an `EVAL` of over 32 MiB |
+//! | 11 | slow reads in a transaction delete no due keys, and may be left out (`overdue`); one whose writes look through the same large values too often is refused |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -43,7 +44,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 10;
+pub const LEVEL: u16 = 11;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -1,8 +1,8 @@
 //! The data model and every data command: one [`Engine`] is the state of one shard replica.
 //!
 //! It is a pure, deterministic, single-threaded state machine. There is no clock, no source of
-//! randomness, no I/O and no thread in this crate (one flag, [`BusyScript`], lets others end a script
-//! that only reads, and a [`Trial`] waits on a thread of its caller's): cluster time and seeds come with each batch of
+//! randomness, no I/O and no thread in this crate ([`BusyScript`] and [`Overdue`] let others end scripts and parts of
+//! transactions that only read, and a [`Trial`] waits on a thread of its caller's): cluster time and seeds come with each batch of
 //! the log. Two engines that applied the same log are equal in everything a client can see,
 //! whatever the layout of their hash tables and encodings ([`Engine::digest`] compares them).
 //!
@@ -36,6 +36,7 @@ mod memory;
 mod migration;
 mod num;
 mod outcome;
+mod overdue;
 mod random;
 pub mod rdb;
 pub mod replay;
@@ -59,4 +60,5 @@ pub use level::LEVEL;
 pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
+pub use overdue::Overdue;
 pub use script::{BusyScript, Kill, Lender, Lent, Trial, may_run_script, reads_by_script};

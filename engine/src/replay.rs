@@ -1,6 +1,7 @@
 //! A log applied outside of a replica, to have the state of some moment again.
 
 use crate::checkpoint::CheckpointStep;
+use crate::overdue::Overdue;
 use crate::{Engine, LEVEL, MoveError, Outcomes};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
@@ -9,6 +10,7 @@ use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 /// Stands for all records of an entry.
 const ALL: u32 = u32::MAX;
@@ -78,7 +80,9 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub fn new(engine: Engine) -> Self {
+    pub fn new(mut engine: Engine) -> Self {
+        // Replicas may have left out reads that would take hours.
+        engine.heed(Arc::new(Overdue::always()));
         Self {
             engine,
             outcomes: Outcomes::new(),

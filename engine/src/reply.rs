@@ -39,6 +39,10 @@ impl<'a> Reply<'a> {
         Self { room: room.min(self.room), ..self }
     }
 
+    pub(crate) fn has_no_room(&self) -> bool {
+        self.room == 0
+    }
+
     /// Follows from the sum of what was to be written, in whatever order: replicas agree on it.
     pub(crate) fn is_too_long(&self) -> bool {
         self.cut || self.len() > self.room

@@ -5,7 +5,7 @@ use crate::backlog::Backlog;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
 use bytes::Bytes;
-use holdfast_engine::{BusyScript, Engine, EngineConfig};
+use holdfast_engine::{BusyScript, Engine, EngineConfig, Overdue};
 use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::v1;
@@ -94,6 +94,8 @@ pub(crate) struct ShardShared {
     pub(crate) script: Arc<BusyScript>,
     /// The same for the one that it tries beside its other work.
     pub(crate) script_on_trial: Arc<BusyScript>,
+    /// By the watchdog: the executor's transaction takes too long.
+    pub(crate) overdue: Arc<Overdue>,
     /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
     pub(crate) undecided: AtomicU64,
     /// How often the watchdog has looked since the consensus loop last published a status.
@@ -195,6 +197,7 @@ impl ShardShared {
             known_code: Mutex::default(),
             out_of_room: AtomicBool::new(false),
             script: Arc::default(),
+            overdue: Arc::default(),
             script_on_trial: Arc::default(),
             undecided: AtomicU64::new(0),
             looks_at_status: AtomicU64::new(0),

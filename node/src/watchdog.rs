@@ -3,6 +3,8 @@
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
 //!
+//! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]).
+//!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
 use crate::shard_shared::ShardShared;
@@ -34,13 +36,13 @@ struct Watchdog(BTreeMap<ShardId, (Doing, Duration)>);
 type Doing = (u32, u64);
 
 impl Watchdog {
-    /// Whether an executor has been at the same thing for longer than allowed. `doing` changes with each.
-    fn is_lost(&mut self, shard: ShardId, doing: Doing, used: Duration, allowed: Duration) -> bool {
+    /// How long an executor has been at the same thing. `doing` changes with each.
+    fn spent(&mut self, shard: ShardId, doing: Doing, used: Duration) -> Duration {
         let since = self.0.entry(shard).or_insert((doing, used));
         if since.0 != doing {
             *since = (doing, used);
         }
-        used.saturating_sub(since.1) > allowed
+        used.saturating_sub(since.1)
     }
 }
 
@@ -66,13 +68,20 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             let Some(mark) = shared.mark.get() else { continue };
             let thread = shared.thread.load(Ordering::Relaxed);
             let Some(used) = processor_time(thread) else { continue };
-            // What was applied before, and perhaps answered, comes to an end again.
-            let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
-            if again || shared.loads.load(Ordering::Relaxed) {
+            if shared.loads.load(Ordering::Relaxed) {
                 watchdog.0.remove(&shared.shard);
                 continue;
             }
-            if watchdog.is_lost(shared.shard, (thread, mark.doing()), used, allowed(shared)) {
+            // Before the mark is read: then it is none that has begun since.
+            let transaction = shared.overdue.transaction();
+            // What was applied before, and perhaps answered, comes to an end again.
+            let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
+            let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
+            let allowed = allowed(shared);
+            if spent > allowed / 2 {
+                shared.overdue.declare(transaction);
+            }
+            if spent > allowed && !again {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 mark.blame();
                 let me = rustix::process::getpid();
@@ -107,7 +116,7 @@ mod tests {
         let mut watchdog = Watchdog::default();
         let mut look = |shard, doing, used_s, allowed_s| {
             let second = Duration::from_secs(1);
-            watchdog.is_lost(ShardId(shard), (1, doing), used_s * second, allowed_s * second)
+            watchdog.spent(ShardId(shard), (1, doing), used_s * second) > allowed_s * second
         };
         assert!(!look(1, 7, 100, 4), "it was not seen to begin");
         assert!(!look(2, 7, 9, 4));

@@ -16,6 +16,9 @@ use crate::value::stream::Stream;
 use crate::value::{Aggregate, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec};
+use std::collections::BTreeMap;
+
+const SECOND: u64 = 100_000_000;
 
 /// Instructions for what a command looks at in the values of its keys.
 struct Rate {
@@ -266,7 +269,6 @@ pub(super) fn combines(spec: &CommandSpec) -> bool {
 /// Whether such a command names large values so often that it takes a second more than to look through each twice.
 /// It would be taken for one that never ends, which costs a process.
 pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> bool {
-    const SECOND: u64 = 100_000_000;
     let (Some(rate), Ok(found)) = (rate_of(spec.name), table::keys(spec, args)) else {
         return false;
     };
@@ -276,6 +278,45 @@ pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[
     let repeated = names.chunk_by(|a, b| a == b).filter(|same| same.len() > 2);
     repeated.map(|same| (same.len() as u64 - 2) * of_key(keys, &rate, same[0])).sum::<u64>()
         > SECOND
+}
+
+/// The same for the writes of a transaction together, by the data before it. Only those count that look through a
+/// whole value for certain: a thousand `LREM`s on a long list may take no time.
+#[derive(Default)]
+pub(crate) struct Repeats<'a> {
+    /// How often each key of each database is looked through.
+    looks: BTreeMap<(u16, &'a [u8]), u32>,
+    beyond_twice: u64,
+}
+
+impl<'a> Repeats<'a> {
+    pub(super) fn counts(spec: &CommandSpec) -> bool {
+        matches!(spec.name, "bitop" | "copy" | "pfmerge" | "sort")
+            || matches!(spec.name.get(1..), Some("unionstore" | "interstore" | "diffstore"))
+    }
+
+    /// For a command that [`Self::counts`].
+    pub(crate) fn add(&mut self, keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&'a [u8]]) {
+        let (Some(rate), Ok(found)) = (rate_of(spec.name), table::keys(spec, args)) else { return };
+        let db = keys.db();
+        let named = found.iter().map(|position| args[position.index as usize]);
+        let mut costs = named.map(|key| (of_key(keys, &rate, key), key));
+        let sources: Vec<_> = match spec.name {
+            "copy" | "sort" => costs.take(1).collect(),
+            "sdiffstore" | "zdiffstore" => costs.nth(1).into_iter().collect(),
+            "sinterstore" | "zinterstore" => costs.skip(1).min().into_iter().collect(),
+            _ => costs.skip(1).collect(),
+        };
+        for (cost, key) in sources {
+            let looks = self.looks.entry((db, key)).or_default();
+            *looks += 1;
+            self.beyond_twice += if *looks > 2 { cost } else { 0 };
+        }
+    }
+
+    pub(crate) fn are_too_many(&self) -> bool {
+        self.beyond_twice > 4 * SECOND
+    }
 }
 
 fn string_len(keys: &mut Keys<'_>, key: &[u8]) -> u64 {

@@ -165,11 +165,13 @@ pub(crate) fn is_option(arg: &[u8], option: &str) -> bool {
 /// A command as dispatch knows it.
 pub(crate) struct Registered {
     run: Handler,
-    spec: &'static CommandSpec,
+    pub(crate) spec: &'static CommandSpec,
     /// Never changes data; may run on the read path.
     readonly: bool,
     /// See [`cost::combines`].
     combines: bool,
+    /// See [`cost::Repeats::counts`].
+    pub(crate) stores_combined: bool,
     /// See [`replies_alike`].
     pub(crate) replies_alike: bool,
 }
@@ -192,6 +194,14 @@ impl Registered {
     #[inline]
     pub(crate) fn is_readonly(&self, args: &[&[u8]]) -> bool {
         self.readonly || !self.spec.subcommands.is_empty() && self.is_readonly_sub(args)
+    }
+
+    /// Whether this call only reads, and may take as long as a value is large. Scripts have a budget instead.
+    #[inline]
+    pub(crate) fn is_slow_read(&self, args: &[&[u8]]) -> bool {
+        self.is_readonly(args)
+            && !self.spec.flags.has(flag::FAST)
+            && !matches!(self.spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro")
     }
 
     fn is_readonly_sub(&self, args: &[&[u8]]) -> bool {
@@ -322,6 +332,7 @@ impl Registry {
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
         let command = Registered {
             combines: cost::combines(spec),
+            stores_combined: cost::Repeats::counts(spec),
             replies_alike: replies_alike(spec),
             run: command.run,
             spec,

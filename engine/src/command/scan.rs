@@ -3,7 +3,7 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
-use crate::keyspace::{Clock, Keys};
+use crate::keyspace::Keys;
 use crate::num::int_arg;
 use crate::table::Keyed;
 use holdfast_proto::glob;
@@ -81,10 +81,9 @@ pub(crate) struct Search {
 
 impl Search {
     pub(crate) fn new(keys: &mut Keys<'_>) -> Self {
-        let Clock { apply, script, .. } = keys.clock();
         let glob = if !Self::is_bounded(keys) {
             glob::Search::unbounded()
-        } else if apply && !script {
+        } else if !keys.clock().script {
             glob::Search::of_data().after(keys.space().searched)
         } else {
             glob::Search::of_data()
@@ -113,7 +112,7 @@ impl Search {
         if clock.script {
             keys.space().charged += steps / STEPS_PER_ELEMENT;
             keys.charge_bytes(self.met.get());
-        } else if clock.apply {
+        } else {
             keys.space().searched += steps;
         }
         if self.glob.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }

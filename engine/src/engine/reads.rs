@@ -69,6 +69,7 @@ impl Engine {
             return ReadOutcome::NotReadOnly;
         }
         self.commands += 1;
+        self.space.searched = 0;
         let clock = Clock {
             now_ms: now_ms.max(self.time_ms),
             applied_ms: self.time_ms,

@@ -2,12 +2,13 @@
 
 use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
-use crate::command::{self, Ctx};
+use crate::command::{self, Ctx, cost};
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, WATCHED_DEADLINE};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
 use crate::outcome::Outcomes;
+use crate::overdue::LEFT_OUT;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use holdfast_proto::acl;
@@ -16,6 +17,13 @@ use holdfast_proto::frame::{
 };
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
+
+/// Reads among so many commands of a record are executed however long that takes, if their replies count as alike
+/// (`script/queue.rs`). Such reads take about as long as their replies are, and a millisecond.
+const ALIKE_READS_MAX: u32 = 1000;
+
+const REPEATS_TOO_MUCH: &str = "EXECABORT Transaction discarded because of: \
+    ERR its commands go through the same large keys too often, split it";
 
 impl Engine {
     /// Asks the record's lane; `true` if the record is to be executed, otherwise it is answered.
@@ -232,10 +240,21 @@ impl Engine {
             reply.error(text);
             return None;
         }
+        // As a read it leaves due keys where they are: the state is the same whether or not it is executed.
+        let is_read = place.in_exec && self.space.level >= 11 && command.is_slow_read(args);
+        let alike = command.replies_alike && !(is_read && place.position >= ALIKE_READS_MAX);
+        let queue = &mut self.space.scripting.queue;
+        if is_read
+            && (reply.has_no_room() || self.overdue.is_declared() && !(alike && queue.is_alike()))
+        {
+            reply.error(LEFT_OUT);
+            queue.replied(0, alike);
+            return None;
+        }
         self.commands += 1;
         let rng = Rng::new(place.seed, place.index, place.position).at_level(self.space.level);
-        let clock =
-            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        let now_ms = self.time_ms;
+        let clock = Clock { now_ms, applied_ms: now_ms, apply: !is_read, script: false };
         let mut ctx = Ctx {
             keys: self.space.keys(place.db, clock),
             reply,
@@ -248,7 +267,7 @@ impl Engine {
         command.run(&mut ctx, args);
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
         if self.space.level >= 5 {
-            self.space.scripting.queue.replied(len, command.replies_alike);
+            self.space.scripting.queue.replied(len, alike);
         }
         blocked
     }
@@ -311,6 +330,11 @@ impl Engine {
             reply.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
             return Some(());
         }
+        if self.space.level >= 11 && self.repeats_too_much(place.db, &exec) {
+            reply.error(REPEATS_TOO_MUCH);
+            return Some(());
+        }
+        self.overdue.begin();
         reply.array(exec.commands.len());
         place.in_exec = true;
         // Of the replies together. When it is used up the commands go on, and write no values.
@@ -339,6 +363,26 @@ impl Engine {
             Reply::new(out, place.resp3).error(TOO_LONG);
         }
         Some(())
+    }
+
+    /// Writes cannot be left out, so what is sure to take too long is not begun.
+    fn repeats_too_much(&mut self, mut db: u16, exec: &ExecBody<'_>) -> bool {
+        if exec.commands.len() <= 2 {
+            return false;
+        }
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        let mut repeats = cost::Repeats::default();
+        for args in &exec.commands {
+            match command::lookup(args[0], self.space.level) {
+                Some(command) if command.stores_combined && command.spec.arity_fits(args.len()) => {
+                    repeats.add(&mut self.space.keys(db, clock), command.spec, args);
+                }
+                Some(_) => {}
+                None => db = self.selected(args).and_then(Result::ok).unwrap_or(db),
+            }
+        }
+        repeats.are_too_many()
     }
 
     /// SELECT, which only means something inside EXEC: elsewhere the record names the database.

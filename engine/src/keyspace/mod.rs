@@ -64,7 +64,7 @@ pub(crate) struct Keyspace {
     pub(crate) for_valkey: bool,
     /// See [`Keys::charge`].
     pub(crate) charged: usize,
-    /// Steps that the patterns of the present record have taken outside of scripts.
+    /// Steps that the patterns of the present record or read have taken outside of scripts.
     pub(crate) searched: usize,
     /// Decides which uses count where frequencies are kept; not replicated.
     access_rng: Rng,

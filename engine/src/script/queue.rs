@@ -69,6 +69,11 @@ impl Queue {
         }
     }
 
+    /// Whether the replies of this record have been as long on every replica so far.
+    pub(crate) fn is_alike(&self) -> bool {
+        !self.differs
+    }
+
     /// Whether this record has to come again.
     #[inline]
     pub(crate) fn puts_off(&self, op: RecordOp, body: &[u8]) -> bool {

@@ -117,6 +117,7 @@ impl Executor {
     pub(super) fn reconfigure_engine(&mut self) {
         self.engine.set_eviction(self.memory.eviction);
         self.engine.report_scripts_to(Arc::clone(&self.shared.script));
+        self.engine.heed(Arc::clone(&self.shared.overdue));
     }
 
     /// Says how much what is proposed from now on may add.

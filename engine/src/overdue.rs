@@ -1,0 +1,45 @@
+//! Transactions that take too long.
+//!
+//! A transaction is one record, so its reads hold up every replica, and one of thousands of slow reads would be taken for
+//! a record that never ends. No estimate knows what each read takes. But reads change nothing, so each replica may leave them
+//! out when its own processor time says so: only the replies differ, and a client gets those of one replica.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// In place of the reply of such a read.
+pub(crate) const LEFT_OUT: &str = "ERR not executed: the transaction takes too long";
+
+/// Lets another thread say that a transaction is overdue. See [`Engine::heed`](crate::Engine::heed).
+#[derive(Debug, Default)]
+pub struct Overdue {
+    /// Transactions begun so far.
+    begun: AtomicU64,
+    /// Those up to this one are overdue.
+    until: AtomicU64,
+}
+
+impl Overdue {
+    /// For an engine whose replies nobody gets.
+    pub(crate) fn always() -> Self {
+        Self { begun: AtomicU64::new(0), until: AtomicU64::new(u64::MAX) }
+    }
+
+    /// The number of the transaction that runs, or that ran last.
+    pub fn transaction(&self) -> u64 {
+        self.begun.load(Ordering::Acquire)
+    }
+
+    /// If that transaction still runs, its further slow reads are answered with an error.
+    pub fn declare(&self, transaction: u64) {
+        self.until.fetch_max(transaction, Ordering::Relaxed);
+    }
+
+    pub(crate) fn begin(&self) {
+        // Only the engine's thread begins any.
+        self.begun.store(self.begun.load(Ordering::Relaxed) + 1, Ordering::Release);
+    }
+
+    pub(crate) fn is_declared(&self) -> bool {
+        self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed)
+    }
+}
