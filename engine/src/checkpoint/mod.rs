@@ -379,6 +379,10 @@ impl Checkpoint {
         if done {
             self.pending.extend_from_slice(&self.crc.to_le_bytes());
         }
-        out.append(&mut self.pending);
+        if out.is_empty() && self.pending.len() > out.capacity() {
+            *out = std::mem::take(&mut self.pending);
+        } else {
+            out.append(&mut self.pending);
+        }
     }
 }

@@ -150,12 +150,18 @@ pub(super) fn write_end(totals: &Totals, out: &mut Vec<u8>) {
     out.push(opcode::EOF);
 }
 
+/// An auxiliary field. It is made in its place: what a move has staged may take hundreds of megabytes.
 fn section(name: &[u8], out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let mut content = Vec::new();
-    write(&mut content);
-    let crc = crc32fast::hash(&content);
-    content.extend_from_slice(&crc.to_le_bytes());
-    encode::aux(name, &content, out);
+    out.push(opcode::AUX);
+    plain_string(name, out);
+    let start = out.len();
+    write(out);
+    let crc = crc32fast::hash(&out[start..]);
+    out.extend_from_slice(&crc.to_le_bytes());
+    let end = out.len();
+    length((end - start) as u64, out);
+    let of_length = out.len() - end;
+    out[start..].rotate_right(of_length);
 }
 
 /// What each library has registered.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Buckets visited for one piece, however little they yield: about a millisecond.
 const BUCKETS_MAX: usize = 4096;
@@ -19,6 +19,11 @@ const BUCKETS_MAX: usize = 4096;
 /// frozen, with more the move is begun again.
 const LONG_NAMES_BYTES_MAX: usize = 128 << 20;
 const LONG_NAME_BYTES: usize = 1024;
+/// A value that takes this much memory and changes again and again would only be sent in vain before the slots are frozen.
+const LARGE_BYTES: usize = 8 << 20;
+
+/// A database and a key.
+type Name = (u16, Box<[u8]>);
 
 /// An export under way. Not replicated.
 pub(crate) struct Export {
@@ -27,8 +32,10 @@ pub(crate) struct Export {
     /// That are still to be visited, and the cursor in the last of them.
     tables: Vec<(u16, usize)>,
     cursor: u64,
-    /// Keys that have changed since the export began, or since they were sent as changed.
-    changed: BTreeSet<(u16, Box<[u8]>)>,
+    /// Keys that have changed since the export began, or since they were sent as changed; and whether more than once.
+    changed: BTreeMap<Name, bool>,
+    /// Large ones of those that wait until the slots are frozen.
+    busy: BTreeSet<Name>,
     /// Of the long names among them. Beyond its bound no more are noted, and no piece is made.
     long_names_bytes: usize,
     /// Scripts that were sent.
@@ -66,7 +73,7 @@ impl Engine {
         let frozen = self.migration.frozen.as_ref().filter(|frozen| frozen.of == export.of);
         let len_max = fetch.len_max as usize;
         if export.pending() < len_max && !export.ended {
-            export.write_keys(&self.space, len_max);
+            export.write_keys(&self.space, len_max, frozen.is_some());
             if let Some(frozen) = frozen.filter(|_| export.has_all_keys()) {
                 export.write_rest(self, frozen, fetch.libraries);
             }
@@ -87,7 +94,8 @@ impl Export {
             tables: selection.tables(space),
             selection,
             cursor: 0,
-            changed: BTreeSet::new(),
+            changed: BTreeMap::new(),
+            busy: BTreeSet::new(),
             long_names_bytes: 0,
             scripts: BTreeSet::new(),
             writer: Writer::new(space.clock_ahead_ms),
@@ -108,12 +116,14 @@ impl Export {
     /// A key is made, changed or removed.
     #[cold]
     pub(crate) fn note(&mut self, db: u16, key: &[u8]) {
-        if self.selection.contains(db, key)
-            && !self.is_overrun()
-            && !bugs::active(Bug::TailNotSent)
-            && self.changed.insert((db, key.into()))
+        if self.selection.contains(db, key) && !self.is_overrun() && !bugs::active(Bug::TailNotSent)
         {
-            self.long_names_bytes += key.len().saturating_sub(LONG_NAME_BYTES);
+            let name = (db, key.into());
+            if !self.busy.contains(&name)
+                && !*self.changed.entry(name).and_modify(|again| *again = true).or_default()
+            {
+                self.long_names_bytes += key.len().saturating_sub(LONG_NAME_BYTES);
+            }
         }
     }
 
@@ -130,8 +140,11 @@ impl Export {
         self.tables.is_empty() && self.changed.is_empty()
     }
 
-    fn write_keys(&mut self, space: &Keyspace, len: usize) {
+    fn write_keys(&mut self, space: &Keyspace, len: usize, is_frozen: bool) {
         self.writer.bytes.drain(..std::mem::take(&mut self.taken));
+        if is_frozen {
+            self.changed.extend(std::mem::take(&mut self.busy).into_iter().map(|it| (it, true)));
+        }
         for _ in 0..BUCKETS_MAX {
             if self.pending() >= len {
                 return;
@@ -140,11 +153,22 @@ impl Export {
                 self.write_bucket(space, db, slot);
                 continue;
             }
-            self.first_pass.get_or_insert(self.offset + self.writer.bytes.len() as u64);
-            let Some((db, key)) = self.changed.pop_first() else { return };
-            self.long_names_bytes -= key.len().saturating_sub(LONG_NAME_BYTES);
+            let end = self.offset + self.writer.bytes.len() as u64;
+            if end >= 2 * *self.first_pass.get_or_insert(end) && !is_frozen {
+                return;
+            }
+            let Some(((db, key), again)) = self.changed.pop_first() else { return };
             let keys = space.dbs[usize::from(db)].slot(Slot::of_key(&key).index());
-            match keys.and_then(|keys| keys.entries.get(&key)) {
+            let entry = keys.and_then(|keys| keys.entries.get(&key));
+            if again
+                && !is_frozen
+                && entry.is_some_and(|it| it.own_memory() + it.accounted() >= LARGE_BYTES)
+            {
+                self.busy.insert((db, key));
+                continue;
+            }
+            self.long_names_bytes -= key.len().saturating_sub(LONG_NAME_BYTES);
+            match entry {
                 Some(entry) => self.writer.key(db, entry),
                 None => self.writer.deleted(db, &key),
             }

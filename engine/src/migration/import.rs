@@ -9,12 +9,17 @@ use crate::engine::Engine;
 use crate::entry::Deadline;
 use crate::outcome::Outcomes;
 use crate::script::{Function, Libraries};
+use crate::table::Keyed;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
+use std::collections::BTreeMap;
 
 /// Beyond this one of the shards has not noticed yet that the clock was set: times to live would change.
 const CLOCKS_APART_MAX_MS: u64 = 5_000;
+
+/// From this length on an item is dropped when the next one about its key begins.
+const LARGE_ITEM_BYTES: usize = 64 * 1024;
 
 /// What has come of a stream.
 pub(super) struct Import {
@@ -29,24 +34,46 @@ pub(super) struct Import {
     /// Read while it comes: so nothing can be wrong with it, and little is left to do, when it is installed.
     items: Vec<Item>,
     read: usize,
+    /// The places of large keys among them.
+    large: BTreeMap<(u16, Box<[u8]>), usize>,
 }
 
 impl Import {
     pub(super) fn new(of: Move, clock_ahead_ms: i64) -> Self {
-        let (stream, crc, items) = Default::default();
-        Self { of, clock_ahead_ms, stream, crc, sealed: false, items, read: 0 }
+        let (stream, crc, items, large) = Default::default();
+        Self { of, clock_ahead_ms, stream, crc, sealed: false, items, read: 0, large }
     }
 
     pub(super) fn append(&mut self, data: &[u8], cfg: &EngineConfig) -> Result<(), LoadError> {
         self.stream.extend_from_slice(data);
         self.crc.update(data);
-        while let Some((item, len)) =
-            stream::read(&self.stream[self.read..], cfg, self.clock_ahead_ms)?
-        {
+        loop {
+            let rest = &self.stream[self.read..];
+            if !self.large.is_empty()
+                && let Some(name) = stream::name(rest, cfg)
+                && let Some(place) = self.large.remove(&name)
+            {
+                // Installing it counts as a change of the key all the same.
+                self.items[place] = Item::Deleted(name.0, name.1);
+            }
+            let Some((item, len)) = stream::read(rest, cfg, self.clock_ahead_ms)? else {
+                return Ok(());
+            };
+            if let Item::Key(db, entry) = &item
+                && len >= LARGE_ITEM_BYTES + entry.key().len()
+            {
+                self.large.insert((*db, entry.key().into()), self.items.len());
+            }
             self.items.push(item);
             self.read += len;
         }
-        Ok(())
+    }
+
+    #[cfg(test)]
+    pub(super) fn values(&self) -> impl Iterator<Item = &crate::entry::Entry> {
+        self.items
+            .iter()
+            .filter_map(|item| if let Item::Key(_, it) = item { Some(it) } else { None })
     }
 }
 
@@ -54,6 +81,11 @@ impl Engine {
     /// The length of the stream that is staged. [`Engine::memory_used`] does not count it.
     pub fn staged_bytes(&self) -> usize {
         self.migration.import.as_ref().map_or(0, |import| import.stream.len())
+    }
+
+    /// Whether slots are staged or frozen.
+    pub fn is_in_move(&self) -> bool {
+        self.migration.import.is_some() || self.migration.frozen.is_some()
     }
 
     pub(super) fn stage(

@@ -21,6 +21,8 @@ impl Migration {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         self.write_but_stream(out);
         if let Some(import) = &self.import {
+            // With what follows in the head, or those few bytes would double the buffer.
+            out.reserve(import.stream.len() + import.stream.len() / 16);
             plain_string(&import.stream, out);
         }
         self.write_rules(out);

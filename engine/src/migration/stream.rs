@@ -154,6 +154,13 @@ pub(super) fn read(
     Ok(Some((item, 8 + content.len())))
 }
 
+/// Database and key of the item at the front, if it is about one and that much of it is there.
+pub(super) fn name(bytes: &[u8], cfg: &EngineConfig) -> Option<(u16, Box<[u8]>)> {
+    let mut input = Section::of(bytes.get(8..)?);
+    input.0.byte().ok().filter(|kind| matches!(*kind, KEY | DELETED))?;
+    Some((database(&mut input, cfg).ok()?, input.bytes().ok()?))
+}
+
 fn database(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<u16, LoadError> {
     let db = input.number()?;
     u16::try_from(db).ok().filter(|db| *db < cfg.databases).ok_or(LoadError::DatabaseOutOfRange(db))

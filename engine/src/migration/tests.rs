@@ -110,12 +110,18 @@ struct Pair {
     target: Shard,
     /// The last that was fetched.
     piece: v1::MovePiece,
+    /// At first less than most items.
+    piece_len: u32,
 }
 
 impl Pair {
     fn with(commands: &[&str]) -> Self {
-        let mut pair =
-            Self { source: Shard::new(1), target: Shard::new(2), piece: Default::default() };
+        let mut pair = Self {
+            source: Shard::new(1),
+            target: Shard::new(2),
+            piece: Default::default(),
+            piece_len: 20,
+        };
         pair.write(commands);
         pair
     }
@@ -126,10 +132,10 @@ impl Pair {
             .for_each(|command| assert!(!self.source.run(command).starts_with('-'), "{command}"));
     }
 
-    /// One piece, smaller than most items.
+    /// One piece.
     fn carry(&mut self) -> Result<(), MoveError> {
         let offset = self.piece.offset + self.piece.data.len() as u64;
-        let fetch = v1::FetchPiece { offset, len_max: 20, libraries: true };
+        let fetch = v1::FetchPiece { offset, len_max: self.piece_len, libraries: true };
         self.piece =
             self.source.engine.export(self.source.time_ms, &step(Action::Fetch(fetch)), &fetch)?;
         self.stage()
@@ -356,6 +362,32 @@ fn a_copy_ends_under_writes_that_outrun_it() {
         pair.piece.caught_up
     });
     assert!(caught_up);
+}
+
+#[test]
+fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
+    const LEN: usize = 9 << 20;
+    let mut pair = Pair::with(&[&format!("SETRANGE {{m}}a {LEN} x"), "SET {m}b 1"]);
+    pair.piece_len = 1 << 20;
+    while !pair.piece.caught_up {
+        pair.carry().unwrap();
+        pair.write(&["SETBIT {m}a 0 1", "APPEND {m}a y", "INCR {m}b"]);
+    }
+    let len = pair.source.run("STRLEN {m}a");
+    pair.seal().unwrap();
+    let import = pair.target.engine.migration.import.as_ref().unwrap();
+    assert_eq!(import.stream.len() / LEN, 2);
+    assert_eq!(
+        import.values().filter(|entry| entry.own_memory() + entry.accounted() >= LEN).count(),
+        1
+    );
+    // What is staged is in a checkpoint's buffer once.
+    let mut slice = Vec::new();
+    pair.target.engine.checkpoint_begin();
+    pair.target.engine.checkpoint_step(1, &mut slice);
+    assert_eq!(slice.capacity() / LEN, 2);
+    pair.commit();
+    assert_eq!(pair.target.run("STRLEN {m}a"), len);
 }
 
 #[test]

@@ -324,7 +324,9 @@ impl Executor {
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
+                self.mark.save(true);
                 self.engine.checkpoint_begin();
+                self.mark.save(false);
                 self.checkpoint.unsaved_log_bytes += self.checkpoint.log_bytes;
                 self.checkpoint.count_anew();
                 self.checkpoint.state = State::Running { slices, index };
