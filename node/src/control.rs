@@ -5,6 +5,7 @@ use crate::backups::{self, Backups};
 use crate::checkpoint_files::{self, CheckpointFile};
 use crate::identity::DataDir;
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
+use crate::move_orders;
 use crate::shared::NodeShared;
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::Role;
@@ -47,6 +48,8 @@ pub(crate) struct Handlers {
     pub(crate) events: UnboundedSender<HostEvent>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
+    /// See [`crate::host::Host::kept`].
+    pub(crate) kept_topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 
 impl Handlers {
@@ -71,6 +74,19 @@ impl NodeControl for Handlers {
         let order = request.order.ok_or_else(|| Status::unimplemented("an unknown order"))?;
         let (asker, answer) = oneshot::channel();
         let shard = ShardId(request.shard);
+        if let v1::order_request::Order::MoveSlots(step) = &order {
+            let topologies = (&self.topology, &self.kept_topology);
+            let is_open = || {
+                self.node
+                    .shards
+                    .get(shard)
+                    .is_some_and(|it| it.shared.in_move.load(Ordering::Relaxed))
+            };
+            if let Err(reason) = move_orders::admit(topologies, shard.0, step, is_open).await {
+                let reason = reason.to_owned();
+                return Ok(Response::new(v1::OrderReply { reason, ..Default::default() }));
+            }
+        }
         self.node.consensus.send(ToConsensus::Order { shard, order, asker });
         match tokio::time::timeout(ORDER_TIMEOUT, answer).await {
             Ok(Ok(Some(reply))) => Ok(Response::new(reply)),

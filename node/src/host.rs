@@ -49,8 +49,8 @@ pub(crate) struct Host {
     /// Replicas that are being read from the disk.
     pub(crate) loading: JoinSet<(ShardId, Result<Opened, OpenError>)>,
     pub(crate) restarts: Vec<(ShardId, RestartAsker)>,
-    /// Version of the topology on disk.
-    pub(crate) kept_version: u64,
+    /// The topology on disk, unless that has failed.
+    pub(crate) kept: watch::Sender<Arc<v1::Topology>>,
     /// As known last.
     pub(crate) settings: ClusterSettings,
 }
@@ -94,6 +94,7 @@ impl Host {
         spread(&self.node, &topology);
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         self.keep_topology(&topology).await;
+        self.kept.send_replace(Arc::clone(&topology));
         self.step(hosting::Input::Topology(topology));
     }
 
@@ -125,10 +126,9 @@ impl Host {
     }
 
     async fn keep_topology(&mut self, topology: &Arc<v1::Topology>) {
-        if self.sentinels.is_none() || topology.version <= self.kept_version {
+        if self.sentinels.is_none() || topology.rank() <= self.kept.borrow().rank() {
             return;
         }
-        self.kept_version = topology.version;
         let (path, topology) = (self.data.topology_file(), Arc::clone(topology));
         let saved =
             tokio::task::spawn_blocking(move || topology_cache::save(&path, &topology)).await;

@@ -61,6 +61,7 @@ mod mailbox;
 mod mark;
 mod messages;
 mod metrics;
+mod move_orders;
 mod node;
 mod open;
 mod page;

@@ -485,6 +485,7 @@ impl Starter {
                 std::thread::sleep(clock::until_next(node.room.look_period()));
             }
         })?;
+        let (kept, kept_topology) = watch::channel(Arc::default());
         let host = Host {
             node: Arc::clone(&self.shared),
             transport: transport.handle(),
@@ -506,7 +507,7 @@ impl Starter {
             executors: BTreeMap::new(),
             loading: tokio::task::JoinSet::new(),
             restarts: Vec::new(),
-            kept_version: 0,
+            kept,
             settings: ClusterSettings::default(),
         };
         let host = self.control.spawn(host.run(host_events));
@@ -516,6 +517,7 @@ impl Starter {
             events,
             backups: Arc::clone(&self.backups),
             topology: cluster.topology,
+            kept_topology,
         };
         self.serve(control)?;
         let Self { shared, data, control, threads, .. } = self;

@@ -59,6 +59,8 @@ pub(crate) struct ShardShared {
     pub(crate) used_memory: AtomicU64,
     /// Of slots that are on their way here.
     pub(crate) staged_bytes: AtomicU64,
+    /// By the executor: it has frozen or staged slots.
+    pub(crate) in_move: AtomicBool,
     /// The last move that has changed its slots; published before the applied index.
     pub(crate) slots_epoch: AtomicU64,
     pub(crate) checkpoint_index: AtomicU64,
@@ -180,6 +182,7 @@ impl ShardShared {
             databases_used: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
+            in_move: AtomicBool::new(false),
             slots_epoch: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             checkpoint_recorded: AtomicU64::new(0),

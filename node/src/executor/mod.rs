@@ -586,6 +586,7 @@ impl Executor {
     fn publish(&mut self) {
         // Says how long a command may take.
         self.shared.staged_bytes.store(self.engine.staged_bytes() as u64, Ordering::Relaxed);
+        self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
         if used / GROWTH_BYTES
             > self.shared.used_memory.swap(used, Ordering::Relaxed) / GROWTH_BYTES
