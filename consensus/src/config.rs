@@ -26,6 +26,9 @@ pub struct ReplicaConfig {
     /// The group was founded anew from this replica's data ([`crate::StoredState::refounded`]): entries up to
     /// this one are the former group's, whose changes of the membership have no effect.
     pub refounded_at: LogIndex,
+    /// It stops when a leader's log contradicts what it knows to be committed, also outside of a recovery: the others' folders
+    /// were put back. Default: no, for what only this replica has may be worth more than they are.
+    pub yields_to_leader: bool,
     /// How often the shell calls `tick`; default 50 ms.
     pub tick: Duration,
     /// Ticks between plain heartbeats of a leader; default 4 (200 ms). The rounds that renew the lease
@@ -90,6 +93,7 @@ impl ReplicaConfig {
             cut_in: None,
             put_back: false,
             refounded_at: LogIndex(0),
+            yields_to_leader: false,
             tick: Duration::from_millis(50),
             heartbeat_ticks: 4,
             election_ticks: 20,

@@ -31,8 +31,8 @@ pub enum StepError {
     /// has stopped for good; see [`OpenError::Amnesia`].
     #[error("the leader has commit {commit} acknowledged by us, our log ends at {last}")]
     Amnesia { commit: LogIndex, last: LogIndex },
-    /// A recovery goes on from a log that lacks what this replica knows to be committed. It has stopped for good.
-    #[error("the group recovers without entry {0}, which is committed here")]
+    /// The group goes on from a log that lacks what this replica knows to be committed. It has stopped for good.
+    #[error("the group goes on without entry {0}, which is committed here")]
     Contradicted(LogIndex),
     /// The replica has stopped after such an error.
     #[error("the replica has stopped")]

@@ -390,7 +390,7 @@ impl Replica {
             MessageType::MsgAppend if !message.entries.is_empty() && self.is_written_slowly() => {
                 return Err(StepError::Invalid("too much waits for the disk"));
             }
-            MessageType::MsgAppend if self.is_recovering() => {
+            MessageType::MsgAppend if self.is_recovering() || self.cfg.yields_to_leader => {
                 if let Some(index) = self.contradiction(&message) {
                     self.stopped = true;
                     return Err(StepError::Contradicted(index));

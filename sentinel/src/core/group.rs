@@ -79,6 +79,8 @@ impl GroupConfig {
             heartbeat_ticks: HEARTBEAT_TICKS,
             election_ticks: ELECTION_TICKS,
             lease_renewal: LEASE_RENEWAL,
+            // Or it would tell proxies and operators of a state that never changes again.
+            yields_to_leader: true,
             cache_bytes: self.cache_bytes,
             log_tail_bytes: self.log_tail_bytes,
             ..config

@@ -377,6 +377,25 @@ fn an_old_copy_of_a_folder_is_noticed() {
 }
 
 #[test]
+fn who_has_what_a_majority_of_old_copies_lacks_gives_its_data_up() {
+    let mut cluster = Cluster::start();
+    cluster.propose_to_leader(found());
+    (0..5).for_each(|_| cluster.tick());
+    let early = [2, 3].map(|id| (id, cluster.disks[&id].writes.len()));
+    (0..3).for_each(|_| cluster.propose_to_leader(event("later")));
+    (0..5).for_each(|_| cluster.tick());
+    cluster.groups.clear();
+    for (id, writes) in early {
+        cluster.disks.insert(id, cluster.disks[&id].copied_at(writes));
+        cluster.start_member(id);
+    }
+    (0..5).for_each(|_| cluster.propose_to_leader(event("other")));
+    cluster.start_member(1);
+    cluster.tick_until("it knows", |c| c.lost.contains_key(&1));
+    assert_eq!(cluster.lost.len(), 1);
+}
+
+#[test]
 fn a_leader_that_was_just_deposed_sends_nobody_away() {
     const HEARTBEAT: u32 = 8;
     let mut cluster = Cluster::start();
