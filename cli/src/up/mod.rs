@@ -152,6 +152,14 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let password = args.password.clone().filter(|password| !password.is_empty());
     let args = UpArgs { data_dir: data_dir.clone(), password, ..args.clone() };
     let _lock = lock(&data_dir)?;
+    if let Some(original) = running_original(&data_dir) {
+        bail!(
+            "{} is a copy of {}, which runs: its sentinels and proxies would use that one's nodes. Stop that one, or \
+             restore a backup into a new cluster",
+            data_dir.display(),
+            original.display()
+        );
+    }
     let layout = Layout::of(&args)?;
     for port in layout.client_ports() {
         if !layout::is_free(port) {
@@ -326,6 +334,20 @@ fn lock(data_dir: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
+/// The folder that this one was copied from, if the same cluster runs there. The last start's configuration names it.
+fn running_original(data_dir: &Path) -> Option<PathBuf> {
+    let configured = |folder: &Path, key: &str| {
+        let text = std::fs::read_to_string(folder.join("conf/sentinel-1.toml")).ok()?;
+        Some(text.parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
+    };
+    let original = Path::new(&configured(data_dir, "data-dir")?).parent()?.canonicalize().ok()?;
+    let lock = File::open(original.join("lock")).ok()?;
+    (original != data_dir
+        && configured(&original, "cluster-id") == configured(data_dir, "cluster-id")
+        && flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+    .then_some(original)
+}
+
 /// What the operator's commands need to find the cluster.
 fn write_cluster_file(
     args: &UpArgs,
@@ -395,4 +417,26 @@ fn announce(
         layout.password,
     );
     say!("Ctrl-C stops the cluster; its data stays in {}.", args.data_dir.display());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_known_while_its_original_runs() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        let [original, copy, other] = [("d", 1), ("copy", 1), ("other", 2)].map(|(name, id)| {
+            let text = format!("cluster-id = '{id}'\ndata-dir = '{}/d/sentinel-1'", root.display());
+            std::fs::create_dir_all(root.join(name).join("conf")).unwrap();
+            std::fs::write(root.join(name).join("conf/sentinel-1.toml"), text).unwrap();
+            root.join(name)
+        });
+        std::fs::write(original.join("lock"), "").unwrap();
+        assert_eq!(running_original(&copy), None);
+        let _runs = lock(&original).unwrap();
+        assert_eq!(running_original(&copy), Some(original.clone()));
+        assert_eq!([running_original(&original), running_original(&other)], [None, None]);
+    }
 }
