@@ -207,6 +207,19 @@ pub async fn prune(
     Ok(removed)
 }
 
+/// Removes the archived log that leads up to a backup, whatever its age. Returns how many bytes that freed.
+pub async fn prune_log_before(store: &Store, backup: &Manifest) -> Result<u64, BackupError> {
+    let mut freed = 0;
+    for shard in store.log_shards(&backup.cluster_id).await? {
+        let is_needless = |piece: &Piece| match backup.part(shard) {
+            Some(part) => piece.last <= part.index,
+            None => piece.from_ms.max(piece.until_ms) < backup.begun_ms,
+        };
+        freed += prune_log(store, &backup.cluster_id, shard, is_needless).await?;
+    }
+    Ok(freed)
+}
+
 /// Removes pieces of the archived log of a shard. Returns how many bytes that freed.
 async fn prune_log(
     store: &Store,

@@ -25,6 +25,8 @@ const FILE: &str = "mark";
 /// Records that were not executed are kept in files whose names begin so.
 const RECORD_FILE: &str = "set-aside-";
 const RECORD_FILES_MAX: usize = 16;
+/// Nothing removes these files.
+const RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// A record by its place in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -394,9 +396,12 @@ pub(crate) fn keep_record(folder: &Path, place: Place, record: &[u8]) -> String 
         let mut options = std::fs::OpenOptions::new();
         // Users' data: for this user's eyes.
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        file.write_all(record).map(|()| Some(path))
+        file.write_all(&record[..record.len().min(RECORD_BYTES_MAX)]).map(|()| Some(path))
     };
     match kept() {
+        Ok(Some(path)) if record.len() > RECORD_BYTES_MAX => {
+            format!("its beginning is kept in {}", path.display())
+        }
         Ok(Some(path)) => format!("it is kept in {}", path.display()),
         Ok(None) => format!("{RECORD_FILES_MAX} others are kept already"),
         Err(error) => {

@@ -1,6 +1,7 @@
 //! Objects as files. An object appears under its name when it is whole and on the disk.
 
 use super::{Failure, Object};
+use crate::archive::Piece;
 use bytes::Bytes;
 use holdfast_platform::{durable, random, room};
 use std::fs::{self, File};
@@ -13,6 +14,9 @@ const READ_BYTES: usize = 1024 * 1024;
 const SYNC_EVERY_BYTES: u64 = 4 << 20;
 /// What backups leave of a disk: a tenth, but no more than this. It may be the one that the cluster itself needs.
 const LEFT_BYTES_MAX: u64 = 10 << 30;
+/// What the archived log leaves besides, for backups and for nodes' logs: a third, but no more than this. Clients decide how
+/// long it gets, however few data they have.
+const LEFT_BY_LOG_BYTES_MAX: u64 = 2 << 30;
 /// At the end of the names of files that are being written.
 const PARTIAL: &str = "partial";
 
@@ -32,6 +36,10 @@ pub(super) struct Folder {
 
 fn has_room(left: u64, total: u64, wanted: u64) -> bool {
     left >= wanted.saturating_add((total / 10).min(LEFT_BYTES_MAX))
+}
+
+fn has_room_for_log(left: u64, total: u64, wanted: u64) -> bool {
+    has_room(left, total, wanted.saturating_add((total / 3).min(LEFT_BY_LOG_BYTES_MAX)))
 }
 
 /// What processes have left that ended while they wrote this file. One that is still at it fails.
@@ -90,10 +98,12 @@ impl Folder {
         let _ = blocking(move || remove_attempts_at(&path)).await;
         let upload = self.begin(name).await?;
         let folder = folder_of(&upload.path).to_owned();
+        let is_log = name.rsplit('/').next().and_then(Piece::parse).is_some();
+        let fits = if is_log { has_room_for_log } else { has_room };
         match blocking(move || Ok(room::on_disk_of(&folder))).await? {
-            Some((left, total)) if !has_room(left, total, len) => Err(Failure::Other(format!(
+            Some((left, total)) if !fits(left, total, len) => Err(Failure::Other(format!(
                 "the disk is nearly full, {left} bytes are left; `holdfast backup prune` removes what has had \
-                 its time"
+                 its time, and with `--log-before BACKUP` more"
             ))),
             _ => Ok(upload),
         }
@@ -263,6 +273,8 @@ mod tests {
         assert!(!has_room(12 * GIB, 1000 * GIB, 3 * GIB));
         assert!(has_room(3 * GIB, 20 * GIB, GIB / 2) && !has_room(2 * GIB, 20 * GIB, GIB / 2));
         assert!(!has_room(5, 0, u64::MAX));
+        assert!(has_room(GIB, 4 * GIB, 1) && !has_room_for_log(GIB, 4 * GIB, 1));
+        assert!(has_room_for_log(13 * GIB, 1000 * GIB, GIB));
     }
 
     #[tokio::test]

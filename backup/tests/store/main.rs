@@ -194,6 +194,23 @@ async fn a_backup_from_the_future_does_not_push_the_others_out() {
     assert_eq!(removed.backups, ["old"]);
 }
 
+#[tokio::test]
+async fn the_log_before_a_backup_goes_on_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let store = Store::open(&StoreConfig::new(url, "")).unwrap();
+    let mut backup = Manifest { begun_ms: 25, ..manifest() };
+    (backup.shards[0].shard, backup.shards[0].index) = (1, 25);
+    // The second shard was removed before the backup, or came after it.
+    for (shard, last) in [(1, 20), (1, 30), (2, 20), (2, 30)] {
+        let (first, from_ms, until_ms) = (last - 9, last - 9, last);
+        let piece = Piece { first, last, before: 1, term: 1, from_ms, until_ms, sets_aside: false };
+        let name = format!("{}/{}", archive::folder(CLUSTER, shard), piece.name());
+        store.put(&name, vec![0; last as usize]).await.unwrap();
+    }
+    assert_eq!(retention::prune_log_before(&store, &backup).await.unwrap(), 20 + 20);
+}
+
 #[test]
 fn other_places_are_refused() {
     for url in ["", "/folder", "file://folder", "s3://", "https://host/bucket"] {

@@ -66,7 +66,13 @@ pub(crate) enum BackupCommand {
     /// See whether all objects of all backups are in the store, with their sizes.
     Check(StoreArgs),
     /// Remove backups and archived log that have had their time now, not only after the next backup.
-    Prune(StoreArgs),
+    Prune {
+        /// Also remove the log up to this backup: of earlier moments only backups can be restored then.
+        #[arg(long, value_name = "BACKUP")]
+        log_before: Option<String>,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
     /// Remove a backup from the store.
     Delete {
         backup: String,
@@ -135,8 +141,8 @@ pub(super) async fn run(command: &BackupCommand, cluster: &ClusterArgs) -> anyho
         BackupCommand::Unpin { backup, store } => {
             list::pin(&Source::open(store, cluster)?, backup, false, cluster).await
         }
-        BackupCommand::Prune(store) => {
-            schedule::prune(&Source::open(store, cluster)?, cluster).await
+        BackupCommand::Prune { log_before, store } => {
+            schedule::prune(&Source::open(store, cluster)?, log_before.as_deref(), cluster).await
         }
         BackupCommand::Schedule(args) => schedule::run(args, cluster).await,
         BackupCommand::Key(KeyCommand::Export(store)) => key::export(store, cluster),

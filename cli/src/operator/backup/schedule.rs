@@ -55,7 +55,11 @@ pub(super) async fn run(args: &ScheduleArgs, cluster: &ClusterArgs) -> anyhow::R
 }
 
 /// As the nodes do it after each backup.
-pub(super) async fn prune(source: &Source, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(super) async fn prune(
+    source: &Source,
+    log_before: Option<&str>,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
     let mut settings = ClusterSettings::default();
     let _ = settings.take(&present(cluster).await?);
     let keep = Keep {
@@ -64,8 +68,14 @@ pub(super) async fn prune(source: &Source, cluster: &ClusterArgs) -> anyhow::Res
         months: settings.backup_keep_months,
     };
     let cluster_id = cluster.file()?.cluster_id;
+    let of_log = match log_before {
+        Some(_) => {
+            retention::prune_log_before(&source.store, &source.find(log_before).await?).await?
+        }
+        None => 0,
+    };
     let removed = retention::prune(&source.store, &cluster_id, &keep, now_ms()).await?;
-    let (names, bytes) = (removed.backups, removed.bytes);
+    let (names, bytes) = (removed.backups, removed.bytes + of_log);
     if cluster.json {
         say!("{}", serde_json::json!({ "removed": names, "freed_bytes": bytes }));
     } else {
