@@ -672,6 +672,15 @@ fn without_replicas_commands_that_write_are_refused() {
 }
 
 #[test]
+fn a_loaded_key_is_idle_since_its_checkpoint() {
+    let mut client = Client::new();
+    client.run("SET k v");
+    client.restart();
+    client.time_ms += 7000;
+    assert_eq!(client.run("OBJECT IDLETIME k"), ":7\r\n");
+}
+
+#[test]
 fn debug_object_tells_of_a_value_as_redis_does() {
     let mut client = Client::new();
     client.run("SET s x");

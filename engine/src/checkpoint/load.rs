@@ -178,13 +178,15 @@ impl<R: Read> Loader<R> {
         self.key.clear();
         self.key.extend_from_slice(self.input.string()?);
         let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
-        let entry = if kind == kind::STRING {
+        let mut entry = if kind == kind::STRING {
             Entry::new_string(&self.key, self.input.string()?, expire_at)
         } else {
             let value =
                 rdb::value::read_own(kind, table, &mut self.input, &self.engine.cfg.limits)?;
             Entry::new(&self.key, value, expire_at)
         };
+        // The file does not say when it was used.
+        entry.set_access(entry.access().at((self.engine.time_ms / 1000) as u32));
         let announced = self.announcement.filter(|(db, _)| *db == self.db);
         let announced = announced.map(|(_, announced)| announced);
         if !self.engine.space.load_entry(self.db, entry, announced) {
