@@ -155,6 +155,8 @@ fn a_transaction_that_would_store_the_same_for_minutes_is_not_begun() {
         assert!(!is_refused("DEL d", command, 5000), "{command}");
     }
     assert_eq!(client.run("EXISTS n"), ":0\r\n");
+    client.run(&format!("SADD wide {}", "m".repeat(1 << 20)));
+    assert!(client.run(&format!("SINTERCARD 5000{}", " wide".repeat(5000))).contains("too often"));
 }
 
 #[test]

@@ -299,6 +299,11 @@ impl Engine {
         self.space.scripting.busy = Some(busy);
     }
 
+    /// Equal where the same libraries of functions are loaded.
+    pub fn libraries_checksum(&self) -> u32 {
+        self.space.scripting.libraries.checksum()
+    }
+
     /// From now on `overdue` may cut the reads of a transaction short.
     pub fn heed(&mut self, overdue: Arc<Overdue>) {
         self.overdue = overdue;

@@ -37,6 +37,7 @@
 //! | 10 | waiters, pending entries, consumers and longer names count too, and end far beyond `maxmemory`; the scripts of a transaction share one budget |
 //! | 10 | `EVAL_RO` in a transaction leaves no script in the cache, nor does an `EVAL` of over 32 MiB |
 //! | 11 | slow reads in a transaction delete no due keys, and may be left out (`overdue`); one whose writes look through the same large values too often is refused |
+//! | 11 | naming a key again and again counts the bytes of long elements |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -3,8 +3,11 @@
 //! A transaction is one record, so its reads hold up every replica, and one of thousands of slow reads would be taken for
 //! a record that never ends. No estimate knows what each read takes. But reads change nothing, so each replica may leave them
 //! out when its own processor time says so: only the replies differ, and a client gets those of one replica.
+//!
+//! So a transaction may be answered though one of its reads never ends, and another replica or a replay may begin that one. Who
+//! ends the process then has to see to it that the next leaves it out ([`Overdue::is_reading`], [`Overdue::hurry`]).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// In place of the reply of such a read.
 pub(crate) const LEFT_OUT: &str = "ERR not executed: the transaction takes too long";
@@ -16,12 +19,15 @@ pub struct Overdue {
     begun: AtomicU64,
     /// Those up to this one are overdue.
     until: AtomicU64,
+    /// All are, from their beginning.
+    hurried: AtomicBool,
+    reading: AtomicBool,
 }
 
 impl Overdue {
     /// For an engine whose replies nobody gets.
     pub(crate) fn always() -> Self {
-        Self { begun: AtomicU64::new(0), until: AtomicU64::new(u64::MAX) }
+        Self { hurried: AtomicBool::new(true), ..Self::default() }
     }
 
     /// The number of the transaction that runs, or that ran last.
@@ -29,9 +35,23 @@ impl Overdue {
         self.begun.load(Ordering::Acquire)
     }
 
-    /// If that transaction still runs, its further slow reads are answered with an error.
-    pub fn declare(&self, transaction: u64) {
-        self.until.fetch_max(transaction, Ordering::Relaxed);
+    /// If that transaction still runs, its further slow reads are answered with an error. False: that was said before.
+    pub fn declare(&self, transaction: u64) -> bool {
+        self.until.fetch_max(transaction, Ordering::Relaxed) < transaction
+    }
+
+    /// Whether transactions are overdue from their beginning. For the engine's thread.
+    pub fn hurry(&self, hurried: bool) {
+        self.hurried.store(hurried, Ordering::Relaxed);
+    }
+
+    /// Whether the engine is at a read that it would leave out in a hurry.
+    pub fn is_reading(&self) -> bool {
+        self.reading.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_reading(&self, reading: bool) {
+        self.reading.store(reading, Ordering::Relaxed);
     }
 
     pub(crate) fn begin(&self) {
@@ -40,6 +60,7 @@ impl Overdue {
     }
 
     pub(crate) fn is_declared(&self) -> bool {
-        self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed)
+        self.hurried.load(Ordering::Relaxed)
+            || self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed)
     }
 }

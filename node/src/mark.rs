@@ -118,6 +118,8 @@ const SAVING: usize = 12;
 const FAILED_SAVES: usize = 13;
 /// How often the process ended while it tried a suspect that it had once applied.
 const RETRIALS: usize = 14;
+/// The last entry in which a read of a transaction did not come to an end.
+const HURRIED: usize = 15;
 /// Such a death is rather somebody's `kill`, and the record may have been answered: to fear it stops the shard.
 const RETRIALS_MAX: u64 = 8;
 /// Index, record, and the index of the decision.
@@ -248,6 +250,19 @@ impl Mark {
     /// What is being applied ends the process now.
     pub(crate) fn blame(&self) {
         self.set(HOW, Evidence::Blamed as u64);
+    }
+
+    /// The process ends now for a read that the next can do without: the record is not to be feared.
+    pub(crate) fn hurry(&self) {
+        self.set(HURRIED, self.word(BUSY));
+        self.set(HOW, Evidence::Present as u64);
+    }
+
+    /// Up to which entry transactions do without their slow reads, for a replica that goes on after `applied`. Whatever is in
+    /// its log may be of the same kind, and cost a process each.
+    pub(crate) fn hurried_until(&self, applied: LogIndex, log_end: LogIndex) -> LogIndex {
+        let hurried = LogIndex(self.word(HURRIED));
+        if hurried > applied { hurried.max(log_end) } else { LogIndex(0) }
     }
 
     /// What this executor was at when the last process ended. It is to be tried once more, alone.
@@ -499,6 +514,19 @@ mod tests {
             !marks[0].notes().is_empty()
         });
         assert_eq!(feared_after, Some(2 + RETRIALS_MAX));
+    }
+
+    #[test]
+    fn a_read_that_can_be_left_out_is_not_feared() {
+        let marks: [Mark; 1] = marks();
+        let until = |applied| marks[0].hurried_until(LogIndex(applied), LogIndex(20)).0;
+        assert_eq!(until(10), 0);
+        marks[0].try_alone();
+        marks[0].enter(LogIndex(11), LogIndex(10));
+        marks[0].hurry();
+        again(&marks);
+        assert!(marks[0].notes().is_empty());
+        assert_eq!([10, 11].map(until), [20, 0]);
     }
 
     #[test]

@@ -56,6 +56,8 @@ pub(crate) struct ShardShared {
     pub(crate) keys: AtomicU64,
     /// No database from this one on has keys; `u64::MAX` until the executor has looked.
     pub(crate) databases_used: AtomicU64,
+    /// Of the libraries of functions; `u64::MAX` likewise.
+    pub(crate) libraries_checksum: AtomicU64,
     pub(crate) used_memory: AtomicU64,
     /// Of slots that are on their way here.
     pub(crate) staged_bytes: AtomicU64,
@@ -180,6 +182,7 @@ impl ShardShared {
             time_distance_us: AtomicI64::new(0),
             keys: AtomicU64::new(0),
             databases_used: AtomicU64::new(u64::MAX),
+            libraries_checksum: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
             in_move: AtomicBool::new(false),
@@ -377,6 +380,7 @@ impl ShardShared {
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);
         status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();
+        status.libraries_checksum = self.libraries_checksum.load(Ordering::Relaxed).try_into().ok();
         status.used_memory = self.used_memory.load(Ordering::Relaxed);
         status.log_bytes = self.counters.log_bytes.load(Ordering::Relaxed);
         let (index, digest) = *lock(&self.audit);

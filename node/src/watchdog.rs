@@ -3,7 +3,8 @@
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
 //!
-//! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]).
+//! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]). If one of those does not
+//! end, the next process leaves all of them out.
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
@@ -74,16 +75,21 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             }
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
-            // What was applied before, and perhaps answered, comes to an end again.
+            let reads = shared.overdue.is_reading();
+            // What was applied before, and perhaps answered, comes to an end again: but for reads that were left out then.
             let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
             let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
             let allowed = allowed(shared);
-            if spent > allowed / 2 {
-                shared.overdue.declare(transaction);
+            if spent > allowed / 2 && shared.overdue.declare(transaction) {
+                continue;
             }
-            if spent > allowed && !again {
+            if spent > allowed && (reads || !again) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
-                mark.blame();
+                if reads {
+                    mark.hurry()
+                } else {
+                    mark.blame()
+                }
                 let me = rustix::process::getpid();
                 // Does not return if it succeeds, and it does: everybody may signal themselves. An orderly end would
                 // wait for the thread.

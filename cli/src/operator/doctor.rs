@@ -44,6 +44,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         .collect();
     found.extend(examine_places(&topology));
     found.extend(examine_memory(&status, &spec));
+    found.extend(examine_libraries(&status, &topology));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
     for (uri, via) in cluster.routes(&file) {
@@ -93,6 +94,23 @@ fn examine_places(topology: &Topology) -> Vec<Advice> {
         found.push(advice(text, "let all machines keep time by NTP"));
     }
     found
+}
+
+/// A shard that has lost its last writes may have lost a `FUNCTION LOAD` with them.
+fn examine_libraries(status: &StatusReply, topology: &Topology) -> Option<Advice> {
+    let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
+    let has_slots = |id| topology.shards.iter().any(|it| it.id == id && !it.slots.is_empty());
+    let primaries =
+        up.flat_map(|node| &node.replicas).filter(|it| it.serving && has_slots(it.shard));
+    let mut known: Vec<_> =
+        primaries.filter_map(|it| Some((it.shard, it.libraries_checksum?))).collect();
+    known.sort_unstable();
+    let &(first, checksum) = known.first()?;
+    let (other, _) = known.iter().find(|(_, other)| *other != checksum)?;
+    Some(advice(
+        format!("shards {first} and {other} have different libraries of functions"),
+        "unless one is being loaded: `FUNCTION FLUSH`, then load all of them again",
+    ))
 }
 
 fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
@@ -217,6 +235,24 @@ mod tests {
         assert!(found[0].finding.contains("one zone"), "{found:?}");
         topology.shards = vec![shard([1, 2, 4])];
         assert_eq!(examine_places(&topology), []);
+    }
+
+    #[test]
+    fn shards_with_other_libraries_are_named() {
+        use holdfast_proto::v1::{NodeStatus, ReplicaStatus};
+        let shard = |id| ShardInfo { id, slots: vec![Default::default()], ..ShardInfo::default() };
+        let topology = Topology { shards: [1, 2, 3].map(shard).into(), ..Topology::default() };
+        let found =
+            |checksums: [Option<u32>; 4]| {
+                let replicas = (1..).zip(checksums).map(|(shard, libraries_checksum)| {
+                    ReplicaStatus { shard, serving: true, libraries_checksum, ..Default::default() }
+                });
+                let (replicas, health) = (replicas.collect(), NodeHealth::Up.into());
+                let nodes = vec![NodeStatus { replicas, health, ..Default::default() }];
+                examine_libraries(&StatusReply { nodes, ..Default::default() }, &topology)
+            };
+        assert_eq!(found([Some(7), None, Some(7), Some(0)]), None);
+        assert!(found([Some(7), Some(7), Some(8), None]).unwrap().finding.contains("1 and 3"));
     }
 
     #[test]

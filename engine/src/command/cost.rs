@@ -276,16 +276,22 @@ pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[
         found.iter().map(|position| args[position.index as usize]).collect();
     names.sort_unstable();
     let repeated = names.chunk_by(|a, b| a == b).filter(|same| same.len() > 2);
-    repeated.map(|same| (same.len() as u64 - 2) * of_key(keys, &rate, same[0])).sum::<u64>()
+    repeated.map(|same| (same.len() as u64 - 2) * of_look(keys, &rate, same[0])).sum::<u64>()
         > SECOND
+}
+
+/// To look through a value once.
+fn of_look(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
+    let of_bytes = if keys.level() >= 11 { of_long_elements(keys, rate, key) } else { 0 };
+    of_key(keys, rate, key) + of_bytes
 }
 
 /// The same for the writes of a transaction together, by the data before it. Only those count that look through a
 /// whole value for certain: a thousand `LREM`s on a long list may take no time.
 #[derive(Default)]
 pub(crate) struct Repeats<'a> {
-    /// How often each key of each database is looked through.
-    looks: BTreeMap<(u16, &'a [u8]), u32>,
+    /// How often each key of each database is looked through, and what that costs.
+    looks: BTreeMap<(u16, &'a [u8]), (u32, u64)>,
     beyond_twice: u64,
 }
 
@@ -300,7 +306,12 @@ impl<'a> Repeats<'a> {
         let (Some(rate), Ok(found)) = (rate_of(spec.name), table::keys(spec, args)) else { return };
         let db = keys.db();
         let named = found.iter().map(|position| args[position.index as usize]);
-        let mut costs = named.map(|key| (of_key(keys, &rate, key), key));
+        let known = &mut self.looks;
+        let mut costs = named.map(|key| {
+            let (_, cost) =
+                known.entry((db, key)).or_insert_with(|| (0, of_look(keys, &rate, key)));
+            (*cost, key)
+        });
         let sources: Vec<_> = match spec.name {
             "copy" | "sort" => costs.take(1).collect(),
             "sdiffstore" | "zdiffstore" => costs.nth(1).into_iter().collect(),
@@ -308,7 +319,7 @@ impl<'a> Repeats<'a> {
             _ => costs.skip(1).collect(),
         };
         for (cost, key) in sources {
-            let looks = self.looks.entry((db, key)).or_default();
+            let (looks, _) = self.looks.entry((db, key)).or_default();
             *looks += 1;
             self.beyond_twice += if *looks > 2 { cost } else { 0 };
         }

@@ -200,7 +200,7 @@ impl Registered {
     #[inline]
     pub(crate) fn is_slow_read(&self, args: &[&[u8]]) -> bool {
         self.is_readonly(args)
-            && !self.spec.flags.has(flag::FAST)
+            && (!self.spec.flags.has(flag::FAST) || self.spec.name == "digest")
             && !matches!(self.spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro")
     }
 

@@ -242,11 +242,11 @@ impl Engine {
         }
         // As a read it leaves due keys where they are: the state is the same whether or not it is executed.
         let is_read = place.in_exec && self.space.level >= 11 && command.is_slow_read(args);
-        let alike = command.replies_alike && !(is_read && place.position >= ALIKE_READS_MAX);
+        let alike = command.replies_alike
+            && !(is_read && (place.position >= ALIKE_READS_MAX || command.spec.name == "digest"));
         let queue = &mut self.space.scripting.queue;
-        if is_read
-            && (reply.has_no_room() || self.overdue.is_declared() && !(alike && queue.is_alike()))
-        {
+        let is_optional = is_read && !(alike && queue.is_alike());
+        if is_read && reply.has_no_room() || is_optional && self.overdue.is_declared() {
             reply.error(LEFT_OUT);
             queue.replied(0, alike);
             return None;
@@ -264,7 +264,9 @@ impl Engine {
             out_of_memory: place.out_of_memory,
             blocked: None,
         };
+        self.overdue.note_reading(is_optional);
         command.run(&mut ctx, args);
+        self.overdue.note_reading(false);
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
         if self.space.level >= 5 {
             self.space.scripting.queue.replied(len, alike);

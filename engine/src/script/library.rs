@@ -49,9 +49,16 @@ pub(crate) struct Libraries {
     /// Function names in lower case (FCALL finds them in any) to their libraries.
     owners: BTreeMap<Vec<u8>, Arc<[u8]>>,
     memory: usize,
+    /// See [`Self::checksum`].
+    checksum: u32,
 }
 
 impl Libraries {
+    /// Of their code, in whatever order it was loaded.
+    pub(crate) fn checksum(&self) -> u32 {
+        self.checksum
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Library> {
         self.libraries.get(name)
     }
@@ -102,6 +109,7 @@ impl Libraries {
         }
         let library = Library { code: code.into(), sha: sha1::digest(code), functions };
         self.memory += library.memory();
+        self.checksum ^= crc32fast::hash(&library.sha);
         self.libraries.insert(name.to_vec(), library);
         Ok(())
     }
@@ -109,6 +117,7 @@ impl Libraries {
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
         self.memory -= library.memory();
+        self.checksum ^= crc32fast::hash(&library.sha);
         for function in &library.functions {
             self.owners.remove(&function.name.to_ascii_lowercase());
         }

@@ -123,6 +123,8 @@ pub(crate) struct Executor {
     tracked: Tracked,
     /// For subscribers' patterns, until the next duties.
     matching: Allowance,
+    /// See [`Mark::hurried_until`].
+    hurried_until: LogIndex,
     /// What the engine reports.
     watched: Watched,
     stopped: bool,
@@ -143,6 +145,7 @@ impl Executor {
             ),
             aside: Self::open_mark(&mark, applied),
             effort: Effort::new(log_end),
+            hurried_until: mark.hurried_until(applied, log_end),
             mark,
             kept: None,
             lost: false,
@@ -379,6 +382,7 @@ impl Executor {
         }
         let reached = self.shared.begin_entry(entry.index);
         self.mark.enter(entry.index, reached);
+        self.shared.overdue.hurry(entry.index <= self.hurried_until);
         let Ok(mut batch) = BatchHeader::decode(&entry.data) else {
             return self.stop_at(entry.index, "its header is not understood");
         };
@@ -604,6 +608,7 @@ impl Executor {
         shared.keys.store(keys, Ordering::Relaxed);
         let last_used = databases.clone().rfind(|db| self.engine.key_count(*db) > 0);
         shared.databases_used.store(last_used.map_or(0, |db| u64::from(db) + 1), Ordering::Relaxed);
+        shared.libraries_checksum.store(self.engine.libraries_checksum().into(), Ordering::Relaxed);
         let expires = databases.map(|db| self.engine.expires_count(db)).sum();
         shared.counters.expires.store(expires, Ordering::Relaxed);
         shared.counters.memory_max.store(self.memory.max_bytes(), Ordering::Relaxed);
