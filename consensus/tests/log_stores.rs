@@ -504,3 +504,24 @@ fn damage_that_a_read_finds_is_told_to_the_next_process() {
         Err(holdfast_consensus::LogError::Corrupt(_))
     ));
 }
+
+#[test]
+fn an_old_file_among_newer_ones_is_told_to_the_next_process() {
+    let (dir, shard) = (tempfile::tempdir().unwrap(), ShardId(1));
+    let (path, mut old) = (dir.path().join("0000000000000001.raftlog"), None);
+    let mut store = open(dir.path());
+    store.write(&[start(shard, 1)], true).unwrap();
+    let first = store.load(shard).unwrap().unwrap().last.0.0 + 1;
+    for index in first..first + 10 {
+        let entries = vec![entry(index, 1, vec![7; 10_000])];
+        store.write(&[LogWrite { shard, entries, ..Default::default() }], true).unwrap();
+        old.get_or_insert_with(|| std::fs::read(&path).unwrap());
+    }
+    drop(store);
+    std::fs::write(&path, old.unwrap()).unwrap();
+    assert!(std::panic::catch_unwind(|| drop(open(dir.path()))).is_err());
+    assert!(matches!(
+        RaftEngineStore::open(dir.path(), &SMALL),
+        Err(holdfast_consensus::LogError::Corrupt(_))
+    ));
+}

@@ -114,6 +114,7 @@ impl Writer {
         let file = CheckpointFile { index, len_bytes: self.len_bytes, crc32 };
         self.file.sync();
         let path = rdb_path(&self.folder, index);
+        room::guard(&path);
         fs::rename(&self.temporary, &path)?;
         self.finished = true;
         durable::sync_folder_of(&path)?;
@@ -167,6 +168,7 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
 
 /// Removes a replica's checkpoints.
 pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
+    room::guard(folder);
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -240,6 +242,7 @@ pub(crate) fn describe(folder: &Path, file: CheckpointFile) -> io::Result<()> {
 /// Removes what is older than the checkpoint that the log records, but for `spare`: a replica may just
 /// be fetching that.
 pub(crate) fn remove_old(folder: &Path, recorded: LogIndex, spare: usize) -> io::Result<()> {
+    room::guard(folder);
     let older = list(folder)?.into_iter().filter(|file| file.index < recorded);
     for meta in older.skip(spare) {
         fs::remove_file(description_path(folder, meta.index))?;

@@ -51,6 +51,7 @@ pub struct DurableFile {
 impl DurableFile {
     /// Makes the file, or empties it.
     pub fn create(path: &Path) -> io::Result<Self> {
+        room::guard(path);
         let file = room::insist(path, || File::create(path))?;
         Ok(Self { path: path.to_owned(), file })
     }
@@ -114,6 +115,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = DurableFile::create(&temporary)?;
     file.write(bytes);
     file.sync();
+    room::guard(path);
     room::insist(path, || fs::rename(&temporary, path))?;
     sync_folder_of(path)
 }

@@ -7,6 +7,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -39,6 +40,8 @@ static WAITS: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Default)]
 pub struct Room {
     folder: PathBuf,
+    /// What that path led to at first. Held open, so that its number lasts.
+    opened: Option<File>,
     total: u64,
     /// It is short of room when less than this is left.
     short_below: u64,
@@ -91,6 +94,7 @@ impl Room {
         let reserve = fs::metadata(folder.join(RESERVE_FILE)).map_or(0, |file| file.len());
         let room = Arc::new(Self {
             folder: folder.to_owned(),
+            opened: Some(File::open(folder)?),
             total,
             short_below: SHORT_BYTES.min(total / 8),
             reserve_wanted,
@@ -109,6 +113,7 @@ impl Room {
 
     /// Looks how much is left, and fills the reserve up if that is plenty.
     pub fn look(&self) {
+        self.end_if_replaced();
         let left = match rustix::fs::statvfs(&self.folder) {
             Ok(_) if faults::is_full() => 0,
             // Not every file system counts its files.
@@ -125,6 +130,23 @@ impl Room {
                 Ok(()) => *reserve = wanted,
                 Err(error) => tracing::debug!(%error, "no room is put aside"),
             }
+        }
+    }
+
+    /// Whether its path leads to another folder now, as when a volume is mounted late.
+    fn is_replaced(&self) -> bool {
+        let number = |folder: fs::Metadata| (folder.dev(), folder.ino());
+        let own = self.opened.as_ref().and_then(|folder| folder.metadata().ok());
+        own.is_some_and(|own| fs::metadata(&self.folder).is_ok_and(|it| number(it) != number(own)))
+    }
+
+    fn end_if_replaced(&self) {
+        if self.is_replaced() {
+            let folder = self.folder.display();
+            tracing::error!(
+                "{folder} is another folder than at the start; the process ends, and can be started on it"
+            );
+            std::process::exit(1);
         }
     }
 
@@ -222,6 +244,14 @@ pub fn around(path: &Path) -> Option<Arc<Room>> {
     let mut folders = lock(&FOLDERS);
     folders.retain(|room| room.strong_count() > 0);
     folders.iter().filter_map(Weak::upgrade).find(|room| path.starts_with(&room.folder))
+}
+
+/// Before a file is made, renamed or removed. Ends the process if another folder has taken the place of its own: it
+/// would mix its files with that one's.
+pub fn guard(path: &Path) {
+    if let Some(room) = around(path) {
+        room.end_if_replaced();
+    }
 }
 
 /// What is left on the disk of a folder, and how large that disk is; `None` if it does not say.
@@ -370,5 +400,17 @@ mod tests {
         let left = |name| folder.path().join(name).exists();
         assert!(left("identity.json") && left("shard-1/a.rdb"));
         assert!(!left("topology.tmp") && !left("shard-1/taken.tmp"));
+    }
+
+    #[test]
+    fn a_folder_is_told_from_one_that_takes_its_place() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("data");
+        fs::create_dir(&folder).unwrap();
+        let room = Room::of_folder(&folder, 0).unwrap();
+        assert!(!room.is_replaced());
+        fs::remove_dir_all(&folder).unwrap();
+        fs::create_dir(&folder).unwrap();
+        assert!(room.is_replaced());
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use holdfast_platform::clock;
+use holdfast_platform::{clock, room};
 use holdfast_proto::v1;
 
 use crate::shared::Sentinel;
@@ -76,6 +76,7 @@ fn save(folder: &Path, ages: &Known) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(ages)?;
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     let temporary = folder.join(FILE).with_extension("tmp");
+    room::guard(folder);
     fs::write(&temporary, bytes)?;
     fs::rename(temporary, folder.join(FILE))
 }

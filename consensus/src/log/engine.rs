@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
@@ -166,7 +166,7 @@ impl RaftEngineStore {
         check_alignments(dir)?;
         let files = LogFiles::expecting(log_files(dir)?);
         let end = Arc::clone(&files.end);
-        let engine = Engine::open_with_file_system(config, Arc::new(files));
+        let engine = noting_holes(dir, || Engine::open_with_file_system(config, Arc::new(files)));
         let engine = Arc::new(engine.map_err(engine_error)?);
         let groups = load_groups(&engine)?;
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
@@ -243,6 +243,36 @@ impl RaftEngineStore {
         }
         Ok(())
     }
+}
+
+/// Opens a log. If its files do not follow on each other, as when an old copy was put over it, raft-engine panics on
+/// a thread of its own, which ends the process. The next one is told.
+fn noting_holes<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
+    static OPENING: Mutex<Option<PathBuf>> = Mutex::new(None);
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    static HOOK: Once = Once::new();
+    let opening = || OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+    HOOK.call_once(|| {
+        let former = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            let text = panic.payload_as_str().unwrap_or_default();
+            // No other reason: a lack of threads must not condemn a log.
+            if (text.ends_with("has a hole") || text.starts_with("attempt to overwrite compacted"))
+                && let Some(dir) = opening().take()
+            {
+                let damage = format!("its files do not follow on each other: {text}");
+                tracing::error!("the log is damaged, {damage}; the next start goes on from that");
+                // Or the next one finds it again.
+                let _ = std::fs::write(dir.join(DAMAGE), damage);
+            }
+            former(panic);
+        }));
+    });
+    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    *opening() = Some(dir.to_owned());
+    let opened = open();
+    *opening() = None;
+    opened
 }
 
 impl LogStore for RaftEngineStore {

@@ -88,6 +88,7 @@ impl FileSystem for LogFiles {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<LogHandle> {
         self.check_all_open()?;
+        room::guard(path.as_ref());
         let file = Arc::new(room::insist(path.as_ref(), || {
             DefaultFileSystem.create(&path).map_err(with_number)
         })?);
@@ -109,6 +110,7 @@ impl FileSystem for LogFiles {
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
+        room::guard(path.as_ref());
         DefaultFileSystem.delete(path)
     }
 
