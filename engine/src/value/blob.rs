@@ -11,6 +11,10 @@ use std::ptr::NonNull;
 /// Bytes of the length at the front of each blob (it counts itself).
 pub(crate) const LEN_BYTES: usize = size_of::<u32>();
 
+/// A blob that shrinks to this or less moves. In its place it would hold a page, before a hole that is just too small
+/// for the next one of its former size.
+const MOVED_BYTES_MAX: usize = 64 * 1024;
+
 /// Bytes whose first four are their total length, little-endian. Never shorter than that.
 pub(crate) struct Blob(NonNull<u8>);
 
@@ -68,11 +72,17 @@ impl Blob {
         if old.size() == new.size() {
             return;
         }
-        // SAFETY: allocated with `old` (the capacity is a function of the length); fresh bytes are
-        // zeroed so that the whole capacity is always initialised.
+        let moves = new.size() < old.size() && new.size() <= MOVED_BYTES_MAX;
+        // SAFETY: allocated with `old` (the capacity is a function of the length), which is larger than what is
+        // copied; fresh bytes are zeroed so that the whole capacity is always initialised.
         unsafe {
-            let pointer = realloc(self.0.as_ptr(), old, new.size());
+            let pointer =
+                if moves { alloc(new) } else { realloc(self.0.as_ptr(), old, new.size()) };
             let Some(pointer) = NonNull::new(pointer) else { handle_alloc_error(new) };
+            if moves {
+                pointer.copy_from_nonoverlapping(self.0, new.size());
+                dealloc(self.0.as_ptr(), old);
+            }
             if new.size() > old_len {
                 pointer.as_ptr().add(old_len).write_bytes(0, new.size() - old_len);
             }
@@ -151,6 +161,14 @@ mod tests {
             assert!(capacity <= len + len / 8 + 32, "{len}: {capacity}");
             last = capacity;
         }
+    }
+
+    #[test]
+    fn what_shrinks_leaves_its_place() {
+        let mut blob = Blob::new(&[7; 4000]);
+        let place = blob.as_ptr();
+        blob.splice(10, 3980, 0);
+        assert!(blob.as_ptr() != place && blob[4..] == [7; 16]);
     }
 
     #[test]
