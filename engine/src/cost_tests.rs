@@ -124,7 +124,7 @@ fn only_the_transaction_that_was_meant_is_overdue() {
     let (mut client, overdue) = (Client::new(), Arc::new(crate::Overdue::default()));
     client.engine.heed(Arc::clone(&overdue));
     client.exec(&[], &["SUNION s"]);
-    overdue.declare(overdue.transaction());
+    assert!(!overdue.has_read() && overdue.declare(overdue.transaction()));
     assert_eq!(client.exec(&[], &["SUNION s"])[0].2, "*1\r\n*0\r\n");
 }
 
@@ -148,6 +148,7 @@ fn a_transaction_that_would_store_the_same_for_minutes_is_not_begun() {
         "ZINTERSTORE d 2 big big",
     ] {
         assert!(is_refused("INCR n", command, 5000), "{command}");
+        assert!(is_refused("BITOP NOT d big", command, 5000), "{command}");
         assert!(!is_refused("DEL d", command, 3), "{command}");
         assert!(!is_refused("SELECT 1", command, 5000), "{command}");
     }

@@ -5,7 +5,7 @@
 //! out when its own processor time says so: only the replies differ, and a client gets those of one replica.
 //!
 //! So a transaction may be answered though one of its reads never ends, and another replica or a replay may begin that one. Who
-//! ends the process then has to see to it that the next leaves it out ([`Overdue::is_reading`], [`Overdue::hurry`]).
+//! ends the process then has to see to it that the next leaves it out ([`Overdue::has_read`], [`Overdue::hurry`]).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -21,7 +21,7 @@ pub struct Overdue {
     until: AtomicU64,
     /// All are, from their beginning.
     hurried: AtomicBool,
-    reading: AtomicBool,
+    read: AtomicBool,
 }
 
 impl Overdue {
@@ -45,13 +45,17 @@ impl Overdue {
         self.hurried.store(hurried, Ordering::Relaxed);
     }
 
-    /// Whether the engine is at a read that it would leave out in a hurry.
-    pub fn is_reading(&self) -> bool {
-        self.reading.load(Ordering::Relaxed)
+    /// Whether the engine is at a transaction in which it has begun a read that it would leave out in a hurry.
+    pub fn has_read(&self) -> bool {
+        self.read.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note_reading(&self, reading: bool) {
-        self.reading.store(reading, Ordering::Relaxed);
+    pub(crate) fn note_read(&self) {
+        self.read.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn end(&self) {
+        self.read.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn begin(&self) {

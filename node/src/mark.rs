@@ -56,6 +56,8 @@ enum Evidence {
     Alone = 1,
     /// The process said so.
     Blamed = 2,
+    /// The watchdog ended the process for it, and the next one does without what took so long.
+    Excused = 3,
 }
 
 /// What is known of one entry that no replica should simply apply.
@@ -252,10 +254,10 @@ impl Mark {
         self.set(HOW, Evidence::Blamed as u64);
     }
 
-    /// The process ends now for a read that the next can do without: the record is not to be feared.
+    /// The process ends now for reads that the next can do without: the record is not to be feared.
     pub(crate) fn hurry(&self) {
         self.set(HURRIED, self.word(BUSY));
-        self.set(HOW, Evidence::Present as u64);
+        self.set(HOW, Evidence::Excused as u64);
     }
 
     /// Up to which entry transactions do without their slow reads, for a replica that goes on after `applied`. Whatever is in
@@ -339,6 +341,7 @@ impl Mark {
     /// What it was at may be the cause.
     fn suspect_or_fear(&self, evidence: Evidence) {
         match self.busy() {
+            _ if evidence == Evidence::Excused => {}
             None => self.set(FAILED_SAVES, self.word(FAILED_SAVES) + 1),
             Some(place) if evidence == Evidence::Present => self.set(SUSPECT, place.index.0),
             Some(place) if evidence == Evidence::Alone && self.is_tried_again(place.index) => {
@@ -360,6 +363,7 @@ impl Mark {
         match self.word(HOW) {
             0 => Evidence::Present,
             1 => Evidence::Alone,
+            3 => Evidence::Excused,
             _ => Evidence::Blamed,
         }
     }
@@ -518,14 +522,17 @@ mod tests {
 
     #[test]
     fn a_read_that_can_be_left_out_is_not_feared() {
-        let marks: [Mark; 1] = marks();
+        let marks: [Mark; 2] = marks();
+        // Nor is what another shard tries just then.
+        marks[1].try_alone();
+        marks[1].enter(LogIndex(11), LogIndex(10));
         let until = |applied| marks[0].hurried_until(LogIndex(applied), LogIndex(20)).0;
         assert_eq!(until(10), 0);
         marks[0].try_alone();
         marks[0].enter(LogIndex(11), LogIndex(10));
         marks[0].hurry();
         again(&marks);
-        assert!(marks[0].notes().is_empty());
+        assert!(marks.iter().all(|mark| mark.notes().is_empty()));
         assert_eq!([10, 11].map(until), [20, 0]);
     }
 

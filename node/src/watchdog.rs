@@ -3,7 +3,7 @@
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
 //!
-//! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]). If one of those does not
+//! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]). If it has begun some and does not
 //! end, the next process leaves all of them out.
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
@@ -75,7 +75,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             }
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
-            let reads = shared.overdue.is_reading();
+            let reads = shared.overdue.has_read();
             // What was applied before, and perhaps answered, comes to an end again: but for reads that were left out then.
             let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
             let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);

@@ -290,8 +290,8 @@ fn of_look(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
 /// whole value for certain: a thousand `LREM`s on a long list may take no time.
 #[derive(Default)]
 pub(crate) struct Repeats<'a> {
-    /// How often each key of each database is looked through, and what that costs.
-    looks: BTreeMap<(u16, &'a [u8]), (u32, u64)>,
+    /// How often each key of each database is looked through by each command, and what that costs.
+    looks: BTreeMap<(u16, &'a [u8], &'static str), (u32, u64)>,
     beyond_twice: u64,
 }
 
@@ -309,7 +309,7 @@ impl<'a> Repeats<'a> {
         let known = &mut self.looks;
         let mut costs = named.map(|key| {
             let (_, cost) =
-                known.entry((db, key)).or_insert_with(|| (0, of_look(keys, &rate, key)));
+                known.entry((db, key, spec.name)).or_insert_with(|| (0, of_look(keys, &rate, key)));
             (*cost, key)
         });
         let sources: Vec<_> = match spec.name {
@@ -319,7 +319,7 @@ impl<'a> Repeats<'a> {
             _ => costs.skip(1).collect(),
         };
         for (cost, key) in sources {
-            let (looks, _) = self.looks.entry((db, key)).or_default();
+            let (looks, _) = self.looks.entry((db, key, spec.name)).or_default();
             *looks += 1;
             self.beyond_twice += if *looks > 2 { cost } else { 0 };
         }

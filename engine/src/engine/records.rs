@@ -264,9 +264,10 @@ impl Engine {
             out_of_memory: place.out_of_memory,
             blocked: None,
         };
-        self.overdue.note_reading(is_optional);
+        if is_optional {
+            self.overdue.note_read();
+        }
         command.run(&mut ctx, args);
-        self.overdue.note_reading(false);
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
         if self.space.level >= 5 {
             self.space.scripting.queue.replied(len, alike);
@@ -360,6 +361,7 @@ impl Engine {
                 .is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));
             room = if too_long { 0 } else { room.saturating_sub(out.len() - before) };
         }
+        self.overdue.end();
         if room == 0 {
             out.truncate(start);
             Reply::new(out, place.resp3).error(TOO_LONG);
