@@ -518,8 +518,10 @@ fn an_old_file_among_newer_ones_is_told_to_the_next_process() {
         old.get_or_insert_with(|| std::fs::read(&path).unwrap());
     }
     drop(store);
-    std::fs::write(&path, old.unwrap()).unwrap();
-    assert!(std::panic::catch_unwind(|| drop(open(dir.path()))).is_err());
+    let old = old.unwrap();
+    // As it is when its process has ended: without the room behind its end.
+    std::fs::write(&path, &old[..=old.iter().rposition(|byte| *byte != 0).unwrap()]).unwrap();
+    assert!(std::panic::catch_unwind(|| drop(RaftEngineStore::open(dir.path(), &SMALL))).is_err());
     assert!(matches!(
         RaftEngineStore::open(dir.path(), &SMALL),
         Err(holdfast_consensus::LogError::Corrupt(_))

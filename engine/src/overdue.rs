@@ -7,6 +7,7 @@
 //! So a transaction may be answered though one of its reads never ends, and another replica or a replay may begin that one. Who
 //! ends the process then has to see to it that the next leaves it out ([`Overdue::has_read`], [`Overdue::hurry`]).
 
+use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// In place of the reply of such a read.
@@ -64,7 +65,7 @@ impl Overdue {
     }
 
     pub(crate) fn is_declared(&self) -> bool {
-        self.hurried.load(Ordering::Relaxed)
-            || self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed)
+        let is_due = self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed);
+        (is_due || self.hurried.load(Ordering::Relaxed)) && !bugs::active(Bug::SlowReadsAllRun)
     }
 }

@@ -116,6 +116,8 @@ pub enum Bug {
     LevelIgnored = 77,
     /// The lanes of retired workers stay.
     RetiredLanesKept = 78,
+    /// Nothing is left of a copy that has lost the end of its log.
+    DamagedCopyWorthless = 79,
     /// A node goes by the clock of its machine.
     OwnClockBelieved = 100,
     /// What is under way may add any amount.
@@ -136,11 +138,25 @@ pub enum Bug {
     StrangersStay = 108,
     /// Clients that wait for room have no deadline.
     HeldBackForEver = 109,
+    /// A transaction executes all its reads, however long that takes.
+    SlowReadsAllRun = 110,
+    /// A large value travels again whenever it has changed while its slot is copied.
+    BusyValueResent = 111,
+    /// A sentinel that has what its leader lacks goes on with that.
+    AheadSentinelStays = 112,
+    /// A log whose files do not follow on each other ends every process that opens it.
+    HoleNotNoted = 113,
+    /// A packed value that shrinks keeps its place.
+    ShrunkValueStays = 114,
+    /// A co-location rule is on the disks before the deletions that made way for it.
+    RulesOutliveDeletions = 115,
+    /// The writes of departed clients stay in a lane that is held up.
+    DepartedStayInLane = 116,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 10] = [
+    const OF_TESTS: [Self; 17] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -151,10 +167,17 @@ impl Bug {
         Self::MetadataUnbounded,
         Self::StrangersStay,
         Self::HeldBackForEver,
+        Self::SlowReadsAllRun,
+        Self::BusyValueResent,
+        Self::AheadSentinelStays,
+        Self::HoleNotNoted,
+        Self::ShrunkValueStays,
+        Self::RulesOutliveDeletions,
+        Self::DepartedStayInLane,
     ];
 
     /// All others.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -208,6 +231,7 @@ impl Bug {
         Self::LevelRisesEarly,
         Self::LevelIgnored,
         Self::RetiredLanesKept,
+        Self::DamagedCopyWorthless,
     ];
 }
 

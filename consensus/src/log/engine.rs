@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use prost::Message as _;
@@ -258,6 +259,7 @@ fn noting_holes<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
             let text = panic.payload_as_str().unwrap_or_default();
             // No other reason: a lack of threads must not condemn a log.
             if (text.ends_with("has a hole") || text.starts_with("attempt to overwrite compacted"))
+                && !bugs::active(Bug::HoleNotNoted)
                 && let Some(dir) = opening().take()
             {
                 let damage = format!("its files do not follow on each other: {text}");

@@ -154,7 +154,10 @@ impl Export {
                 continue;
             }
             let end = self.offset + self.writer.bytes.len() as u64;
-            if end >= 2 * *self.first_pass.get_or_insert(end) && !is_frozen {
+            if end >= 2 * *self.first_pass.get_or_insert(end)
+                && !is_frozen
+                && !bugs::active(Bug::BusyValueResent)
+            {
                 return;
             }
             let Some(((db, key), again)) = self.changed.pop_first() else { return };
@@ -163,6 +166,7 @@ impl Export {
             if again
                 && !is_frozen
                 && entry.is_some_and(|it| it.own_memory() + it.accounted() >= LARGE_BYTES)
+                && !bugs::active(Bug::BusyValueResent)
             {
                 self.busy.insert((db, key));
                 continue;

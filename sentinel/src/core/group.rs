@@ -14,6 +14,7 @@ use holdfast_consensus::{
     StoredState,
 };
 use holdfast_platform::faults;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
 use holdfast_proto::v1;
 
@@ -80,7 +81,7 @@ impl GroupConfig {
             election_ticks: ELECTION_TICKS,
             lease_renewal: LEASE_RENEWAL,
             // Or it would tell proxies and operators of a state that never changes again.
-            yields_to_leader: true,
+            yields_to_leader: !bugs::active(Bug::AheadSentinelStays),
             cache_bytes: self.cache_bytes,
             log_tail_bytes: self.log_tail_bytes,
             ..config
