@@ -8,8 +8,9 @@
 
 use crate::lock::lock;
 use crate::shared::NodeShared;
+use holdfast_platform::beats::Alarm;
+use holdfast_platform::durable;
 use holdfast_platform::starts::{self, Start};
-use holdfast_platform::{clock, durable};
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
@@ -178,6 +179,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquir
     }
     drop(inquiry);
     let mut counted = Vec::new();
+    let mut alarm = Alarm::new();
     while node.stop.reason().is_none() {
         let statuses = node.shards.all().into_iter().map(|handle| handle.shared.status());
         let logs = age.logs_that_count(statuses).filter(|logs| *logs != counted);
@@ -190,7 +192,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquir
                 Err(error) => tracing::warn!(%error, "{FILE} cannot be written"),
             }
         }
-        tokio::time::sleep(clock::until_next(PERIOD)).await;
+        alarm.until_next(PERIOD).await;
     }
 }
 

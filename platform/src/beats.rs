@@ -1,4 +1,4 @@
-//! A periodic timer for tasks that run in an idle process too.
+//! Timers for tasks that run in an idle process too.
 //!
 //! The runtime's own timers wake a thread twice for one period (their wheel has levels), and again to set the next one.
 //! These wake it once, and at the same instant in all processes of a machine ([`clock::until_next`]).
@@ -51,11 +51,59 @@ impl Beats {
     }
 }
 
+/// Sleeps of any length that wake a thread once each.
+#[derive(Debug)]
+pub struct Alarm {
+    /// Without a file descriptor the runtime's timers do.
+    timer: Option<Receiver>,
+}
+
+impl Alarm {
+    /// Within a runtime.
+    #[allow(clippy::new_without_default)] // It needs one.
+    pub fn new() -> Self {
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).ok();
+        Self { timer: timer.and_then(|timer| Receiver::from_owned_fd_unchecked(timer).ok()) }
+    }
+
+    /// Nothing is left over if this is given up.
+    pub async fn sleep(&mut self, length: Duration) {
+        // Zero would stop the timer.
+        let once = Timespec::try_from(length.max(Duration::from_nanos(1)))
+            .map(|it_value| Itimerspec { it_interval: Timespec::default(), it_value });
+        if let (Some(timer), Ok(once)) = (&mut self.timer, once)
+            && timerfd_settime(&*timer, TimerfdTimerFlags::empty(), &once).is_ok()
+            && timer.read(&mut [0; 16]).await.is_ok()
+        {
+            return;
+        }
+        tokio::time::sleep(length).await;
+    }
+
+    /// Until the next multiple of `period` ([`clock::until_next`]).
+    pub async fn until_next(&mut self, period: Duration) {
+        self.sleep(clock::until_next(period)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const PERIOD: Duration = Duration::from_millis(20);
+
+    #[tokio::test]
+    async fn a_sleep_that_was_given_up_does_not_end_the_next_one() {
+        let mut alarm = Alarm::new();
+        let _ = tokio::time::timeout(Duration::ZERO, alarm.sleep(PERIOD)).await;
+        // Until that is due.
+        tokio::time::sleep(2 * PERIOD).await;
+        let begun = Instant::now();
+        alarm.sleep(PERIOD).await;
+        assert!(begun.elapsed() >= PERIOD);
+        alarm.sleep(Duration::ZERO).await;
+    }
 
     #[tokio::test]
     async fn after_a_pause_one_beat_says_how_late_it_is_and_the_others_are_skipped() {

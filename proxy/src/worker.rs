@@ -17,7 +17,7 @@ use crate::core::{Drain, SharedLimits};
 use crate::link_io;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
-use holdfast_platform::beats::Beats;
+use holdfast_platform::beats::Alarm;
 use holdfast_platform::clock::until_next;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::tls::TlsSettings;
@@ -160,7 +160,6 @@ pub(crate) fn run(start: WorkerStart) -> anyhow::Result<()> {
 }
 
 async fn serve(start: WorkerStart) -> anyhow::Result<()> {
-    let beats = Beats::new(WorkerCore::TICK).context("starting a worker's timer")?;
     let mut inbox = start.inbox;
     let strangers_max = start.core.strangers_max;
     let mut core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
@@ -197,7 +196,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         }
     }
     tokio::task::spawn_local(write_to_clients(shell.clone()));
-    tokio::task::spawn_local(tick(shell.clone(), beats));
+    tokio::task::spawn_local(tick(shell.clone()));
     tokio::task::spawn_local(exchange_stats(shell.clone()));
     obey(&shell, &mut inbox).await;
     for listener in listeners {
@@ -283,11 +282,14 @@ async fn write_to_clients(shell: Rc<Shell>) {
     .await
 }
 
-async fn tick(shell: Rc<Shell>, mut beats: Beats) {
+async fn tick(shell: Rc<Shell>) {
+    let mut alarm = Alarm::new();
     loop {
         let interval = shell.core.borrow().tick_interval();
+        // Every other tick is all that would wake an idle machine then.
+        let period = WorkerCore::TICK * if shell.core.borrow().is_at_rest() { 2 } else { 1 };
         tokio::select! {
-            _ = beats.next() => {}
+            () = alarm.until_next(period), if interval >= WorkerCore::TICK => {}
             () = tokio::time::sleep(until_next(interval)), if interval < WorkerCore::TICK => {}
             () = shell.tick.notified() => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -300,8 +302,9 @@ async fn tick(shell: Rc<Shell>, mut beats: Beats) {
 
 /// Leaves this worker's numbers for the others and takes theirs.
 async fn exchange_stats(shell: Rc<Shell>) {
+    let mut alarm = Alarm::new();
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        alarm.until_next(Duration::from_secs(1)).await;
         shell.core.borrow_mut().set_usage(Usage::now());
         if shell.other_workers.is_empty() {
             continue;

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use holdfast_platform::{clock, room};
+use holdfast_platform::beats::Alarm;
+use holdfast_platform::room;
 use holdfast_proto::v1;
 
 use crate::shared::Sentinel;
@@ -85,8 +86,9 @@ fn save(folder: &Path, ages: &Known) -> io::Result<()> {
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     let ages = &sentinel.sight.ages;
     let mut saved = ages.lock().clone();
+    let mut alarm = Alarm::new();
     loop {
-        tokio::time::sleep(clock::until_next(SAVE_EVERY)).await;
+        alarm.until_next(SAVE_EVERY).await;
         let now = ages.follow(&sentinel.group.published().topology);
         if now == saved {
             continue;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_platform::clock;
-use tokio::time::sleep;
+use holdfast_platform::beats::Alarm;
 
 use crate::core::metadata::Command;
 use crate::group::MetadataGroup;
@@ -15,8 +14,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Runs as long as the process.
 pub(crate) async fn run(group: MetadataGroup, sight: Arc<Sight>) {
     let mut published = group.watch();
+    let mut alarm = Alarm::new();
     while published.wait_for(|group| group.leads).await.is_ok() {
-        sleep(clock::until_next(LOOK_EVERY)).await;
+        alarm.until_next(LOOK_EVERY).await;
         if !group.leads() {
             continue;
         }

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use holdfast_platform::clock;
+use holdfast_platform::beats::Alarm;
 use tokio::sync::watch;
 
 use crate::core::group::Published;
@@ -33,8 +33,9 @@ impl Pulse {
 
     /// Until it is dropped.
     pub(crate) async fn watch(&self, published: watch::Sender<Published>) -> Infallible {
+        let mut alarm = Alarm::new();
         loop {
-            tokio::time::sleep(clock::until_next(LOOK_EVERY)).await;
+            alarm.until_next(LOOK_EVERY).await;
             self.look(&published);
         }
     }

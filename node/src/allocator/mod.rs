@@ -6,6 +6,7 @@ mod blocks;
 pub use blocks::Allocator;
 
 use crate::shared::NodeShared;
+use holdfast_platform::beats::Alarm;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,8 +23,9 @@ const BLOAT_BYTES: u64 = 256 << 20;
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>) {
     let (mut trimmed_at, mut used_max, mut before) = (0, 0, (0, 0, 0));
+    let mut alarm = Alarm::new();
     for round in 1u64.. {
-        tokio::time::sleep(PERIOD).await;
+        alarm.until_next(PERIOD).await;
         let (mut written, mut reads, mut used) = (0, 0, 0);
         for handle in node.shards.all() {
             written += handle.shared.counters.log_bytes.load(Ordering::Relaxed);

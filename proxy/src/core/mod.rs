@@ -707,6 +707,11 @@ impl WorkerCore {
         if self.upstream.is_in_hurry() { Duration::from_millis(1) } else { Self::TICK }
     }
 
+    /// No command has come for a second or more.
+    pub fn is_at_rest(&self) -> bool {
+        self.ops_per_second == 0 && self.stats.commands == self.commands_at_check
+    }
+
     /// Once a second: closes idle clients and measures the rate of commands.
     fn look_through_clients(&mut self) {
         if self.now_us < self.idle_check_us + 1_000_000 {
