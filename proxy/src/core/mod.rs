@@ -569,11 +569,13 @@ impl WorkerCore {
         if answer.status == AnswerStatus::Busy
             && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
         {
+            let is_of_backlog = self.upstream.is_of_backlog(answer.tag);
+            if is_of_backlog {
+                self.upstream.note_held_lane(answer.tag);
+            }
             if !self.clients.is_connected(asker) {
                 self.upstream.abandon(answer.tag);
-            } else if self.upstream.is_of_backlog(answer.tag)
-                && let Some(client) = self.clients.get_mut(asker.client)
-            {
+            } else if is_of_backlog && let Some(client) = self.clients.get_mut(asker.client) {
                 client.backlog_until_us = self.now_us + BACKLOG_US;
             }
         }
@@ -685,6 +687,7 @@ impl WorkerCore {
     pub fn tick(&mut self, now: Now) {
         self.set_now(now);
         self.matching = Allowance::default();
+        self.upstream.abandon_in_held_lanes(|asker| self.clients.is_connected(asker));
         self.upstream.tick();
         self.clients.end_pause(self.now_us);
         if self.clients.pause.is_none() {

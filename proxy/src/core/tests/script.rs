@@ -221,6 +221,25 @@ fn a_script_that_was_put_off_is_not_run_for_a_client_that_left() {
 }
 
 #[test]
+fn all_who_have_left_go_from_a_lane_that_is_held_up() {
+    let mut world = World::new(1);
+    let clients = [(); 5].map(|()| world.client());
+    for (client, key) in clients.iter().zip(["{a}1", "{a}2", "{a}3", "{a}4", "{b}5"]) {
+        world.send(*client, &format!("GETEX {key}"));
+    }
+    let sent = world.received(0);
+    for at in [0, 1, 3, 4] {
+        world.core.client_gone(clients[at], world.now());
+    }
+    world.pass(1100, &[0, 1, 2]);
+    world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
+    world.pass(20, &[0]);
+    world.disconnect(0);
+    world.primary_is(1, 1, 2);
+    assert_eq!(texts(&world.received(1)), ["PING", "PING", "GETEX {a}3", "PING", "GETEX {b}5"]);
+}
+
+#[test]
 fn what_follows_a_write_of_a_backlog_goes_with_it_and_so_does_a_wait() {
     let mut world = World::new(1);
     let (stays, leaves, waits) = (world.client(), world.client(), world.client());

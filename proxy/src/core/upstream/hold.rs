@@ -8,7 +8,7 @@ use super::{Event, LinkState, Session, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::respond;
 use bytes::Bytes;
-use holdfast_proto::bugs;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ReadOp, RecordOp, flags};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
 
@@ -227,7 +227,7 @@ impl Upstream {
             }
             index = next;
         }
-        if bugs::active(bugs::Bug::HeldBackForEver) {
+        if bugs::active(Bug::HeldBackForEver) {
             return;
         }
         // Writes that were sent leave something in their place, so there may be no room for long.
@@ -278,7 +278,7 @@ impl Upstream {
         let read = matches!(request.kind, Kind::Read(_));
         let unexecuted =
             request.attempts == 0 || read && request.kind != Kind::Read(ReadOp::Publish);
-        let unexecuted_text = unexecuted || bugs::active(bugs::Bug::UnknownCalledFailed);
+        let unexecuted_text = unexecuted || bugs::active(Bug::UnknownCalledFailed);
         let text = if unexecuted_text { respond::SHARD_DOWN } else { respond::OUTCOME_UNKNOWN };
         self.router.shards[request.shard].outage.failed += 1;
         self.counters.failed += 1;
@@ -295,22 +295,65 @@ impl Upstream {
 
     /// Whether this is a write that has waited as only those of a backlog do.
     pub(crate) fn is_of_backlog(&self, tag: u64) -> bool {
+        self.requests
+            .of_tag(tag)
+            .is_some_and(|index| self.has_waited_long(self.requests.get(index)))
+    }
+
+    fn has_waited_long(&self, request: &Request) -> bool {
         const WAITED_US: u64 = 1_000_000;
-        self.requests.of_tag(tag).map(|index| self.requests.get(index)).is_some_and(|request| {
-            matches!(request.kind, Kind::Write(_)) && self.now_us >= request.received_us + WAITED_US
-        })
+        matches!(request.kind, Kind::Write(_)) && self.now_us >= request.received_us + WAITED_US
+    }
+
+    /// A write of a backlog is put off, and so is all behind it in its lane, though the shard says only `Gap` of that.
+    pub(crate) fn note_held_lane(&mut self, tag: u64) {
+        if let Some(request) = self.requests.of_tag(tag).map(|index| self.requests.get(index))
+            && !bugs::active(Bug::DepartedStayInLane)
+        {
+            self.held_lanes.entry(request.slot).or_insert(request.seq);
+        }
+    }
+
+    /// Before those lanes are sent again. Or each round would rid them of one departed client, and execute the next one's write.
+    pub(crate) fn abandon_in_held_lanes(&mut self, is_connected: impl Fn(Asker) -> bool) {
+        if self.held_lanes.is_empty() {
+            return;
+        }
+        let held = std::mem::take(&mut self.held_lanes);
+        for shard in self.router.shards.indices() {
+            let mut index = self.router.shards[shard].list.head;
+            while index != NONE {
+                let request = self.requests.get(index);
+                if held.get(&request.slot).is_some_and(|first| request.seq >= *first)
+                    && self.has_waited_long(request)
+                    && !request.was_blocked
+                    && request.owner.asker().is_some_and(|asker| !is_connected(asker))
+                {
+                    self.abandon_at(index);
+                }
+                index = self.requests.next_in_shard(index);
+            }
+        }
     }
 
     /// The client of a request that was put off has left: it need not be executed any more.
     pub(crate) fn abandon(&mut self, tag: u64) {
-        let Some(index) = self.requests.of_tag(tag) else { return };
+        if let Some(index) = self.requests.of_tag(tag) {
+            self.abandon_at(index);
+        }
+    }
+
+    fn abandon_at(&mut self, index: RequestIndex) {
         let request = self.requests.get(index);
         match (request.kind, request.owner) {
             (Kind::Write(_), _) if is_for_all_shards(request) => {}
             (Kind::Write(_), owner) => {
                 self.abandon_write(index);
                 if let Some(Asker { client, generation, reply }) = owner.asker() {
-                    self.departed.entry((client, generation)).or_insert(reply);
+                    let first = self.departed.entry((client, generation)).or_insert(reply);
+                    if (reply.wrapping_sub(*first) as i32) < 0 {
+                        *first = reply;
+                    }
                 }
             }
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),

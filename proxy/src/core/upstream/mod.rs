@@ -135,6 +135,8 @@ pub(crate) struct Upstream {
     hurry: bool,
     /// Clients, with their generations, of which a write was abandoned since the last tick; and its reply.
     departed: BTreeMap<(ClientIndex, u32), u32>,
+    /// Lanes in which a write of a backlog was put off since the last tick, and its seq.
+    held_lanes: BTreeMap<Slot, u64>,
     events: Vec<Event>,
     dirty_links: Vec<LinkIndex>,
     actions: Vec<Action>,
@@ -158,6 +160,7 @@ impl Upstream {
             answering: None,
             hurry: false,
             departed: BTreeMap::new(),
+            held_lanes: BTreeMap::new(),
             events: Vec::new(),
             dirty_links: Vec::new(),
             actions: Vec::new(),
