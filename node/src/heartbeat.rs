@@ -84,6 +84,7 @@ async fn answer(
 ) -> anyhow::Result<()> {
     let stream = stranger.during(node.mtls.accept(stream, &[Role::Sentinel])).await;
     let mut stream = stream.context("others came while it was silent")??;
+    holdfast_platform::tcp::prepare_accepted(&stream)?;
     let mut out = BytesMut::new();
     // Until the first request has proved who asks.
     let mut stranger = Some(stranger);

@@ -19,13 +19,25 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// # Errors
 /// The kernel's, which on Linux only a closed connection gives.
 pub fn prepare_internal(stream: &Stream) -> io::Result<()> {
+    give_up_after(stream, UNACKNOWLEDGED_MAX, PROBE_EVERY)
+}
+
+/// For the side that only answers, and is in no hurry: what it holds for a peer that has vanished is given back.
+///
+/// # Errors
+/// As [`prepare_internal`].
+pub fn prepare_accepted(stream: &Stream) -> io::Result<()> {
+    give_up_after(stream, Duration::from_secs(30), Duration::from_secs(10))
+}
+
+fn give_up_after(stream: &Stream, silence: Duration, probe_every: Duration) -> io::Result<()> {
     use rustix::net::sockopt;
     let Some(stream) = stream.tcp() else { return Ok(()) };
     let fd = stream.as_fd();
-    let timeout_ms = u32::try_from(UNACKNOWLEDGED_MAX.as_millis()).unwrap_or(u32::MAX);
+    let timeout_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
     sockopt::set_tcp_user_timeout(fd, timeout_ms)?;
-    sockopt::set_tcp_keepidle(fd, PROBE_EVERY)?;
-    sockopt::set_tcp_keepintvl(fd, PROBE_EVERY)?;
+    sockopt::set_tcp_keepidle(fd, probe_every)?;
+    sockopt::set_tcp_keepintvl(fd, probe_every)?;
     sockopt::set_socket_keepalive(fd, true)?;
     Ok(())
 }

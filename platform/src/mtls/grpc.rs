@@ -79,7 +79,9 @@ async fn admit(
         let (mtls, crowd, admitted) = (mtls.clone(), Arc::clone(&crowd), admitted.clone());
         let stranger = strangers.enter();
         tokio::spawn(async move {
-            if let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await {
+            if let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await
+                && crate::tcp::prepare_accepted(&stream).is_ok()
+            {
                 let _ = admitted.send(Ok(crowd.enter(stream))).await;
             }
         });
