@@ -18,8 +18,10 @@ use anyhow::Context;
 use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EncodingLimits;
 use holdfast_platform::{clock, random};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::placement;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -92,10 +94,22 @@ impl Host {
         let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
         self.transport.set_last_starts(starts.collect());
         spread(&self.node, &topology);
+        self.sync_for_rules(&topology).await;
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         self.keep_topology(&topology).await;
         self.kept.send_replace(Arc::clone(&topology));
         self.step(hosting::Input::Topology(topology));
+    }
+
+    /// Co-location rules change when the keys that they concern are deleted. Those must not come back after a loss of
+    /// power: nobody would look for them here.
+    async fn sync_for_rules(&self, topology: &v1::Topology) {
+        let are_new = placement::text_in(topology) != placement::text_in(&self.kept.borrow());
+        if are_new && !bugs::active(Bug::RulesOutliveDeletions) {
+            let log = self.node.log.clone();
+            // It fails only when the runtime ends.
+            let _ = tokio::task::spawn_blocking(move || log.sync()).await;
+        }
     }
 
     /// Ahead of the consensus thread, whose entries then wait for the disk as they should.

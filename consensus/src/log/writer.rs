@@ -69,6 +69,7 @@ enum Job {
     Destroy(ShardId, Sender<()>),
     Load(ShardId, Sender<Loaded>),
     Follow(SyncPolicy),
+    Sync(Sender<()>),
     Stop,
 }
 
@@ -179,6 +180,14 @@ impl LogWriterHandle {
     /// From now on entries count as persisted by this policy.
     pub fn follow(&self, policy: SyncPolicy) {
         self.send(Job::Follow(policy));
+    }
+
+    /// Syncs everything handed over before, whatever the policy; waits for it.
+    pub fn sync(&self) {
+        let (done, synced) = crossbeam_channel::bounded(1);
+        self.send(Job::Sync(done));
+        // The writer may have ended, and has synced then.
+        let _ = synced.recv();
     }
 
     /// Notes in the side record that the replica of a shard has lost entries that it acknowledged:
@@ -517,10 +526,7 @@ impl Pen {
             return;
         }
         if policy == SyncPolicy::Always {
-            or_end(self.store.write(&[], true), "sync the log");
-            if let Some(mut syncer) = self.store.syncer() {
-                or_end(syncer.sync(), "sync the log");
-            }
+            self.sync_all();
         }
         let (done, followed) = crossbeam_channel::bounded(1);
         // Nothing is written until it follows, so it takes nothing for synced that is not.
@@ -532,12 +538,23 @@ impl Pen {
         self.stats.policy.store(policy as u8, Ordering::Relaxed);
     }
 
+    fn sync_all(&mut self) {
+        or_end(self.store.write(&[], true), "sync the log");
+        if let Some(mut syncer) = self.store.syncer() {
+            or_end(syncer.sync(), "sync the log");
+        }
+    }
+
     /// False: the writer is to end.
     fn control(&mut self, job: Job) -> bool {
         match job {
             Job::Destroy(shard, done) => self.destroy(shard, &done),
             Job::Load(shard, reply) => self.load(shard, &reply),
             Job::Follow(policy) => self.follow(policy),
+            Job::Sync(done) => {
+                self.sync_all();
+                let _ = done.send(());
+            }
             Job::Write(writes) => self.write(&writes),
             Job::Stop => return false,
         }

@@ -108,11 +108,13 @@ impl Engine {
         let begun =
             frozen.map(|frozen| frozen.of.id).max(import.as_ref().map(|import| import.of.id));
         state.settled = state.settled.max(shard.slots_epoch).max(begun.unwrap_or(0));
-        if shard.slots_epoch == state.epoch {
-            return Ok(());
-        }
         let owned = SlotSet::of(&shard.slots);
         let lost = Selection::new(SlotSet::all().without(&owned), rules)?;
+        if shard.slots_epoch == state.epoch {
+            // It may lack the deletions after which the rules have changed.
+            self.drop_keys(&lost);
+            return Ok(());
+        }
         (state.owned, state.epoch) = (owned, shard.slots_epoch);
         self.release(&lost);
         if let Some(import) =
@@ -125,6 +127,11 @@ impl Engine {
 
     fn release(&mut self, lost: &Selection) {
         self.migration.note_rules(self.space.level, lost);
+        self.drop_keys(lost);
+        lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
+    }
+
+    fn drop_keys(&mut self, lost: &Selection) {
         for (db, slot) in lost.tables(&self.space) {
             let Some(table) = self.space.dbs[usize::from(db)].slot(slot) else { continue };
             let mut keys: Vec<Box<[u8]>> = Vec::new();
@@ -135,7 +142,6 @@ impl Engine {
             });
             keys.iter().for_each(|key| self.space.move_out(db, key));
         }
-        lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
     }
 
     /// Unless its worker was retired meanwhile.

@@ -433,3 +433,14 @@ fn a_proxy_that_has_missed_a_rule_does_not_reach_the_keys_that_leave_by_it() {
     source.take(&v1::MoveStep { slots_epoch: 1, ..settle }).unwrap();
     check(&mut source);
 }
+
+#[test]
+fn a_restored_shard_drops_the_keys_that_a_later_rule_puts_elsewhere() {
+    let mut shard = Shard::new(1);
+    shard.run("MSET {m}ruled 1 {m}other 1");
+    let slots = [slot()].into_iter().collect::<SlotSet>().ranges();
+    let rules = format!("prefix {{m}}ruled slot {}", slot().get() + 1);
+    shard.engine.adopt_slots(&v1::ShardInfo { slots, ..Default::default() }, &rules).unwrap();
+    assert_eq!(shard.engine.key_count(0), 1);
+    assert_eq!(shard.run("SETNX {m}other 2"), ":0");
+}
