@@ -47,6 +47,8 @@ const REPAIR_ROUND: Duration = Duration::from_millis(200);
 const REBUILD_PAUSE: Duration = Duration::from_secs(600);
 /// Entries of nodes that are gone are kept for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
+/// And no more than so many, the oldest: a node that starts on an empty folder again and again would take all places.
+const GONE_KEPT_MAX: usize = 256;
 /// A replica counts as closed for so long after its node has said so, which it does every 5 s.
 const CLOSED_FOR: Duration = Duration::from_secs(15);
 /// For so long a recovery waits for a replica that may open after all, and may have writes that no other has. A checkpoint
@@ -440,8 +442,9 @@ impl Leader {
         let gone: Vec<NodeId> =
             topology.nodes.iter().filter(is_gone).map(|node| node.id()).collect();
         self.gone.retain(|id, _| gone.contains(id));
-        for node in gone {
-            if now >= *self.gone.entry(node).or_insert(now) + FORGET_AFTER {
+        for (older, node) in gone.into_iter().enumerate() {
+            let since = *self.gone.entry(node).or_insert(now);
+            if now >= since + FORGET_AFTER || older >= GONE_KEPT_MAX {
                 self.propose(now, Command::RemoveNode(RemoveNode { node: node.0 }), out);
             }
         }

@@ -417,3 +417,15 @@ fn a_copy_that_opens_on_another_old_folder_is_not_lost() {
     step(&mut leader, 3000, &view);
     assert!(leader.lost().is_empty());
 }
+
+#[test]
+fn nodes_that_come_and_go_do_not_take_all_places() {
+    let mut view = settled();
+    let gone =
+        (0..=GONE_KEPT_MAX as u64).map(|n| v1::NodeInfo { id: 10 + n, ..Default::default() });
+    topology_mut(&mut view).nodes.extend(gone);
+    let mut out = Vec::new();
+    Leader::new(ms(0)).forget_gone(ms(1000), &view.topology, &mut out);
+    let newest = Command::RemoveNode(RemoveNode { node: 10 + GONE_KEPT_MAX as u64 });
+    assert!(matches!(&out[..], [Effect::Propose(command)] if *command == newest), "{out:?}");
+}
