@@ -131,6 +131,98 @@ async fn a_shard_goes_on_from_its_last_copy_when_an_operator_says_so() {
     assert_eq!(call(&mut client, &["INCR", "key:0"]).await, Value::Integer(3));
 }
 
+/// Flips a bit of the first entry in a node's log that has `text`.
+fn damage_log(cluster: &Cluster, name: &str, text: &str) {
+    let files = std::fs::read_dir(cluster.folder.join(name).join("raft")).unwrap();
+    for path in files.map(|file| file.unwrap().path()) {
+        let mut bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
+            bytes[at] ^= 1;
+            return std::fs::write(path, bytes).unwrap();
+        }
+    }
+    panic!("the log of {name} does not have {text}");
+}
+
+/// Waits until every node has noted that its log is synced so far.
+async fn until_synced(cluster: &Cluster, index: usize) {
+    let begun = Instant::now();
+    for name in cluster.names("node") {
+        let path = cluster.folder.join(name).join("raft/durable.json");
+        let read = || serde_json::from_slice::<serde_json::Value>(&std::fs::read(&path).unwrap());
+        while read().unwrap()["groups"]["1"]["index"].as_u64() < Some(index as u64) {
+            assert!(begun.elapsed() < LIMIT);
+            tokio::time::sleep(POLL).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_shard_whose_logs_are_all_damaged_goes_on_from_the_longest() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    let damage = [("node-1", "first-mark"), ("node-2", "third-mark"), ("node-3", "second-mark")];
+    let mut client = cluster.connect().await.unwrap();
+    for (round, mark) in (1..).zip(["first-mark", "second-mark", "third-mark"]) {
+        assert!(call(&mut client, &["SET", "mark", mark]).await.is_ok());
+        // Each write is an entry. No replica is to store two marks at once.
+        for _ in 0..KEYS {
+            call(&mut client, &["INCR", "later"]).await;
+        }
+        until_synced(&cluster, KEYS * (1 + round)).await;
+    }
+    damage.iter().for_each(|(name, _)| cluster.signal(name, Signal::STOP).unwrap());
+    damage.iter().for_each(|(name, mark)| damage_log(&cluster, name, mark));
+    damage.iter().for_each(|(name, _)| cluster.signal(name, Signal::KILL).unwrap());
+
+    let begun = Instant::now();
+    // A node finds the damage only when it reads that entry.
+    let is_damaged = |copy: &&serde_json::Value| copy["damaged"] == true;
+    loop {
+        let found = recoverable(&cluster, "1").await;
+        if found["copies"].as_array().unwrap().iter().filter(is_damaged).count() == 3 {
+            break;
+        }
+        assert!(begun.elapsed() < LIMIT, "{found}");
+    }
+    let other_way = text(&holdfast(&cluster, &["recover", "1", "--from-backups"]).stdout);
+    assert!(other_way.contains("would go on from its last backup"), "{other_way}");
+    let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
+    assert!(done.status.success() && text(&done.stdout).contains("(damaged)"), "{done:?}");
+
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    all_vote(&cluster).await;
+    assert_eq!(call(&mut client, &["GET", "mark"]).await, Value::Bulk("second-mark".into()));
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64 + 2));
+    assert_eq!(call(&mut client, &["INCR", "key:0"]).await, Value::Integer(2));
+}
+
+#[tokio::test]
+async fn an_only_copy_that_is_damaged_twice_goes_on_from_its_later_log() {
+    let folder = tempfile::tempdir().unwrap();
+    // Its record of what is synced then lags most.
+    let options = ClusterOptions { persistence: "rdb".to_owned(), ..options(1, 1) };
+    let cluster = Cluster::start(folder.path(), &options).await.unwrap();
+    let name = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    for round in 1..=2 {
+        assert_eq!(call(&mut client, &["INCR", "kept"]).await, Value::Integer(round));
+        for value in ["the-victim", "later", "last"] {
+            assert!(call(&mut client, &["SET", "lost", value]).await.is_ok());
+        }
+        cluster.signal(&name, Signal::STOP).unwrap();
+        damage_log(&cluster, &name, "the-victim");
+        cluster.signal(&name, Signal::KILL).unwrap();
+        assert_eq!(recoverable(&cluster, "1").await["copies"][0]["damaged"], true);
+        let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
+        assert!(done.status.success(), "{done:?}");
+        cluster.wait_healthy(LIMIT).await.unwrap();
+        assert_eq!(call(&mut client, &["EXISTS", "lost"]).await, Value::Integer(0));
+    }
+    assert_eq!(call(&mut client, &["INCR", "kept"]).await, Value::Integer(3));
+}
+
 #[tokio::test]
 async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
     let folder = tempfile::tempdir().unwrap();

@@ -877,31 +877,5 @@ fn check_stored(cfg: &ReplicaConfig, stored: &StoredState) -> Result<(), OpenErr
     if stored.raft_id != cfg.raft_id {
         return Err(OpenError::WrongReplica { stored: stored.raft_id, configured: cfg.raft_id });
     }
-    let (last, last_term) = stored.last;
-    let amnesia = |what: String| Err(OpenError::Amnesia(what));
-    if stored.hard_state.commit > last {
-        return amnesia(format!(
-            "commit index {} is beyond the log's end {last}",
-            stored.hard_state.commit
-        ));
-    }
-    if stored.checkpoint.index > last {
-        return amnesia(format!(
-            "checkpoint {} is beyond the log's end {last}",
-            stored.checkpoint.index
-        ));
-    }
-    if stored.truncated.0 > stored.checkpoint.index {
-        return amnesia(format!(
-            "the log starts after {}, the checkpoint is at {}",
-            stored.truncated.0, stored.checkpoint.index
-        ));
-    }
-    if stored.hard_state.term < last_term {
-        return amnesia(format!(
-            "{} is stored, but the last entry is of {last_term}",
-            stored.hard_state.term
-        ));
-    }
-    Ok(())
+    stored.contradiction().map_or(Ok(()), |what| Err(OpenError::Amnesia(what)))
 }

@@ -97,6 +97,26 @@ impl StoredState {
         }
     }
 
+    /// In what it contradicts itself, for people.
+    pub fn contradiction(&self) -> Option<String> {
+        let (last, last_term) = self.last;
+        let (HardState { term, commit, .. }, recorded) = (self.hard_state, self.checkpoint.index);
+        if commit > last {
+            Some(format!("commit index {commit} is beyond the log's end {last}"))
+        } else if recorded > last {
+            Some(format!("checkpoint {recorded} is beyond the log's end {last}"))
+        } else if self.truncated.0 > recorded {
+            Some(format!(
+                "the log starts after {}, the checkpoint is at {recorded}",
+                self.truncated.0
+            ))
+        } else if term < last_term {
+            Some(format!("{term} is stored, but the last entry is of {last_term}"))
+        } else {
+            None
+        }
+    }
+
     /// The write that makes these data those of `raft_id`, the only voter of its group: a majority of the
     /// former group is gone for good. Its term is above `term`, which that is known to have reached.
     pub fn refounded(&self, shard: ShardId, raft_id: RaftId, term: Term) -> LogWrite {

@@ -263,13 +263,17 @@ pub(crate) struct CheckedReader {
 /// Whether the checkpoint at `index` reads back as it was written, or a newer one has taken its place. An error says
 /// nothing about the file.
 pub(crate) fn is_sound(folder: &Path, index: LogIndex) -> io::Result<bool> {
+    Ok(is_whole(folder, index)? || list(folder)?.iter().any(|file| file.index > index))
+}
+
+/// Whether the checkpoint at `index` is there, and reads back as it was written.
+pub(crate) fn is_whole(folder: &Path, index: LogIndex) -> io::Result<bool> {
     let file = list(folder)?.into_iter().find(|file| file.index == index);
-    let is_whole = match file.map(|file| CheckedReader::open(folder, &file)) {
-        Some(Ok(reader)) => reader.verify().is_ok(),
-        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => false,
-    };
-    Ok(is_whole || list(folder)?.iter().any(|file| file.index > index))
+    match file.map(|file| CheckedReader::open(folder, &file)) {
+        Some(Ok(reader)) => Ok(reader.verify().is_ok()),
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(false),
+    }
 }
 
 impl CheckedReader {

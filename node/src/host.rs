@@ -36,6 +36,9 @@ use tokio::task::JoinSet;
 /// A hand-over takes one round trip when the target is up to date, and is aborted after 500 ms.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
 
+/// An error of the system may pass.
+const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
 pub(crate) struct Host {
     pub(crate) node: Arc<NodeShared>,
     pub(crate) transport: TransportHandle,
@@ -201,10 +204,8 @@ impl Host {
             Effect::Open(what) => self.load(*what),
             Effect::Close { shard, hand_over } => self.close(shard, hand_over),
             Effect::Forget { shard } => self.forget(shard),
-            Effect::ReportAmnesia { shard, raft_id, reason, may_open } => {
-                tracing::error!(%shard, %raft_id, reason, may_open, "replica may have lost entries");
-                self.report_amnesia(shard, raft_id, reason, may_open);
-            }
+            Effect::ReportAmnesia(report) => self.report_amnesia(report),
+            Effect::Examine(what) => self.examine(*what),
             Effect::Report { shard, kind, text } => {
                 tracing::error!(%shard, text);
                 self.report(shard, kind, text);
@@ -304,6 +305,25 @@ impl Host {
         });
     }
 
+    fn examine(&self, what: Opening) {
+        let (node, disk) = (Arc::clone(&self.node), Arc::clone(&self.disk));
+        let events = self.events.clone();
+        tokio::task::spawn_blocking(move || {
+            let (shard, raft_id) = (what.shard(), what.raft_id());
+            let look = |_| {
+                let failed = |error: &anyhow::Error| {
+                    tracing::warn!(%shard, %error, "what is left of the replica cannot be read");
+                    std::thread::sleep(EXAMINE_AGAIN_AFTER);
+                };
+                open::remains(&node, &*disk, &what).inspect_err(failed).ok()
+            };
+            // A disk that goes on failing must not keep the shard from its other copies, or its backups.
+            let remains = (0..3).find_map(look).flatten();
+            let examined = hosting::Input::Examined { shard, raft_id, remains };
+            let _ = events.send(HostEvent::Replica(examined));
+        });
+    }
+
     fn report_primary(&self, shard: ShardId, term: Term) {
         let Some(sentinels) = self.sentinels.clone() else { return };
         let node = self.node.node.0;
@@ -315,13 +335,13 @@ impl Host {
         });
     }
 
-    fn report_amnesia(&self, shard: ShardId, raft_id: RaftId, reason: String, may_open: bool) {
+    fn report_amnesia(&self, report: v1::ReportAmnesiaRequest) {
+        let (shard, raft_id) = (ShardId(report.shard), RaftId(report.raft_id));
+        let (reason, may_open) = (&report.reason, report.may_open);
+        tracing::error!(%shard, %raft_id, reason, may_open, "replica may have lost entries");
         let Some(sentinels) = self.sentinels.clone() else { return };
-        let node = self.node.node.0;
         tokio::spawn(async move {
-            if let Err(error) =
-                sentinels.report_amnesia(node, shard.0, raft_id.0, reason, may_open).await
-            {
+            if let Err(error) = sentinels.report_amnesia(report).await {
                 tracing::warn!(%shard, %error, "reporting the amnesia failed");
             }
         });

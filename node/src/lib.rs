@@ -44,6 +44,7 @@ pub mod config;
 mod consensus_loop;
 mod control;
 mod core;
+mod damaged_log;
 mod drill;
 mod executor;
 mod footprint;

@@ -7,6 +7,7 @@ use crate::config::{Config, sync_policy};
 use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
 use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
+use crate::damaged_log;
 use crate::host::Host;
 use crate::identity::{DataDir, Identity};
 use crate::links::LinkTable;
@@ -17,7 +18,6 @@ use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::{heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog};
 use anyhow::Context;
 use bytes::Bytes;
-use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
@@ -36,7 +36,6 @@ use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -673,7 +672,7 @@ fn open_log(
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
     let policy = sync_policy(mode);
     let folder = data.raft_dir();
-    let mut store = open_store(&folder, room, has_other_copies)
+    let mut store = damaged_log::open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
@@ -694,30 +693,6 @@ fn open_log(
 fn has_other_copies(topology: &v1::Topology, node: NodeId) -> bool {
     let is_other = |r: &v1::ReplicaInfo| r.node() != node && r.role() == v1::ReplicaRole::Voter;
     topology.shards.iter().all(|shard| shard.replicas.iter().any(is_other))
-}
-
-/// A damaged log is given up, so that its replicas are replaced. About an only copy an operator decides.
-fn open_store(
-    folder: &Path,
-    room: &Room,
-    has_other_copies: bool,
-) -> Result<RaftEngineStore, LogError> {
-    let open = || {
-        let mut store = RaftEngineStore::open(folder, &RaftEngineOptions::for_disk(room))?;
-        stored_replicas(&mut store).map(|_| store)
-    };
-    let mut names = (1..u32::MAX).map(|number| folder.with_extension(format!("damaged-{number}")));
-    let aside = names.find(|name| !name.exists()).expect("no folder has so many");
-    match open() {
-        Err(error @ LogError::Corrupt(_))
-            if has_other_copies && SideRecord::condemn_all(folder, &aside)? =>
-        {
-            tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
-            RaftEngineStore::give_up(folder, &aside)?;
-            open()
-        }
-        opened => opened,
-    }
 }
 
 /// The replicas that a log store has something of.

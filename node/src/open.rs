@@ -5,6 +5,7 @@ use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
+use crate::damaged_log::{self, LogVisitor};
 use crate::executor::{self, EXECUTOR_STACK_BYTES, Executor};
 use crate::identity::DataDir;
 use crate::kept::{self, Kept};
@@ -20,7 +21,8 @@ use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_consensus::log::{is_only_voter, newest_data};
+use holdfast_consensus::log::{is_only_voter, newest_data, readable_part, visit_after_checkpoint};
+use holdfast_consensus::state::HardState;
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
@@ -50,6 +52,16 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     fn load_log(&self, shard: ShardId)
     -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)>;
 
+    /// See [`damaged_log::visit`].
+    fn visit_damaged_log(&self, _: ShardId, _: RaftId, _: LogVisitor<'_>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Removes what is left of checkpoints that were not finished. Nothing may be writing one.
+    fn tidy(&self, _shard: ShardId, _recorded: Option<LogIndex>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     /// Writes to the log, ahead of what is read from then on.
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()>;
 
@@ -64,6 +76,14 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
+
+    /// Whether the checkpoint at `index` reads back as it was written.
+    fn has_checkpoint(
+        &self,
+        shard: ShardId,
+        index: LogIndex,
+        config: EngineConfig,
+    ) -> std::io::Result<bool>;
 
     /// See [`Mark::pass_on`].
     fn pass_mark_on(&self, _shard: ShardId, _former: RaftId, _raft_id: RaftId) {}
@@ -220,11 +240,21 @@ impl ReplicaDisk for DataDisk {
         shard: ShardId,
     ) -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)> {
         let loaded = self.log.load(shard).context("the log writer stopped")?;
-        let (stored, reader) = loaded.with_context(|| format!("{shard}: read the log"))?;
-        let recorded = stored.as_ref().map(|stored| stored.checkpoint.index);
+        loaded.with_context(|| format!("{shard}: read the log"))
+    }
+
+    fn visit_damaged_log(
+        &self,
+        shard: ShardId,
+        raft_id: RaftId,
+        visit: LogVisitor<'_>,
+    ) -> anyhow::Result<()> {
+        damaged_log::visit(&self.data.raft_dir(), shard, raft_id, visit)
+    }
+
+    fn tidy(&self, shard: ShardId, recorded: Option<LogIndex>) -> anyhow::Result<()> {
         checkpoint_files::remove_nameless(&self.folder(shard), recorded)
-            .context("remove an unfinished checkpoint")?;
-        Ok((stored, reader))
+            .context("remove an unfinished checkpoint")
     }
 
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()> {
@@ -253,6 +283,15 @@ impl ReplicaDisk for DataDisk {
                 Err(Later { shard, seconds: left.as_secs() + 1, given_up }.into())
             }
         }
+    }
+
+    fn has_checkpoint(
+        &self,
+        shard: ShardId,
+        index: LogIndex,
+        _: EngineConfig,
+    ) -> std::io::Result<bool> {
+        checkpoint_files::is_whole(&self.folder(shard), index)
     }
 
     fn pass_mark_on(&self, shard: ShardId, former: RaftId, raft_id: RaftId) {
@@ -354,6 +393,98 @@ pub(crate) fn engine_config(
     }
 }
 
+fn engine_config_of(node: &NodeShared, what: &Opening) -> EngineConfig {
+    let seeded_as = if what.info.common_seed { ShardId(1) } else { what.shard() };
+    engine_config(&node.cluster_id, seeded_as, &what.spec)
+}
+
+/// What is left of a replica that must not run, if its shard could be founded anew from that. Blocks on the disk.
+pub(crate) fn remains(
+    node: &NodeShared,
+    disk: &dyn ReplicaDisk,
+    what: &Opening,
+) -> anyhow::Result<Option<v1::ShardCopy>> {
+    let (shard, raft_id) = (what.shard(), what.raft_id());
+    let (present, log) = disk.load_log(shard)?;
+    let present = present.filter(|stored| stored.raft_id == raft_id);
+    let mut found = None;
+    let mut look = |stored: &StoredState, log: &dyn LogReader| {
+        let part = readable_part(log, shard, stored)?;
+        // Otherwise the next start gives the present log up.
+        if present.is_none() || part.last == stored.last {
+            found = Some((last_entry_ms(log, shard, Some(&part)), part));
+        }
+        Ok(())
+    };
+    match &present {
+        Some(stored) => look(stored, &*log)?,
+        None => disk.visit_damaged_log(shard, raft_id, &mut look)?,
+    }
+    let Some((last_entry_ms, stored)) = found else { return Ok(None) };
+    let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
+    let is_usable = last_index > StoredState::GENESIS
+        && stored.contradiction().is_none()
+        && (recorded <= StoredState::GENESIS
+            || disk.has_checkpoint(shard, recorded, engine_config_of(node, what))?)
+        && !bugs::active(Bug::DamagedCopyWorthless);
+    let (raft_id, node, last_term, last_index) =
+        (raft_id.0, node.node.0, last_term.0, last_index.0);
+    Ok(is_usable.then_some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }))
+}
+
+/// Brings the log of the replica that a shard is to go on from back, if that was given up: up to where the operator was told.
+fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> {
+    const WRITE_BYTES: usize = 16 << 20;
+    let Some(origin) = what.replica.origin.filter(|origin| origin.raft_id != 0) else {
+        return Ok(());
+    };
+    let (shard, raft_id) = (what.shard(), RaftId(origin.raft_id));
+    let end = (LogIndex(origin.last_index), Term(origin.term));
+    // A shorter one is what a process has left that ended here.
+    if disk.load_log(shard)?.0.is_some_and(|it| it.raft_id != raft_id || it.last.0 >= end.0)
+        || has_run(disk, shard, what.raft_id())
+    {
+        return Ok(());
+    }
+    disk.visit_damaged_log(shard, raft_id, &mut |stored, log| {
+        tracing::warn!(%shard, %raft_id, end = %end.0, "reading what is left of a damaged log");
+        let write = LogWrite { shard, raft_id, sync: true, ..Default::default() };
+        let hard_state = HardState { commit: stored.checkpoint.index, ..stored.hard_state };
+        disk.write_log(LogWrite {
+            reset: Some(stored.checkpoint.clone()),
+            hard_state: Some(hard_state),
+            recovery: Some(stored.recovery),
+            ..write.clone()
+        })?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        visit_after_checkpoint(log, shard, &StoredState { last: end, ..stored.clone() }, |entry| {
+            entries.push(entry.clone());
+            bytes += entry.data.len();
+            if bytes >= WRITE_BYTES || entry.index == end.0.0 {
+                bytes = 0;
+                disk.write_log(LogWrite {
+                    entries: std::mem::take(&mut entries),
+                    ..write.clone()
+                })?;
+                // Waits for the write, so that no more is in memory.
+                disk.load_log(shard)?;
+            }
+            anyhow::Ok(())
+        })
+    })?;
+    let is_there = disk.load_log(shard)?.0.is_some();
+    anyhow::ensure!(
+        is_there,
+        "the log that it is to go on from is gone: put `raft.damaged-N` back"
+    );
+    Ok(())
+}
+
+/// Whether promises were made under this id, whatever the log has.
+fn has_run(disk: &dyn ReplicaDisk, shard: ShardId, raft_id: RaftId) -> bool {
+    !matches!(disk.decide(shard, raft_id, None), Decision::Fresh)
+}
+
 /// Finds or begins a replica. Blocks on the disk.
 pub(crate) fn open(
     node: &Arc<NodeShared>,
@@ -363,11 +494,15 @@ pub(crate) fn open(
     tune: fn(&mut ReplicaConfig),
 ) -> Result<Opened, OpenError> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
-    let seeded_as = if what.info.common_seed { ShardId(1) } else { shard };
-    let engine_config = engine_config(&node.cluster_id, seeded_as, &what.spec);
+    let engine_config = engine_config_of(node, what);
+    let recorded = disk.load_log(shard)?.0.map(|stored| stored.checkpoint.index);
+    disk.tidy(shard, recorded)?;
     restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
+    if !put_back {
+        salvage_if_due(disk, what).with_context(|| format!("{shard}: read its damaged log"))?;
+    }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     tune(&mut config);
@@ -414,15 +549,14 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
     match disk.load_log(shard)?.0 {
         Some(stored) if stored.raft_id >= raft_id => return Ok(()),
         Some(_) => disk.destroy(shard)?,
-        // It has run before, and made promises under this id.
-        None if !matches!(disk.decide(shard, raft_id, None), Decision::Fresh) => return Ok(()),
+        None if has_run(disk, shard, raft_id) => return Ok(()),
         None => {}
     }
     let Restored { index, term, last_term, lacks, from_kept } =
         disk.restore(&node.cluster_id, what)?;
     if from_kept {
         let text = format!(
-            "nothing had taken the place of the only copy of shard {shard:#}: it goes on from what was kept, and nothing is lost"
+            "nothing had taken the place of the only copy of shard {shard:#}: it goes on from what was kept, and nothing is lost that the copy had"
         );
         let report = HostEvent::Report { shard, kind: "only-copy-back", text };
         node.consensus.send(ToConsensus::Tell(report));
@@ -477,9 +611,10 @@ fn find(
         disk.write_log(former.continued(shard, raft_id))?;
         (stored, reader) = disk.load_log(shard)?;
     }
-    if let (Some(origin), Some(former)) = (replica.origin, &stored)
-        && former.raft_id == RaftId(origin.raft_id)
-    {
+    let origin = replica.origin.zip(stored.as_ref());
+    let origin = origin.filter(|(origin, former)| former.raft_id == RaftId(origin.raft_id));
+    let is_refounded = origin.is_some() && !has_run(disk, shard, raft_id);
+    if let Some((origin, former)) = origin {
         tracing::warn!(%shard, former = %former.raft_id, now = %raft_id, "the shard goes on from this replica alone");
         disk.write_log(former.refounded(shard, raft_id, former_terms(info, origin)))?;
         (stored, reader) = disk.load_log(shard)?;
@@ -495,6 +630,8 @@ fn find(
     let cut_in = match disk.decide(shard, raft_id, stored.as_ref()) {
         Decision::Run | Decision::Fresh => None,
         Decision::Cut(recovery) => Some(recovery),
+        // The operator has taken the log as it is, and the new id has promised nothing.
+        Decision::Amnesiac(_) if is_refounded => None,
         Decision::Amnesiac(reason) => return Err(OpenError::Amnesia(reason)),
     };
     // A state without a checkpoint is the empty one, whose index is the founding members'.
@@ -587,6 +724,15 @@ mod tests {
             _: EngineConfig,
         ) -> anyhow::Result<Engine> {
             Err(std::io::Error::from(rustix::io::Errno::IO).into())
+        }
+
+        fn has_checkpoint(
+            &self,
+            _: ShardId,
+            _: LogIndex,
+            _: EngineConfig,
+        ) -> std::io::Result<bool> {
+            Ok(false)
         }
 
         fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {

@@ -253,6 +253,15 @@ impl ReplicaDisk for Disk {
         CheckpointDisk::load(&self.checkpoints, Path::new(""), shard, index, config)
     }
 
+    fn has_checkpoint(
+        &self,
+        shard: ShardId,
+        index: LogIndex,
+        config: EngineConfig,
+    ) -> std::io::Result<bool> {
+        Ok(self.load_checkpoint(shard, RaftId(0), index, config).is_ok())
+    }
+
     fn pass_mark_on(&self, _shard: ShardId, former: RaftId, raft_id: RaftId) {
         let mut marks = lock(&self.checkpoints.marks);
         if let Some(mark) = marks.remove(&former) {
@@ -337,7 +346,7 @@ pub enum Event {
     /// A checkpoint is to be pulled from that node, then [`SimNode::fetched`].
     Install { shard: ShardId, leader: u64, index: LogIndex, term: Term },
     /// A replica has lost what it acknowledged: the sentinels are to know, and it never runs again.
-    Amnesia { shard: ShardId, raft_id: RaftId, reason: String },
+    Amnesia(v1::ReportAmnesiaRequest),
 }
 
 /// What an executor was given to do.
@@ -526,8 +535,12 @@ impl SimNode {
                 }
                 Effect::Close { shard, hand_over } => self.begin_closing(shard, hand_over),
                 Effect::Forget { shard } => self.told.push_back(Event::Forget { shard }),
-                Effect::ReportAmnesia { shard, raft_id, reason, .. } => {
-                    self.told.push_back(Event::Amnesia { shard, raft_id, reason });
+                Effect::ReportAmnesia(report) => self.told.push_back(Event::Amnesia(report)),
+                Effect::Examine(what) => {
+                    let remains = open::remains(&self.shared, &self.disk, &what)
+                        .expect("memory does not fail");
+                    let (shard, raft_id) = (what.shard(), what.raft_id());
+                    self.step_hosting(hosting::Input::Examined { shard, raft_id, remains });
                 }
                 // One build must understand itself.
                 Effect::Report { text, .. } => self.shared.stop.fatal(text),

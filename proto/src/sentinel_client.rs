@@ -212,15 +212,9 @@ impl SentinelClient {
     /// From a node whose replica may have lost acknowledged entries and therefore does not run.
     pub async fn report_amnesia(
         &self,
-        node: u64,
-        shard: u32,
-        raft_id: u64,
-        reason: impl Into<String>,
-        may_open: bool,
+        report: v1::ReportAmnesiaRequest,
     ) -> Result<v1::ReportAmnesiaReply, ClientError> {
-        let secret = self.shared.secret.clone();
-        let reason = reason.into();
-        let request = v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open };
+        let request = v1::ReportAmnesiaRequest { secret: self.shared.secret.clone(), ..report };
         self.change(request, |mut stub, r| async move { stub.report_amnesia(r).await }).await
     }
 

@@ -52,6 +52,7 @@ impl Run {
         let alone = bug == Bug::LeadAfterRemoval;
         let kinds = match bug {
             Bug::DeadlyRecordRetried | Bug::BacklogKept => &[PlanKind::Deadly],
+            Bug::DamagedCopyWorthless => &[PlanKind::Medley],
             Bug::RulesUnknown => &[PlanKind::Rules],
             Bug::NoRecovery => &[PlanKind::Blackout],
             Bug::LevelRisesEarly | Bug::LevelIgnored => &[PlanKind::Upgrade],
@@ -82,6 +83,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
             matches!(fault, Fault::Scene(Scene::FalseDeath { .. }))
         }
         Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
+        Bug::DamagedCopyWorthless => matches!(fault, Fault::FlipLog { node: 0, .. }),
         Bug::BacklogKept => matches!(fault, Fault::Backlog { .. }),
         Bug::OldFolderVotes => matches!(fault, Fault::Scene(Scene::LostTail { .. })),
         Bug::LanesLeftBehind => plan.only_moves_slots(),
@@ -147,6 +149,7 @@ const fn known(bug: Bug) -> Run {
         Bug::LevelRisesEarly => Cluster(Upgrade, 8),
         Bug::LevelIgnored => Cluster(Upgrade, 0),
         Bug::RetiredLanesKept => Cluster(Weeks, 0),
+        Bug::DamagedCopyWorthless => Cluster(PlanKind::Medley, 59),
         _ => panic!("a test notices that one, and no run"),
     }
 }

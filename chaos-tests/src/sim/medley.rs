@@ -44,7 +44,7 @@ impl Plan {
         plan
     }
 
-    /// Disks fail again and again, on all machines but one.
+    /// Disks fail again and again, on all machines but one. In the end every log may be damaged.
     fn add_decay(&mut self, rng: &mut Rng) {
         self.replicas = if self.nodes == 4 { 5 } else { self.nodes };
         (self.nodes, self.with_operator) = (self.replicas, true);
@@ -64,6 +64,13 @@ impl Plan {
             };
             self.faults.push((at, fault));
             at += ms(rng.below(3_000));
+        }
+        if self.seed % 4 == 1 {
+            // Disks of one make, or one disk under all machines.
+            let at = BEGIN + self.length;
+            self.faults.retain(|(_, fault)| !matches!(fault, Fault::FlipCheckpoint { .. }));
+            let damage = |node| (at, Fault::FlipLog { node, back: rng.below(30) });
+            self.faults.extend((0..self.nodes).map(damage));
         }
     }
 

@@ -287,12 +287,13 @@ impl World {
             sim::Event::Serving { shard, term } => {
                 self.report_primary(at, shard.0, term.0);
             }
-            sim::Event::Amnesia { shard, raft_id, reason } => {
+            sim::Event::Amnesia(report) => {
                 if !self.machines[at].may_forget {
-                    let text = format!("{shard}: replica {raft_id} on node {}: {reason}", at + 1);
+                    let v1::ReportAmnesiaRequest { shard, raft_id, reason, .. } = &report;
+                    let text = format!("s{shard}: replica {raft_id} on node {}: {reason}", at + 1);
                     self.oracle.report("no replica forgets without a cause", text);
                 }
-                self.report_amnesia(at, shard.0, raft_id.0, reason);
+                self.report_amnesia(at, report);
             }
             sim::Event::Install { shard, leader, index, .. } => {
                 self.installing(at);

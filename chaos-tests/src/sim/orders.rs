@@ -137,11 +137,7 @@ impl World {
         self.tell_sentinels(Proc::Node(at), || Rpc::ReportPrimary { shard, term, node });
     }
 
-    pub(crate) fn report_amnesia(&mut self, at: usize, shard: u32, raft_id: u64, reason: String) {
-        let node = at as u64 + 1;
-        let secret = Default::default();
-        let report =
-            v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open: false };
+    pub(crate) fn report_amnesia(&mut self, at: usize, report: v1::ReportAmnesiaRequest) {
         self.tell_sentinels(Proc::Node(at), || Rpc::ReportAmnesia(report.clone()));
     }
 
@@ -171,7 +167,8 @@ impl World {
 
     pub(crate) fn take_order(&mut self, at: usize, asker: Option<(usize, u64)>, order: NodeOrder) {
         self.machines[at].set_clock(self.now);
-        self.machines[at].rested &= !matches!(order.order, Order::Campaign(_));
+        // Who is told to campaign does not go by its own timer.
+        self.machines[at].rested &= !matches!(order.order, Order::Campaign(_) | Order::VoteFor(_));
         let Some(process) = &mut self.machines[at].process else { return };
         let pending = process.order(order.shard, order.order);
         self.machines[at].orders.extend(asker.map(|(from, number)| (pending, from, number)));
@@ -358,9 +355,8 @@ impl World {
             return false;
         }
         let (node, raft_id, reason) = (id, replica.raft_id, "by order".to_owned());
-        let secret = Default::default();
         let report =
-            v1::ReportAmnesiaRequest { secret, node, shard, raft_id, reason, may_open: false };
+            v1::ReportAmnesiaRequest { node, shard, raft_id, reason, ..Default::default() };
         self.tell_sentinel(leader, Input::Amnesia(report));
         true
     }

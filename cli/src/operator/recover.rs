@@ -22,6 +22,9 @@ pub(crate) struct RecoverArgs {
     /// Go on without a question; NAME is what it would have you type: `shard-1`, `sentinels`.
     #[arg(long, value_name = "NAME")]
     yes: Option<String>,
+    /// For a shard of which only damaged copies are left: go on from its backups instead.
+    #[arg(long)]
+    from_backups: bool,
     /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.
     #[arg(long, value_name = "HOST:PORT")]
     lost: Vec<String>,
@@ -29,6 +32,7 @@ pub(crate) struct RecoverArgs {
 
 pub(super) async fn run(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     if args.what == SENTINELS {
+        anyhow::ensure!(!args.from_backups, "--from-backups is for a shard");
         return recover_sentinels(args, cluster).await;
     }
     let number = args.what.strip_prefix("shard-").unwrap_or(&args.what);
@@ -75,6 +79,14 @@ async fn recover_shard(
     if found.undecided_index > 0 {
         return set_aside(shard, found.undecided_index, args, cluster).await;
     }
+    if args.from_backups && found.refusal.is_empty() {
+        if found.restore_epoch == 0 {
+            bail!(
+                "shard {shard} cannot go on from backups: it has a copy that is not damaged, or no node has a store ([backup])"
+            );
+        }
+        found.copies.clear();
+    }
     if !cluster.json {
         print_shard(shard, &found, &topology);
     }
@@ -95,7 +107,8 @@ async fn recover_shard(
         match found.done {
             true => say!("{name} is founded anew; `holdfast status` shows when it serves"),
             false => {
-                say!("\nNothing was done yet. To go on: holdfast recover {shard} --yes {name}")
+                let how = if args.from_backups { " --from-backups" } else { "" };
+                say!("\nNothing was done yet. To go on: holdfast recover {shard}{how} --yes {name}")
             }
         }
     }
@@ -138,17 +151,26 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
         let mut name = names::name(topology, copy.node);
         if found.put_back.contains(&copy.node) {
             name += " (old folder)";
+        } else if found.damaged.contains(&copy.node) {
+            name += " (damaged)";
         }
         table.add_row([name, copy.last_index.to_string(), time(copy.last_entry_ms)]);
     }
     say!("{table}");
-    if !found.gone.is_empty() {
-        let gone: Vec<String> = found.gone.iter().map(|id| names::name(topology, *id)).collect();
+    let gone = found.gone.iter().filter(|node| !found.damaged.contains(node));
+    let gone: Vec<String> = gone.map(|id| names::name(topology, *id)).collect();
+    if !gone.is_empty() {
         say!("\ngone for good: the copies on {}", gone.join(", "));
     }
     if let Some(best) = found.copies.first().filter(|_| found.refusal.is_empty()) {
         if found.put_back.contains(&best.node) {
             say!("{PUT_BACK}");
+        } else if found.damaged.contains(&best.node) {
+            say!(
+                "The shard would go on from the first copy above, which has lost the end of its log. Lost would be all that \
+                 was written after {}.",
+                time(best.last_entry_ms)
+            );
         } else {
             say!("{}", loss(shard, best, found.newest_index));
         }
@@ -156,9 +178,12 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
             say!("{MISSED_MOVES}");
         }
     }
-    if found.restore_epoch > 0 {
+    if found.restore_epoch > 0 && !found.copies.is_empty() {
+        say!("If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups");
+    } else if found.restore_epoch > 0 {
+        let left = if found.damaged.is_empty() { "no copy is" } else { "only damaged copies are" };
         say!(
-            "no copy is left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
+            "{left} left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
              was not archived. If a node was only started on the wrong folder, start it on the right one instead."
         );
     }
@@ -204,6 +229,7 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
             "last_index": copy.last_index,
             "last_write_ms": copy.last_entry_ms,
             "put_back": found.put_back.contains(&copy.node),
+            "damaged": found.damaged.contains(&copy.node),
         })
     });
     serde_json::json!({
@@ -212,7 +238,7 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
         "gone": found.gone,
         "newest_index": found.newest_index,
         "may_have_missed_moves": found.copies.first().is_some_and(|best| may_have_missed_moves(shard, best, topology)),
-        "from_backups": found.restore_epoch > 0,
+        "from_backups": found.restore_epoch > 0 && found.copies.is_empty(),
         "refusal": found.refusal,
         "done": found.done,
     })

@@ -42,6 +42,10 @@ const SYNC_GROUP: u64 = u64::MAX;
 /// Entries are checked only when they are read, and Raft ends the process if it cannot have one. This file tells the
 /// next process.
 const DAMAGE: &str = "damage";
+/// How that begins if only an entry is damaged, so that the log opens.
+const DAMAGED_ENTRY: &str = "an entry cannot be read: ";
+/// Beside a log that was given up: why.
+const REASON: &str = "reason";
 
 struct Entries;
 
@@ -137,6 +141,8 @@ pub struct RaftEngineStore {
     /// How far the newest file is full, and where another one is begun.
     end: Arc<AtomicU64>,
     file_bytes: u64,
+    /// A log's last entry may be damaged then; it has the term 0.
+    given_up: bool,
 }
 
 impl RaftEngineStore {
@@ -171,15 +177,47 @@ impl RaftEngineStore {
         let engine = Arc::new(engine.map_err(engine_error)?);
         let groups = load_groups(&engine)?;
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
-        Ok(Self { dir, engine, groups, end, file_bytes: options.file_bytes })
+        Ok(Self { dir, engine, groups, end, file_bytes: options.file_bytes, given_up: false })
     }
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
-    pub fn give_up(dir: &Path, aside: &Path) -> std::io::Result<()> {
+    pub fn give_up(dir: &Path, aside: &Path, why: &LogError) -> std::io::Result<()> {
+        // A full disk must not keep the node from starting.
+        if let LogError::Corrupt(reason) = why
+            && let Err(error) =
+                holdfast_platform::durable::replace(&aside.join(REASON), reason.as_bytes())
+        {
+            tracing::error!(%error, "nothing will be read of the log that is given up");
+        }
         for path in log_files(dir)? {
             std::fs::rename(&path, aside.join(path.file_name().unwrap_or_default()))?;
         }
+        forget_damage(dir)?;
+        File::open(aside)?.sync_all()?;
         File::open(dir)?.sync_all()
+    }
+
+    /// Whether opening or loading has failed only for an entry that cannot be read.
+    pub fn is_damaged_entry(error: &LogError) -> bool {
+        matches!(error, LogError::Corrupt(damage) if damage.starts_with(DAMAGED_ENTRY))
+    }
+
+    /// Opens a log that was given up, to read what can be. `None`: it had other damage than an entry's, at which
+    /// raft-engine may end the process.
+    pub fn open_given_up(aside: &Path) -> Result<Option<Self>, LogError> {
+        if !std::fs::read_to_string(aside.join(REASON))
+            .is_ok_and(|it| it.starts_with(DAMAGED_ENTRY))
+        {
+            return Ok(None);
+        }
+        match Self::open(aside, &RaftEngineOptions::default()) {
+            Err(error) if Self::is_damaged_entry(&error) => Self::open_given_up(aside),
+            Err(LogError::Corrupt(_)) => {
+                std::fs::remove_file(aside.join(REASON))?;
+                Ok(None)
+            }
+            opened => opened.map(|store| Some(Self { given_up: true, ..store })),
+        }
     }
 
     fn add(&self, batch: &mut LogBatch, write: &LogWrite) -> Result<(), LogError> {
@@ -246,6 +284,13 @@ impl RaftEngineStore {
     }
 }
 
+fn forget_damage(dir: &Path) -> std::io::Result<()> {
+    match std::fs::remove_file(dir.join(DAMAGE)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Opens a log. If its files do not follow on each other, as when an old copy was put over it, raft-engine panics on
 /// a thread of its own, which ends the process. The next one is told.
 fn noting_holes<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
@@ -293,10 +338,16 @@ impl LogStore for RaftEngineStore {
         let truncated = (LogIndex(base.truncated_index), Term(base.truncated_term));
         let last = match self.engine.last_index(id) {
             Some(last) if last > truncated.0.0 => {
-                let entry = despite_purge(|| self.engine.get_entry::<Entries>(id, last))
-                    .map_err(engine_error)?
-                    .ok_or_else(|| LogError::Corrupt(format!("last entry of {shard}")))?;
-                (LogIndex(entry.index), Term(entry.term))
+                let term = match despite_purge(|| self.engine.get_entry::<Entries>(id, last)) {
+                    Ok(Some(entry)) => entry.term,
+                    Ok(None) => return Err(LogError::Corrupt(format!("last entry of {shard}"))),
+                    Err(raft_engine::Error::Corruption(_)) if self.given_up => 0,
+                    Err(raft_engine::Error::Corruption(damage)) => {
+                        return Err(LogError::Corrupt(format!("{DAMAGED_ENTRY}{damage}")));
+                    }
+                    Err(error) => return Err(engine_error(error)),
+                };
+                (LogIndex(last), Term(term))
             }
             _ => truncated,
         };
@@ -431,7 +482,7 @@ impl LogReader for Reader {
             raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
             raft_engine::Error::Corruption(damage) => {
                 // Without the note it is found again.
-                let _ = std::fs::write(self.dir.join(DAMAGE), &damage);
+                let _ = std::fs::write(self.dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
                 LogError::Corrupt(damage)
             }
             other => engine_error(other),

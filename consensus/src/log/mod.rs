@@ -16,6 +16,9 @@ pub mod side_record;
 pub mod votes;
 pub mod writer;
 
+/// So much of a log is read at once by who goes through all of it.
+const PART_BYTES: u64 = 16 << 20;
+
 /// Why a log could not be read or written. A failed *write* or *sync* is never retried: the process
 /// ends, because what is on disk is then unknown.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +120,6 @@ pub fn visit_after_checkpoint<E: From<LogError>>(
     stored: &StoredState,
     mut visit: impl FnMut(&Entry) -> Result<(), E>,
 ) -> Result<(), E> {
-    const PART_BYTES: u64 = 16 << 20;
     let (mut next, end) = (stored.checkpoint.index.0 + 1, LogIndex(stored.last.0.0 + 1));
     while next < end.0 {
         let mut entries = Vec::new();
@@ -126,6 +128,33 @@ pub fn visit_after_checkpoint<E: From<LogError>>(
         entries.iter().try_for_each(&mut visit)?;
     }
     Ok(())
+}
+
+/// What is stored, if the log ended before its first damaged entry after the checkpoint.
+pub fn readable_part(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    stored: &StoredState,
+) -> Result<StoredState, LogError> {
+    let (mut last, mut part_bytes) =
+        ((stored.checkpoint.index, stored.checkpoint.term), PART_BYTES);
+    while last.0 < stored.last.0 {
+        let (next, end) = (LogIndex(last.0.0 + 1), LogIndex(stored.last.0.0 + 1));
+        let mut entries = Vec::new();
+        match reader.entries(shard, next, end, part_bytes, &mut entries).map(|()| entries.last()) {
+            Ok(Some(entry)) => last = (LogIndex(entry.index), Term(entry.term)),
+            Err(error @ LogError::Io(_)) => return Err(error),
+            // Down to single entries.
+            _ if part_bytes > 1 => part_bytes /= 16,
+            _ => break,
+        }
+    }
+    let commit = stored.hard_state.commit.min(last.0);
+    Ok(StoredState {
+        last,
+        hard_state: HardState { commit, ..stored.hard_state },
+        ..stored.clone()
+    })
 }
 
 /// Whether nobody else votes at the end of a replica's log, or of what is not damaged of it: then no other replica need

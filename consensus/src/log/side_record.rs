@@ -173,6 +173,8 @@ impl SideRecord {
             return amnesiac(&format!("the log lacks what was promised in {}", vote.term));
         }
         match (known, stored) {
+            // Where entries are not synced, the record may still be of its predecessor.
+            (None, None) if voted.is_some() => amnesiac("the log is gone"),
             (None, None) => Decision::Fresh,
             (None, Some(_)) if gone => amnesiac("the record of synced entries is gone"),
             (None, Some(_)) => Decision::Run,

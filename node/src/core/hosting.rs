@@ -27,6 +27,12 @@ pub(crate) enum Input {
     Forgotten {
         shard: ShardId,
     },
+    /// Of [`Effect::Examine`].
+    Examined {
+        shard: ShardId,
+        raft_id: RaftId,
+        remains: Option<v1::ShardCopy>,
+    },
     /// Close and open a replica again; answered by [`Effect::Restarted`].
     Restart {
         shard: ShardId,
@@ -67,13 +73,9 @@ pub(crate) enum Effect {
         shard: ShardId,
     },
     /// The sentinels are to replace this replica. They may miss it, so it is said again now and then.
-    ReportAmnesia {
-        shard: ShardId,
-        raft_id: RaftId,
-        reason: String,
-        /// If they cannot, it may still run some time.
-        may_open: bool,
-    },
+    ReportAmnesia(v1::ReportAmnesiaRequest),
+    /// Find out what the disk still has of a replica that must not run. That only reads, and nothing waits for it.
+    Examine(Box<Opening>),
     /// For the cluster's event history.
     Report {
         shard: ShardId,
@@ -135,10 +137,29 @@ enum Place {
     },
 }
 
+/// A replica that may have lost what it acknowledged.
+struct Amnesiac {
+    /// Why it must not run.
+    reason: String,
+    remains: Remains,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Remains {
+    Unknown,
+    BeingExamined,
+    Known(Option<v1::ShardCopy>),
+}
+
+impl Amnesiac {
+    fn new(reason: String) -> Self {
+        Self { reason, remains: Remains::Unknown }
+    }
+}
+
 pub(crate) struct Hosting {
     node: NodeId,
-    /// Replicas that may have lost what they acknowledged, and why they must not run.
-    amnesiacs: BTreeMap<RaftId, String>,
+    amnesiacs: BTreeMap<RaftId, Amnesiac>,
     /// Replicas whose checkpoints have not loaded yet, and why.
     unloadable: BTreeMap<RaftId, String>,
     /// Replicas that only another build can run, and why.
@@ -194,7 +215,13 @@ impl Hosting {
                 }
             }
             Input::Amnesia { raft_id, reason } => {
-                self.amnesiacs.insert(raft_id, reason);
+                self.amnesiacs.entry(raft_id).or_insert_with(|| Amnesiac::new(reason));
+            }
+            Input::Examined { shard, raft_id, remains } => {
+                if let Some(amnesiac) = self.amnesiacs.get_mut(&raft_id) {
+                    amnesiac.remains = Remains::Known(remains);
+                    self.try_again(now, |waiting| waiting == shard);
+                }
             }
             Input::Unreadable { shard, raft_id, reason } => {
                 self.set_aside(shard, raft_id, reason, out);
@@ -253,7 +280,7 @@ impl Hosting {
             }
             Err(OpenError::Amnesia(reason)) => {
                 self.unloadable.remove(&raft_id);
-                self.amnesiacs.insert(raft_id, reason.clone());
+                self.amnesiacs.insert(raft_id, Amnesiac::new(reason.clone()));
                 (Some(now), reason)
             }
             Err(error @ (OpenError::Unloadable(_) | OpenError::Other(_))) => {
@@ -271,7 +298,8 @@ impl Hosting {
             }
         };
         if let Some(reason) = self.unloadable.get(&raft_id).cloned() {
-            out.push(Effect::ReportAmnesia { shard, raft_id, reason, may_open: true });
+            let report = amnesia_report(self.node, shard, raft_id, reason);
+            out.push(Effect::ReportAmnesia(v1::ReportAmnesiaRequest { may_open: true, ..report }));
         }
         self.places.insert(shard, Place::Waits { raft_id, again_at, reason });
     }
@@ -340,12 +368,12 @@ impl Hosting {
             if !is_due {
                 continue;
             }
-            if let Some(place) = self.refuse(now, shard, raft_id, out) {
+            let what = Opening { info: info.clone(), replica: *replica, spec: Arc::clone(&spec) };
+            if let Some(place) = self.refuse(now, &what, out) {
                 self.places.insert(shard, place);
             } else {
                 self.places.insert(shard, Place::Opening(raft_id));
-                let (info, replica, spec) = (info.clone(), *replica, Arc::clone(&spec));
-                out.push(Effect::Open(Box::new(Opening { info, replica, spec })));
+                out.push(Effect::Open(Box::new(what)));
             }
         }
     }
@@ -368,18 +396,23 @@ impl Hosting {
     }
 
     /// What is known to be unable to run is not opened.
-    fn refuse(
-        &self,
-        now: Duration,
-        shard: ShardId,
-        raft_id: RaftId,
-        out: &mut Vec<Effect>,
-    ) -> Option<Place> {
+    fn refuse(&mut self, now: Duration, what: &Opening, out: &mut Vec<Effect>) -> Option<Place> {
+        let (shard, raft_id) = (what.shard(), what.raft_id());
         if let Some(reason) = self.unreadable.get(&raft_id).cloned() {
             return Some(Place::Waits { raft_id, again_at: None, reason });
         }
-        let reason = self.amnesiacs.get(&raft_id)?.clone();
-        out.push(Effect::ReportAmnesia { shard, raft_id, reason: reason.clone(), may_open: false });
+        let amnesiac = self.amnesiacs.get_mut(&raft_id)?;
+        let reason = amnesiac.reason.clone();
+        let mut report = amnesia_report(self.node, shard, raft_id, reason.clone());
+        match amnesiac.remains {
+            Remains::Known(remains) => report.remains = remains,
+            _ => report.examining = true,
+        }
+        out.push(Effect::ReportAmnesia(report));
+        if amnesiac.remains == Remains::Unknown {
+            amnesiac.remains = Remains::BeingExamined;
+            out.push(Effect::Examine(Box::new(what.clone())));
+        }
         Some(Place::Waits { raft_id, again_at: Some(now + REOPEN_AFTER), reason })
     }
 
@@ -404,6 +437,16 @@ impl Hosting {
     fn mine(&self) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo)> {
         replicas_on(&self.topology, self.node)
     }
+}
+
+fn amnesia_report(
+    node: NodeId,
+    shard: ShardId,
+    raft_id: RaftId,
+    reason: String,
+) -> v1::ReportAmnesiaRequest {
+    let (node, shard, raft_id) = (node.0, shard.0, raft_id.0);
+    v1::ReportAmnesiaRequest { node, shard, raft_id, reason, ..Default::default() }
 }
 
 /// The replicas that a topology places on a node, with their shards.

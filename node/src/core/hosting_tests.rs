@@ -42,8 +42,12 @@ impl Node {
             Effect::Close { shard, hand_over: true } => format!("hand over and close {shard}"),
             Effect::Close { shard, .. } => format!("close {shard}"),
             Effect::Forget { shard } => format!("forget {shard}"),
-            Effect::ReportAmnesia { raft_id, may_open: true, .. } => format!("doubtful {raft_id}"),
-            Effect::ReportAmnesia { raft_id, .. } => format!("lost {raft_id}"),
+            Effect::ReportAmnesia(report) => match (RaftId(report.raft_id), report.remains) {
+                (raft_id, _) if report.may_open => format!("doubtful {raft_id}"),
+                (raft_id, None) => format!("lost {raft_id}"),
+                (raft_id, Some(left)) => format!("lost {raft_id} after {}", left.last_index),
+            },
+            Effect::Examine(what) => format!("examine {}", what.raft_id()),
             Effect::Report { kind, .. } => kind.to_owned(),
             Effect::Restarted { result, .. } => format!("restarted: {result:?}"),
         };
@@ -79,13 +83,27 @@ fn a_loss_is_reported_until_the_replica_is_replaced() {
     let mut node = Node::new();
     node.step(Input::Topology(topology(&[11])));
     let lost = Err(OpenError::Amnesia("the log is gone".to_owned()));
-    assert_eq!(node.opened(SHARD, lost), ["lost r11"]);
+    assert_eq!(node.opened(SHARD, lost), ["lost r11", "examine r11"]);
     node.now += REOPEN_AFTER - Duration::from_millis(1);
     assert!(node.step(Input::Wake).is_empty());
     node.now += Duration::from_millis(1);
     assert_eq!(node.hosting.next_wake(), Some(node.now));
     assert_eq!(node.step(Input::Wake), ["lost r11"]);
     assert_eq!(node.step(Input::Topology(topology(&[12]))), ["open r12 of s1"]);
+}
+
+#[test]
+fn what_is_left_of_a_lost_replica_is_told_at_once_and_again() {
+    let mut node = Node::new();
+    node.step(Input::Topology(topology(&[11])));
+    node.opened(SHARD, Err(OpenError::Amnesia("the log ends early".to_owned())));
+    let remains = Some(v1::ShardCopy { last_index: 42, ..Default::default() });
+    assert_eq!(
+        node.step(Input::Examined { shard: SHARD, raft_id: RaftId(11), remains }),
+        ["lost r11 after 42"]
+    );
+    node.now += REOPEN_AFTER;
+    assert_eq!(node.step(Input::Wake), ["lost r11 after 42"]);
 }
 
 #[test]
@@ -110,7 +128,7 @@ fn what_is_said_late_of_a_replaced_replica_does_not_hurt_its_successor() {
     let late = Input::Unreadable { shard, raft_id: RaftId(11), reason: reason.clone() };
     assert_eq!(node.step(late), ["replica-stopped"]);
     assert_eq!(node.step(Input::Amnesia { raft_id: RaftId(12), reason }), ["close s1"]);
-    assert_eq!(node.step(Input::Closed { shard }), ["lost r12"]);
+    assert_eq!(node.step(Input::Closed { shard }), ["lost r12", "examine r12"]);
 }
 
 #[test]

@@ -33,6 +33,7 @@ use super::placement::{Site, place};
 use super::policy::{self, Policy};
 use super::quorum::Verdict;
 use super::recovery::{self, Recoveries};
+use super::refounding::{Lost, Remains};
 use super::repair::{self, Step};
 use super::resharding::Mover;
 use super::resharding::totals::Totals;
@@ -100,6 +101,7 @@ struct Closed {
     said: Duration,
     /// Otherwise its data are lost.
     may_open: bool,
+    remains: Remains,
 }
 
 /// A planned transfer under way.
@@ -159,8 +161,9 @@ impl Leader {
     }
 
     /// Replicas that have lost their data and are not replaced.
-    pub fn lost(&self) -> BTreeSet<RaftId> {
-        self.closed.iter().filter(|(_, closed)| !closed.may_open).map(|(id, _)| *id).collect()
+    pub fn lost(&self) -> Lost {
+        let lost = self.closed.iter().filter(|(_, closed)| !closed.may_open);
+        lost.map(|(id, closed)| (*id, closed.remains)).collect()
     }
 
     /// What is being done about the shards' copies.
@@ -562,9 +565,14 @@ impl Leader {
         let shard =
             view.shard(ShardId(report.shard)).filter(|shard| shard.replicas.iter().any(is_it));
         if let Some(shard) = shard.filter(|_| !bugs::active(Bug::AmnesiaIgnored)) {
-            let v1::ReportAmnesiaRequest { raft_id, node, reason, may_open, .. } = report;
+            let v1::ReportAmnesiaRequest { raft_id, node, reason, may_open, remains, .. } = report;
             let since = self.closed.get(&RaftId(raft_id)).map_or(now, |closed| closed.since);
-            self.closed.insert(RaftId(raft_id), Closed { since, said: now, may_open });
+            let remains = match remains {
+                Some(copy) => Remains::Copy(v1::ShardCopy { raft_id, node, ..copy }),
+                None if report.examining => Remains::NotKnownYet,
+                None => Remains::Nothing,
+            };
+            self.closed.insert(RaftId(raft_id), Closed { since, said: now, may_open, remains });
             self.replace(now, view, shard, RaftId(raft_id), NodeId(node), reason, out);
         }
     }
@@ -593,7 +601,7 @@ impl Leader {
         let waits = !is_served_without(view, info, old_raft_id);
         let (mut known, lost) = (info.clone(), self.lost());
         for other in known.replicas.iter_mut().filter(|r| waits && r.raft_id() != old_raft_id) {
-            let is_lost = view.is_gone(other.node()) || lost.contains(&other.raft_id());
+            let is_lost = view.is_gone(other.node()) || lost.contains_key(&other.raft_id());
             if is_lost && other.role() == v1::ReplicaRole::Voter {
                 other.set_role(v1::ReplicaRole::Learner);
                 other.set_vote_from(v1::VoteFrom::Lost);

@@ -5,7 +5,7 @@
 use super::recovery::{is_majority, is_outdated, knowledge, memberships};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
@@ -17,16 +17,23 @@ use super::observer::NodeOrder;
 use super::sites;
 use super::view::{ClusterView, quorum};
 
-/// What an operator is shown. `lost` are replicas that have reported to have lost their data.
-pub fn examine(
-    view: &ClusterView,
-    shard: &v1::ShardInfo,
-    lost: &BTreeSet<RaftId>,
-) -> v1::RecoverShardReply {
+/// Replicas that have reported to have lost data.
+pub type Lost = BTreeMap<RaftId, Remains>;
+
+/// What the disk of such a replica has all the same.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Remains {
+    NotKnownYet,
+    Nothing,
+    Copy(v1::ShardCopy),
+}
+
+/// What an operator is shown.
+pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::RecoverShardReply {
     let nodes = &view.topology.nodes;
     let is_there =
         |node: NodeId| nodes.iter().any(|n| n.id() == node && !n.heartbeat_addr.is_empty());
-    let gone = |r: &&v1::ReplicaInfo| lost.contains(&r.raft_id()) || !is_there(r.node());
+    let gone = |r: &&v1::ReplicaInfo| lost.contains_key(&r.raft_id()) || !is_there(r.node());
     // What a node that is gone said last is no copy.
     let present = shard.replicas.iter().filter(|replica| !gone(replica));
     let mut copies: Vec<v1::ShardCopy> =
@@ -69,6 +76,9 @@ pub fn examine(
     });
     let mut others = shard.replicas.iter().filter(may_vote).filter(|r| !is_unmade(r));
     let ahead = others.find(|r| best_learns && !is_open(view, shard, r));
+    // Whoever is only stopped, or still being opened, may have more than a damaged copy.
+    let all_are_known = shard.replicas.iter().all(|r| gone(&r) || is_open(view, shard, r));
+    let damaged = if all_are_known { add_damaged(view, shard, lost, &mut copies) } else { vec![] };
     let gone = shard.replicas.iter().filter(gone).map(|r| r.node).collect();
     let (undecided_index, mut refusal) = (
         undecided_index(view, shard.id()),
@@ -86,12 +96,24 @@ pub fn examine(
             shard.id, ahead.node
         );
     }
+    let is_read = |r: &&v1::ReplicaInfo| {
+        lost.get(&r.raft_id()) == Some(&Remains::NotKnownYet) && is_there(r.node())
+    };
+    if let Some(replica) =
+        shard.replicas.iter().find(is_read).filter(|_| refusal.is_empty() || copies.is_empty())
+    {
+        refusal = format!(
+            "node {} is reading what is left of its copy of shard {}: look again in a moment",
+            replica.node, shard.id
+        );
+    }
     if undecided_index > 0 {
         refusal = format!("shard {} stands still before log entry {undecided_index}", shard.id);
     }
     v1::RecoverShardReply {
         copies,
         put_back,
+        damaged,
         gone,
         newest_index: newest_index(view, shard.id()),
         refusal,
@@ -99,6 +121,25 @@ pub fn examine(
         undecided_index,
         restore_epoch: if restores { shard.epoch + 1 } else { 0 },
     }
+}
+
+/// Ranks what is left of lost replicas among the `copies`, behind intact ones that reach as far, and returns their nodes.
+fn add_damaged(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    lost: &Lost,
+    copies: &mut Vec<v1::ShardCopy>,
+) -> Vec<u64> {
+    let end = |copy: &v1::ShardCopy| (copy.last_term, copy.last_index);
+    let live = shard.replicas.iter().filter(|r| view.is_live(r.node()) && !view.is_gone(r.node()));
+    let mut nodes = Vec::new();
+    for replica in live {
+        let Some(&Remains::Copy(remains)) = lost.get(&replica.raft_id()) else { continue };
+        let at = copies.iter().position(|copy| end(copy) < end(&remains));
+        copies.insert(at.unwrap_or(copies.len()), remains);
+        nodes.push(remains.node);
+    }
+    nodes
 }
 
 fn is_open(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
@@ -302,7 +343,7 @@ mod tests {
         examine(
             view,
             view.shard(ShardId(SHARD)).unwrap(),
-            &lost.iter().copied().map(RaftId).collect(),
+            &lost.iter().map(|id| (RaftId(*id), Remains::Nothing)).collect(),
         )
     }
 
@@ -329,6 +370,47 @@ mod tests {
         assert_eq!(look(&view, &[]).restore_epoch, 0);
         assert_ne!(look(&view, &[12]).restore_epoch, 0);
         assert_eq!(from_backups(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 2);
+    }
+
+    /// Nodes 1 and 2 live, and their copies have lost all after these entries. That on node 3 ends at 42.
+    fn damaged(ends: [u64; 2]) -> (ClusterView, Lost) {
+        let mut view = broken(&[]);
+        let last_term = status_mut(&mut view, 3).last_term;
+        let mut lost = Lost::new();
+        for (node, last_index) in (1..).zip(ends) {
+            verdict(&mut view, node, Verdict::Up);
+            view.nodes.get_mut(&NodeId(node)).unwrap().replicas.clear();
+            let raft_id = 10 + node;
+            let remains = v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms: 0 };
+            lost.insert(RaftId(raft_id), Remains::Copy(remains));
+        }
+        (view, lost)
+    }
+
+    fn offered(view: &ClusterView, lost: &Lost) -> Result<Vec<u64>, String> {
+        let found = examine(view, &view.topology.shards[0], lost);
+        let nodes = found.copies.iter().map(|copy| copy.node).collect();
+        if found.refusal.is_empty() { Ok(nodes) } else { Err(found.refusal) }
+    }
+
+    #[test]
+    fn a_damaged_copy_goes_first_only_if_it_has_more() {
+        let (view, lost) = damaged([40, 42]);
+        assert_eq!(offered(&view, &lost), Ok(vec![3, 2, 1]));
+        let (view, lost) = damaged([40, 43]);
+        assert_eq!(offered(&view, &lost), Ok(vec![2, 3, 1]));
+    }
+
+    #[test]
+    fn damaged_copies_are_offered_only_when_all_others_are_known() {
+        let (mut view, mut lost) = damaged([40, 41]);
+        verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+        assert!(offered(&view, &lost).is_err(), "node 3 is only stopped");
+        view.nodes.get_mut(&NodeId(3)).unwrap().replicas.clear();
+        lost.insert(RaftId(13), Remains::NotKnownYet);
+        assert!(offered(&view, &lost).is_err_and(|refusal| refusal.contains("node 3 is reading")));
+        lost.insert(RaftId(13), Remains::Nothing);
+        assert_eq!(offered(&view, &lost), Ok(vec![2, 1]));
     }
 
     #[test]

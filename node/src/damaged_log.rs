@@ -1,0 +1,155 @@
+//! A log that cannot be read is given up as a whole, so that its replicas are replaced. Its files stay in
+//! `raft.damaged-<number>/`: if no other copy has more, a shard goes on from what can be read there (`holdfast recover`).
+
+use crate::lock::lock;
+use crate::node::stored_replicas;
+use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
+use holdfast_consensus::log::readable_part;
+use holdfast_consensus::log::side_record::SideRecord;
+use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
+use holdfast_platform::room::Room;
+use holdfast_proto::ids::{RaftId, ShardId};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+/// Opens the log in `folder`, or an empty one in place of a damaged one. A node with an only copy gives it up only for
+/// an entry that a replica needs; about other damage an operator decides.
+pub(crate) fn open_store(
+    folder: &Path,
+    room: &Room,
+    has_other_copies: bool,
+) -> Result<RaftEngineStore, LogError> {
+    let open = || {
+        let mut store = RaftEngineStore::open(folder, &RaftEngineOptions::for_disk(room))?;
+        stored_replicas(&mut store).map(|_| store)
+    };
+    let error = match open() {
+        Err(error @ LogError::Corrupt(_)) if has_other_copies => error,
+        Err(error) if RaftEngineStore::is_damaged_entry(&error) => {
+            match open().and_then(|mut store| Ok(can_be_replayed(&mut store)?.then_some(store))) {
+                Ok(Some(store)) => return Ok(store),
+                Err(other) if !RaftEngineStore::is_damaged_entry(&other) => return Err(other),
+                _ => error,
+            }
+        }
+        opened => return opened,
+    };
+    let number = given_up(folder)?.last_key_value().map_or(1, |(last, _)| last + 1);
+    let aside = folder.with_extension(format!("damaged-{number}"));
+    if !SideRecord::condemn_all(folder, &aside)? {
+        return Err(error);
+    }
+    tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
+    RaftEngineStore::give_up(folder, &aside, &error)?;
+    open()
+}
+
+fn can_be_replayed(store: &mut dyn LogStore) -> Result<bool, LogError> {
+    for shard in store.shards() {
+        let Some(stored) = store.load(shard)? else { continue };
+        if readable_part(&*store.reader(), shard, &stored)?.last != stored.last {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// By their numbers. Operators delete some.
+fn given_up(folder: &Path) -> std::io::Result<BTreeMap<u64, PathBuf>> {
+    let number = |path: &Path| path.extension()?.to_str()?.strip_prefix("damaged-")?.parse().ok();
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(folder.parent().unwrap_or(folder))? {
+        let path = entry?.path();
+        found.extend(number(&path).map(|number| (number, path)));
+    }
+    Ok(found)
+}
+
+/// Is shown a replica's log for as long as that is open.
+pub(crate) type LogVisitor<'a> =
+    &'a mut dyn FnMut(&StoredState, &dyn LogReader) -> anyhow::Result<()>;
+
+/// Shows what logs that were given up beside `folder` have of a replica, if any has it.
+pub(crate) fn visit(
+    folder: &Path,
+    shard: ShardId,
+    raft_id: RaftId,
+    visit: LogVisitor<'_>,
+) -> anyhow::Result<()> {
+    /// A log can be open only once.
+    static OPEN: Mutex<()> = Mutex::new(());
+    let _alone = lock(&OPEN);
+    for aside in given_up(folder)?.into_values() {
+        let Some(mut store) = RaftEngineStore::open_given_up(&aside)? else { continue };
+        if let Some(stored) = store.load(shard)?.filter(|stored| stored.raft_id == raft_id) {
+            return visit(&stored, &*store.reader());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_consensus::LogWrite;
+    use holdfast_consensus::log::writer::SyncPolicy;
+    use holdfast_consensus::state::{CheckpointMeta, Entry};
+    use holdfast_proto::ids::{LogIndex, Term};
+
+    const SHARD: ShardId = ShardId(1);
+    const REPLICA: RaftId = RaftId(7);
+
+    /// Entries 2 to 6 and a checkpoint at 3. A read has found one of them damaged.
+    fn damaged_at(victim: u64) -> (tempfile::TempDir, PathBuf, std::sync::Arc<Room>) {
+        let root = tempfile::tempdir().unwrap();
+        let (folder, room) = (root.path().join("raft"), Room::of_folder(root.path(), 0).unwrap());
+        let mut store = open_store(&folder, &room, false).unwrap();
+        SideRecord::open(&folder, "boot", SyncPolicy::Always, &mut store).unwrap();
+        let at =
+            |index| CheckpointMeta { index: LogIndex(index), term: Term(1), ..Default::default() };
+        let write = LogWrite { shard: SHARD, raft_id: REPLICA, ..Default::default() };
+        store.write(&[LogWrite { reset: Some(at(1)), ..write.clone() }], true).unwrap();
+        for index in 2..=6 {
+            let data = format!("entry {index}").into();
+            let entries = vec![Entry { index, term: 1, data, ..Default::default() }];
+            store.write(&[LogWrite { entries, ..write.clone() }], true).unwrap();
+        }
+        store.write(&[LogWrite { checkpoint: Some(at(3)), ..write }], true).unwrap();
+        let path = folder.join("0000000000000001.raftlog");
+        let (mut bytes, text) = (std::fs::read(&path).unwrap(), format!("entry {victim}"));
+        let at = bytes.windows(text.len()).position(|part| part == text.as_bytes()).unwrap();
+        bytes[at] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+        let (low, high) = (LogIndex(victim), LogIndex(victim + 1));
+        assert!(store.reader().entries(SHARD, low, high, 100, &mut Vec::new()).is_err());
+        (root, folder, room)
+    }
+
+    #[test]
+    fn an_only_copy_keeps_a_log_whose_damage_it_does_not_need() {
+        let (_root, folder, room) = damaged_at(2);
+        assert_eq!(open_store(&folder, &room, false).unwrap().shards(), [SHARD]);
+    }
+
+    #[test]
+    fn what_lies_before_the_damage_can_be_read_again_and_again() {
+        for victim in [5, 6] {
+            let (_root, folder, room) = damaged_at(victim);
+            for _ in 0..2 {
+                assert_eq!(open_store(&folder, &room, false).unwrap().shards(), []);
+                let mut last = None;
+                let mut look = |stored: &StoredState, log: &dyn LogReader| {
+                    last = Some(readable_part(log, SHARD, stored)?.last);
+                    Ok(())
+                };
+                visit(&folder, SHARD, REPLICA, &mut look).unwrap();
+                assert_eq!(last, Some((LogIndex(victim - 1), Term(1))));
+                let (number, aside) = given_up(&folder).unwrap().pop_last().unwrap();
+                std::fs::rename(aside, folder.with_extension(format!("damaged-{}", number + 1)))
+                    .unwrap();
+            }
+            assert_eq!(given_up(&folder).unwrap().len(), 1);
+        }
+    }
+}
