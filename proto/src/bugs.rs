@@ -152,11 +152,17 @@ pub enum Bug {
     RulesOutliveDeletions = 115,
     /// The writes of departed clients stay in a lane that is held up.
     DepartedStayInLane = 116,
+    /// Any number of writes for all shards may be under way.
+    LoadsPileUp = 117,
+    /// A flipped bit in the header of the newest log file empties it.
+    HeaderNotMended = 118,
+    /// The archive never gets past a damaged entry.
+    ArchiveStopsAtDamage = 119,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 17] = [
+    const OF_TESTS: [Self; 20] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -174,6 +180,9 @@ impl Bug {
         Self::ShrunkValueStays,
         Self::RulesOutliveDeletions,
         Self::DepartedStayInLane,
+        Self::LoadsPileUp,
+        Self::HeaderNotMended,
+        Self::ArchiveStopsAtDamage,
     ];
 
     /// All others.

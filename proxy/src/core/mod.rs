@@ -566,18 +566,8 @@ impl WorkerCore {
     // ---- from one part to another ----------------------------------------------------------------
 
     fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
-        if answer.status == AnswerStatus::Busy
-            && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
-        {
-            let is_of_backlog = self.upstream.is_of_backlog(answer.tag);
-            if is_of_backlog {
-                self.upstream.note_held_lane(answer.tag);
-            }
-            if !self.clients.is_connected(asker) {
-                self.upstream.abandon(answer.tag);
-            } else if is_of_backlog && let Some(client) = self.clients.get_mut(asker.client) {
-                client.backlog_until_us = self.now_us + BACKLOG_US;
-            }
+        if answer.status == AnswerStatus::Busy {
+            self.take_busy(answer.tag);
         }
         let ended = self.upstream.answered(link, answer);
         if self.upstream.has_events() {
@@ -590,6 +580,20 @@ impl WorkerCore {
             self.count_answer(&request, answer.payload);
             self.note_if_slow(answer.tag, &request);
             self.deliver(&request, answer.status, answer.payload);
+        }
+    }
+
+    /// A request was put off.
+    fn take_busy(&mut self, tag: u64) {
+        let is_of_backlog = self.upstream.is_of_backlog(tag);
+        if is_of_backlog {
+            self.upstream.note_held_lane(tag);
+        }
+        let Some(asker) = self.upstream.asker_of_tag(tag) else { return };
+        if !self.clients.is_connected(asker) {
+            self.upstream.abandon(tag);
+        } else if is_of_backlog && let Some(client) = self.clients.get_mut(asker.client) {
+            client.backlog_until_us = self.now_us + BACKLOG_US;
         }
     }
 
@@ -725,6 +729,7 @@ impl WorkerCore {
         self.ops_per_second = commands * 1_000_000 / elapsed_us.max(1);
         self.commands_at_check = self.stats.commands;
         self.idle_check_us = self.now_us;
+        self.review_turns();
         self.clients.close_idle(self.now_us, self.idle_timeout_s() * 1_000_000);
     }
 

@@ -32,6 +32,8 @@ pub(crate) enum Stall {
     Reply(u32),
     /// Until its shard has room for the parked request.
     Shard,
+    /// Until fewer writes for all shards are under way.
+    Turn,
     /// Until replies have come: too many requests are under way.
     Window,
     /// Until the client has read what it was told.

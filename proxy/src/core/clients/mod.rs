@@ -193,7 +193,7 @@ impl Clients {
             if let Some(client) = self.of_generation(index, generation)
                 && matches!(
                     client.stall,
-                    Stall::Shard | Stall::Paused | Stall::Script | Stall::Throttled
+                    Stall::Shard | Stall::Turn | Stall::Paused | Stall::Script | Stall::Throttled
                 )
             {
                 client.stall = Stall::None;
@@ -301,7 +301,7 @@ impl Clients {
             let limit_us =
                 if client.authenticated { timeout_us } else { UNAUTHENTICATED_TIMEOUT_US };
             let waits = client.outstanding() > 0
-                || client.stall == Stall::Throttled
+                || matches!(client.stall, Stall::Throttled | Stall::Turn)
                 || client.subscriptions.is_some()
                 || client.monitor;
             limit_us > 0 && idle_us > limit_us && !waits

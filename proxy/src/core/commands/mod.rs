@@ -23,6 +23,7 @@ mod slow;
 mod snapshot_read;
 mod tracking;
 mod transaction;
+mod turns;
 mod users;
 
 pub(crate) use census::Census;

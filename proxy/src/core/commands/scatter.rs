@@ -8,6 +8,7 @@ use super::Resolved;
 use super::local::Gather;
 use super::routing::Route;
 use super::scan::{self, ScanStep};
+use super::turns::Turns;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Owner};
 use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
@@ -65,6 +66,8 @@ pub(crate) struct Scatter {
     parts: Vec<Bytes>,
     waiting: usize,
     write: bool,
+    /// See [`super::turns`].
+    has_turn: bool,
     /// The request, if its client tracks what it reads.
     tracked: Option<Bytes>,
     /// A command about all slots, which is repeated as a whole if some move between its parts.
@@ -101,6 +104,13 @@ enum Merge {
 #[derive(Default)]
 pub(crate) struct Scatters {
     pub(crate) slab: Slab<Scatter>,
+    pub(super) turns: Turns,
+}
+
+fn needs_turn(resolved: Resolved, merge: &Merge, parts: &[Part]) -> bool {
+    resolved.spec.is_logged()
+        && !matches!(merge, Merge::Kill)
+        && parts.first().is_some_and(|(.., extra)| extra & flags::KEYLESS != 0)
 }
 
 impl WorkerCore {
@@ -135,6 +145,12 @@ impl WorkerCore {
         let full = parts.iter().find(|(shard, ..)| self.upstream.has_no_room(*shard));
         if let Some(&(shard, ..)) = full.filter(|_| spread.has_keys() || spread == Spread::Scan) {
             return self.park_for_shard(index, shard, request);
+        }
+        if needs_turn(resolved, &merge, &parts)
+            && self.scatters.turns.are_taken()
+            && !parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard))
+        {
+            return self.wait_for_turn(index, request);
         }
         if let Some(scatter) = self.scatter(index, resolved, merge, parts, None) {
             self.keep_request(scatter, resolved, spread, request);
@@ -313,6 +329,10 @@ impl WorkerCore {
         let (client, write) = (self.clients.get(index)?, resolved.spec.is_logged());
         let (generation, db) = (client.generation, client.db);
         let client_flags = client.frame_flags(self.settings.compatibility);
+        let has_turn = needs_turn(resolved, &merge, &parts);
+        if has_turn {
+            self.scatters.turns.begin();
+        }
         let scatter = self.scatters.slab.insert(Scatter {
             client: index,
             generation,
@@ -321,6 +341,7 @@ impl WorkerCore {
             parts: vec![Bytes::new(); parts.len()],
             waiting: parts.len(),
             write,
+            has_turn,
             tracked: None,
             whole: None,
             answered: None,
@@ -355,6 +376,14 @@ impl WorkerCore {
             return;
         }
         let scatter = self.scatters.slab.remove(index as usize);
+        let has_turn = scatter.has_turn;
+        self.finish_scatter(scatter);
+        if has_turn {
+            self.end_turn();
+        }
+    }
+
+    fn finish_scatter(&mut self, scatter: Scatter) {
         let (client, generation) = (scatter.client, scatter.generation);
         if self.clients.of_generation(client, generation).is_none() {
             if let ReplyPlace::Part(outer, part) = scatter.place {

@@ -705,3 +705,14 @@ fn a_write_that_full_disks_hold_up_has_a_deadline_too() {
     world.reply(0, &sent[1], "*0\r\n");
     assert_eq!(world.told(client), "*0\r\n");
 }
+
+#[test]
+fn a_link_that_stays_silent_is_made_anew() {
+    let mut world = World::new(1);
+    let mut closed_after = |milliseconds| {
+        world.pass(milliseconds, &[1, 2]);
+        let is_close = |action: &&Action| matches!(action, Action::CloseLink { .. });
+        world.take_actions().iter().filter(is_close).count()
+    };
+    assert_eq!([12_000, 4_000].map(&mut closed_after), [0, 1]);
+}

@@ -240,6 +240,40 @@ fn all_who_have_left_go_from_a_lane_that_is_held_up() {
 }
 
 #[test]
+fn so_do_those_whose_commands_might_have_waited() {
+    let mut world = World::new(1);
+    let clients = [(); 3].map(|()| world.client());
+    clients.iter().for_each(|client| world.send(*client, "BLMOVE a a LEFT LEFT 0"));
+    let sent = world.received(0);
+    clients.iter().for_each(|client| world.core.client_gone(*client, world.now()));
+    world.pass(1100, &[0, 1, 2]);
+    world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
+    world.pass(20, &[0]);
+    world.disconnect(0);
+    world.primary_is(1, 1, 2);
+    assert_eq!(texts(&world.received(1)[..3]), ["PING"; 3]);
+}
+
+#[test]
+fn writes_for_all_shards_take_turns_and_wait_where_they_end_with_their_clients() {
+    let mut world = World::new(2);
+    let clients = [(); 11].map(|()| world.client());
+    for (number, client) in clients.iter().enumerate() {
+        world.send(*client, &format!("FUNCTION LOAD {number}"));
+    }
+    let sent = [0, 1].map(|link| world.received(link));
+    assert_eq!(sent[0].len(), 8);
+    assert!(!world.core.ends_with_hang_up(clients[8]), "a short wait costs nobody its writes");
+    (0..25).for_each(|_| world.pass(100, &[0, 1, 2]));
+    assert!(world.core.ends_with_hang_up(clients[8]));
+    world.core.client_gone(clients[8], world.now());
+    for (at, next) in [(0, "FUNCTION LOAD 9"), (1, "FUNCTION LOAD 10")] {
+        (0..2).for_each(|link| world.reply(link, &sent[link][at], "$1\r\nl\r\n"));
+        assert_eq!(texts(&world.received(0)), [next]);
+    }
+}
+
+#[test]
 fn what_follows_a_write_of_a_backlog_goes_with_it_and_so_does_a_wait() {
     let mut world = World::new(1);
     let (stays, leaves, waits) = (world.client(), world.client(), world.client());

@@ -6,7 +6,7 @@ use super::request::{Asker, Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
 use super::{Event, LinkState, Session, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
-use crate::core::respond;
+use crate::core::{Action, respond};
 use bytes::Bytes;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ReadOp, RecordOp, flags};
@@ -137,6 +137,12 @@ impl Upstream {
             }
             if !self.links[link].stuck && self.links[link].is_silent(self.now_us) {
                 self.link_stuck(link);
+            }
+            if self.links[link].is_hopeless(self.now_us, self.config.hold_deadline_us) {
+                tracing::warn!(node = %self.links[link].node, "a link that stays silent is made anew");
+                // Once, however long the shell takes.
+                self.links[link].last_heard_us = self.now_us;
+                self.actions.push(Action::CloseLink { link });
             }
         }
         for shard in self.router.shards.indices() {
@@ -327,9 +333,12 @@ impl Upstream {
                 if held.get(&request.slot).is_some_and(|first| request.seq >= *first)
                     && self.has_waited_long(request)
                     && !request.was_blocked
-                    && request.owner.asker().is_some_and(|asker| !is_connected(asker))
                 {
-                    self.abandon_at(index);
+                    match request.owner.asker() {
+                        Some(asker) if is_connected(asker) => {}
+                        Some(_) => self.abandon_at(index),
+                        None => self.drop_if_abandoned_wait(index),
+                    }
                 }
                 index = self.requests.next_in_shard(index);
             }

@@ -101,6 +101,12 @@ impl Link {
         true
     }
 
+    /// All that waited for it has been given up. Something in between may acknowledge, and forward nothing.
+    pub(crate) fn is_hopeless(&self, now_us: u64, hold_deadline_us: u64) -> bool {
+        let since_us = self.last_heard_us + 5 * STUCK_AFTER_US;
+        self.state != LinkState::Down && now_us > since_us + hold_deadline_us
+    }
+
     pub(crate) fn is_silent(&self, now_us: u64) -> bool {
         self.state == LinkState::Ready && now_us > self.last_heard_us + STUCK_AFTER_US
     }
