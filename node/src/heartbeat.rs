@@ -82,9 +82,9 @@ async fn answer(
     stream: TcpStream,
     stranger: Stranger,
 ) -> anyhow::Result<()> {
+    holdfast_platform::tcp::prepare_accepted(&stream)?;
     let stream = stranger.during(node.mtls.accept(stream, &[Role::Sentinel])).await;
     let mut stream = stream.context("others came while it was silent")??;
-    holdfast_platform::tcp::prepare_accepted(&stream)?;
     let mut out = BytesMut::new();
     // Until the first request has proved who asks.
     let mut stranger = Some(stranger);

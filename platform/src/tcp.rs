@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 /// A connection whose peer acknowledges nothing for this long is given up. Without it TCP sends again
 /// after ever longer pauses, and a path that heals stays silent for up to as long as it was cut.
@@ -19,20 +20,19 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// # Errors
 /// The kernel's, which on Linux only a closed connection gives.
 pub fn prepare_internal(stream: &Stream) -> io::Result<()> {
-    give_up_after(stream, UNACKNOWLEDGED_MAX, PROBE_EVERY)
+    stream.tcp().map_or(Ok(()), |tcp| give_up_after(tcp, UNACKNOWLEDGED_MAX, PROBE_EVERY))
 }
 
 /// For the side that only answers, and is in no hurry: what it holds for a peer that has vanished is given back.
 ///
 /// # Errors
 /// As [`prepare_internal`].
-pub fn prepare_accepted(stream: &Stream) -> io::Result<()> {
+pub fn prepare_accepted(stream: &TcpStream) -> io::Result<()> {
     give_up_after(stream, Duration::from_secs(30), Duration::from_secs(10))
 }
 
-fn give_up_after(stream: &Stream, silence: Duration, probe_every: Duration) -> io::Result<()> {
+fn give_up_after(stream: &TcpStream, silence: Duration, probe_every: Duration) -> io::Result<()> {
     use rustix::net::sockopt;
-    let Some(stream) = stream.tcp() else { return Ok(()) };
     let fd = stream.as_fd();
     let timeout_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
     sockopt::set_tcp_user_timeout(fd, timeout_ms)?;

@@ -79,8 +79,8 @@ async fn admit(
         let (mtls, crowd, admitted) = (mtls.clone(), Arc::clone(&crowd), admitted.clone());
         let stranger = strangers.enter();
         tokio::spawn(async move {
-            if let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await
-                && crate::tcp::prepare_accepted(&stream).is_ok()
+            if crate::tcp::prepare_accepted(&tcp).is_ok()
+                && let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await
             {
                 let _ = admitted.send(Ok(crowd.enter(stream))).await;
             }
