@@ -477,6 +477,19 @@ fn a_newest_file_without_a_header_is_begun_anew_and_read_again() {
 }
 
 #[test]
+fn a_flipped_bit_in_a_header_does_not_cost_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).write(&[start(ShardId(1), 1)], true).unwrap();
+    let path = dir.path().join("0000000000000001.raftlog");
+    for at in [0, 3, 52, 53, 60] {
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[at] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert_eq!(open(dir.path()).shards(), [ShardId(1)], "byte {at}");
+    }
+}
+
+#[test]
 fn damage_that_a_read_finds_is_told_to_the_next_process() {
     let (dir, shard) = (tempfile::tempdir().unwrap(), ShardId(1));
     let mut store = open(dir.path());

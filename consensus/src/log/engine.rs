@@ -170,6 +170,7 @@ impl RaftEngineStore {
             std::fs::remove_file(dir.join(DAMAGE))?;
             return Err(LogError::Corrupt(damage));
         }
+        mend_headers(dir)?;
         check_alignments(dir)?;
         let files = LogFiles::expecting(log_files(dir)?);
         let end = Arc::clone(&files.end);
@@ -584,6 +585,31 @@ const ALIGNMENT: std::ops::Range<usize> = 61..69;
 /// What stands before it. A newest file whose header a loss of power has torn is begun anew, in version 1, which
 /// states no alignment.
 const VERSION_2: [u8; 8] = 2u64.to_be_bytes();
+
+/// How every log file begins.
+const MAGIC: &[u8; 53] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
+
+/// raft-engine takes any wrong header of the newest file for a torn one, and empties the file. Headers are all alike,
+/// so one with a byte or two that are wrong can be written anew.
+fn mend_headers(dir: &Path) -> Result<(), LogError> {
+    for path in log_files(dir)? {
+        let mut header = Vec::with_capacity(ALIGNMENT.end);
+        File::open(&path)?.take(ALIGNMENT.end as u64).read_to_end(&mut header)?;
+        let Some((front, after)) = header.split_at_checked(ALIGNMENT.start) else { continue };
+        let is_version_1 = front.ends_with(&1u64.to_be_bytes())
+            || !front.ends_with(&VERSION_2) && after.iter().any(|byte| *byte != 0);
+        let right =
+            [&MAGIC[..], &if is_version_1 { 1u64.to_be_bytes() } else { VERSION_2 }].concat();
+        let wrong = front.iter().zip(&right).filter(|(is, right)| is != right).count();
+        if (1..=2).contains(&wrong) && !bugs::active(Bug::HeaderNotMended) {
+            tracing::warn!(file = %path.display(), "a damaged header of the log is written anew");
+            let file = File::options().write(true).open(&path)?;
+            std::os::unix::fs::FileExt::write_all_at(&file, &right, 0)?;
+            file.sync_data()?;
+        }
+    }
+    Ok(())
+}
 
 /// raft-engine believes the alignment a file states, and panics on one that cannot be.
 fn check_alignments(dir: &Path) -> Result<(), LogError> {
