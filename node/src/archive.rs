@@ -11,9 +11,10 @@ use anyhow::{Context, ensure};
 use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, ShardLog, entries};
 use holdfast_backup::{KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
-use holdfast_consensus::{Entry, LogReader, StoredState};
+use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use holdfast_proto::v1;
@@ -140,6 +141,7 @@ impl Archiver {
         while next.before.0 < last && clock::monotonic() - begun < ENOUGH {
             let (reader, gathered) = self.gather(next.reader, next.before, last, until_ms).await?;
             next.reader = reader;
+            next.gap |= gathered.piece.first > next.before.0.0 + 1;
             next.before = (LogIndex(gathered.piece.last), Term(gathered.piece.term));
             let (size, sent_at) = (shared.piece_size.before_upload(), clock::monotonic());
             self.put(gathered).await?;
@@ -219,10 +221,12 @@ impl Archiver {
         let engine = shared.engine.get().context("the replica is being opened")?;
         let mut heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
         heading.shards = self.shards;
-        let bytes = shared.piece_size.bytes();
+        let (bytes, shared) = (shared.piece_size.bytes(), Arc::clone(shared));
         let gathered = tokio::task::spawn_blocking(move || {
-            let (mut found, end) = (Vec::new(), LogIndex(last.0 + 1));
-            reader.entries(shard, LogIndex(before.0.0 + 1), end, bytes, &mut found)?;
+            // After a failure another replica is asked, which may have the entry.
+            let may_skip = |index| shared.unarchivable.swap(index, Ordering::Relaxed) == index;
+            let (before, found) =
+                read_around_damage(&*reader, shard, (before, last), bytes, may_skip)?;
             anyhow::Ok((reader, gathered(&heading, &found, before, last, until_ms)?))
         });
         gathered.await.context("read the log")?
@@ -244,6 +248,43 @@ impl Archiver {
         )
         .await?;
         Ok(())
+    }
+}
+
+/// Entries after `before`, and the place before them: a later one if the next entry is damaged. That leaves a gap, after
+/// which a backup is made.
+fn read_around_damage(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    (mut before, last): (Place, LogIndex),
+    bytes: u64,
+    may_skip: impl Fn(u64) -> bool,
+) -> Result<(Place, Vec<Entry>), LogError> {
+    let read = |first, bytes| {
+        let mut found = Vec::new();
+        reader
+            .entries(shard, LogIndex(first), LogIndex(last.0 + 1), bytes, &mut found)
+            .map(|()| found)
+    };
+    let one = |index| read(index, 0).ok()?.into_iter().next();
+    loop {
+        let next = before.0.0 + 1;
+        let damage = match read(next, bytes) {
+            Err(damage @ LogError::Corrupt(_)) if !bugs::active(Bug::ArchiveStopsAtDamage) => {
+                damage
+            }
+            found => return Ok((before, found?)),
+        };
+        // No more than a piece, since the damage is within that.
+        let sound: Vec<Entry> = (next..=last.0).map_while(one).collect();
+        if !sound.is_empty() {
+            return Ok((before, sound));
+        }
+        // A piece names the term before it, so it begins behind an entry that can be read.
+        let readable = (next + 1..last.0).find_map(one);
+        let Some(entry) = readable.filter(|_| may_skip(next)) else { return Err(damage) };
+        tracing::error!(%shard, %damage, from = next, to = entry.index, "the archived log has a gap");
+        before = (LogIndex(entry.index), Term(entry.term));
     }
 }
 
@@ -387,6 +428,41 @@ mod tests {
         let mut store = MemoryStore::new();
         store.write(&[write], true).unwrap();
         (store.load(SHARD).unwrap().unwrap(), store.reader())
+    }
+
+    /// Entry 5 is damaged.
+    struct Damaged(Box<dyn LogReader>);
+
+    impl LogReader for Damaged {
+        fn entries(
+            &self,
+            shard: ShardId,
+            low: LogIndex,
+            high: LogIndex,
+            max_bytes: u64,
+            out: &mut Vec<Entry>,
+        ) -> Result<(), LogError> {
+            self.0.entries(shard, low, high, max_bytes, out)?;
+            let is_sound = out.iter().all(|entry| entry.index != 5);
+            is_sound.then_some(()).ok_or_else(|| LogError::Corrupt("a checksum".to_owned()))
+        }
+    }
+
+    #[test]
+    fn the_archive_goes_on_behind_a_damaged_entry() {
+        let reader = Damaged(log().1);
+        let read = |before, last| {
+            let (before, found) =
+                read_around_damage(&reader, SHARD, (before, LogIndex(last)), 1000, |_| true)
+                    .ok()?;
+            Some((before, found.iter().map(|entry| entry.index).collect::<Vec<_>>()))
+        };
+        assert_eq!(read(place(1, 1), 9), Some((place(1, 1), vec![2, 3, 4])));
+        assert_eq!(read(place(4, 1), 6), None, "nothing would follow");
+        assert_eq!(read(place(4, 1), 9), Some((place(6, 3), vec![7, 8, 9])));
+        let first_time =
+            read_around_damage(&reader, SHARD, (place(4, 1), LogIndex(9)), 1000, |_| false);
+        assert!(first_time.is_err());
     }
 
     #[test]

@@ -73,6 +73,8 @@ pub(crate) struct ShardShared {
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
     pub(crate) piece_size: PieceSize,
+    /// The damaged entry at which archiving has failed last; 0: none.
+    pub(crate) unarchivable: AtomicU64,
     /// When this replica first and last went on from what the store itself has.
     pub(crate) store_listed: Mutex<Option<(Duration, Duration)>>,
     /// By the executor, for metrics.
@@ -192,6 +194,7 @@ impl ShardShared {
             engine: OnceLock::new(),
             archived: Mutex::default(),
             piece_size: PieceSize::default(),
+            unarchivable: AtomicU64::new(0),
             store_listed: Mutex::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),
