@@ -133,7 +133,11 @@ async fn a_shard_goes_on_from_its_last_copy_when_an_operator_says_so() {
 
 /// Flips a bit of the first entry in a node's log that has `text`.
 fn damage_log(cluster: &Cluster, name: &str, text: &str) {
-    let files = std::fs::read_dir(cluster.folder.join(name).join("raft")).unwrap();
+    damage_in(&cluster.folder.join(name).join("raft"), text);
+}
+
+fn damage_in(folder: &Path, text: &str) {
+    let files = std::fs::read_dir(folder).unwrap();
     for path in files.map(|file| file.unwrap().path()) {
         let mut bytes = std::fs::read(&path).unwrap();
         if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
@@ -141,7 +145,7 @@ fn damage_log(cluster: &Cluster, name: &str, text: &str) {
             return std::fs::write(path, bytes).unwrap();
         }
     }
-    panic!("the log of {name} does not have {text}");
+    panic!("{} does not have {text}", folder.display());
 }
 
 /// Waits until every node has noted that its log is synced so far.
@@ -208,6 +212,7 @@ async fn an_only_copy_that_is_damaged_twice_goes_on_from_its_later_log() {
     let mut client = cluster.connect().await.unwrap();
     for round in 1..=2 {
         assert_eq!(call(&mut client, &["INCR", "kept"]).await, Value::Integer(round));
+        assert!(call(&mut client, &["SET", "earlier", &format!("earlier-{round}")]).await.is_ok());
         for value in ["the-victim", "later", "last"] {
             assert!(call(&mut client, &["SET", "lost", value]).await.is_ok());
         }
@@ -215,9 +220,17 @@ async fn an_only_copy_that_is_damaged_twice_goes_on_from_its_later_log() {
         damage_log(&cluster, &name, "the-victim");
         cluster.signal(&name, Signal::KILL).unwrap();
         assert_eq!(recoverable(&cluster, "1").await["copies"][0]["damaged"], true);
-        let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
+        let recover = || holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
+        if round == 2 {
+            // It has less by then than was offered: the operator is asked again.
+            damage_in(&cluster.folder.join(&name).join("raft.damaged-2"), "earlier-2");
+            assert!(recover().status.success());
+            recoverable(&cluster, "1").await;
+        }
+        let done = recover();
         assert!(done.status.success(), "{done:?}");
         cluster.wait_healthy(LIMIT).await.unwrap();
+        assert_eq!(call(&mut client, &["GET", "earlier"]).await, Value::Bulk("earlier-1".into()));
         assert_eq!(call(&mut client, &["EXISTS", "lost"]).await, Value::Integer(0));
     }
     assert_eq!(call(&mut client, &["INCR", "kept"]).await, Value::Integer(3));

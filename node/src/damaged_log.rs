@@ -10,6 +10,7 @@ use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -70,23 +71,26 @@ fn given_up(folder: &Path) -> std::io::Result<BTreeMap<u64, PathBuf>> {
 pub(crate) type LogVisitor<'a> =
     &'a mut dyn FnMut(&StoredState, &dyn LogReader) -> anyhow::Result<()>;
 
-/// Shows what logs that were given up beside `folder` have of a replica, if any has it.
+/// Shows the latest of these replicas of a shard that logs have which were given up beside `folder`.
 pub(crate) fn visit(
     folder: &Path,
     shard: ShardId,
-    raft_id: RaftId,
+    replicas: RangeInclusive<RaftId>,
     visit: LogVisitor<'_>,
 ) -> anyhow::Result<()> {
     /// A log can be open only once.
     static OPEN: Mutex<()> = Mutex::new(());
     let _alone = lock(&OPEN);
+    let mut latest: Option<(StoredState, RaftEngineStore)> = None;
     for aside in given_up(folder)?.into_values() {
         let Some(mut store) = RaftEngineStore::open_given_up(&aside)? else { continue };
-        if let Some(stored) = store.load(shard)?.filter(|stored| stored.raft_id == raft_id) {
-            return visit(&stored, &*store.reader());
+        if let Some(stored) = store.load(shard)?.filter(|it| replicas.contains(&it.raft_id))
+            && latest.as_ref().is_none_or(|(known, _)| known.raft_id < stored.raft_id)
+        {
+            latest = Some((stored, store));
         }
     }
-    Ok(())
+    latest.map_or(Ok(()), |(stored, store)| visit(&stored, &*store.reader()))
 }
 
 #[cfg(test)]
@@ -143,7 +147,7 @@ mod tests {
                     last = Some(readable_part(log, SHARD, stored)?.last);
                     Ok(())
                 };
-                visit(&folder, SHARD, REPLICA, &mut look).unwrap();
+                visit(&folder, SHARD, REPLICA..=REPLICA, &mut look).unwrap();
                 assert_eq!(last, Some((LogIndex(victim - 1), Term(1))));
                 let (number, aside) = given_up(&folder).unwrap().pop_last().unwrap();
                 std::fs::rename(aside, folder.with_extension(format!("damaged-{}", number + 1)))

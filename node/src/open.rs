@@ -32,6 +32,7 @@ use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -53,7 +54,12 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)>;
 
     /// See [`damaged_log::visit`].
-    fn visit_damaged_log(&self, _: ShardId, _: RaftId, _: LogVisitor<'_>) -> anyhow::Result<()> {
+    fn visit_damaged_log(
+        &self,
+        _: ShardId,
+        _: RangeInclusive<RaftId>,
+        _: LogVisitor<'_>,
+    ) -> anyhow::Result<()> {
         Ok(())
     }
 
@@ -246,10 +252,10 @@ impl ReplicaDisk for DataDisk {
     fn visit_damaged_log(
         &self,
         shard: ShardId,
-        raft_id: RaftId,
+        replicas: RangeInclusive<RaftId>,
         visit: LogVisitor<'_>,
     ) -> anyhow::Result<()> {
-        damaged_log::visit(&self.data.raft_dir(), shard, raft_id, visit)
+        damaged_log::visit(&self.data.raft_dir(), shard, replicas, visit)
     }
 
     fn tidy(&self, shard: ShardId, recorded: Option<LogIndex>) -> anyhow::Result<()> {
@@ -418,7 +424,11 @@ pub(crate) fn remains(
     };
     match &present {
         Some(stored) => look(stored, &*log)?,
-        None => disk.visit_damaged_log(shard, raft_id, &mut look)?,
+        // What it was to go on from has had less than was thought.
+        None if goes_on_from(what).is_some() && !has_run(disk, shard, raft_id) => {
+            disk.visit_damaged_log(shard, RaftId(0)..=raft_id, &mut look)?;
+        }
+        None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
     let Some((last_entry_ms, stored)) = found else { return Ok(None) };
     let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
@@ -433,11 +443,9 @@ pub(crate) fn remains(
 }
 
 /// Brings the log of the replica that a shard is to go on from back, if that was given up: up to where the operator was told.
-fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> {
+fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> Result<(), OpenError> {
     const WRITE_BYTES: usize = 16 << 20;
-    let Some(origin) = what.replica.origin.filter(|origin| origin.raft_id != 0) else {
-        return Ok(());
-    };
+    let Some(origin) = goes_on_from(what) else { return Ok(()) };
     let (shard, raft_id) = (what.shard(), RaftId(origin.raft_id));
     let end = (LogIndex(origin.last_index), Term(origin.term));
     // A shorter one is what a process has left that ended here.
@@ -446,7 +454,10 @@ fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> 
     {
         return Ok(());
     }
-    disk.visit_damaged_log(shard, raft_id, &mut |stored, log| {
+    disk.visit_damaged_log(shard, RaftId(0)..=raft_id, &mut |stored, log| {
+        if readable_part(log, shard, stored)?.last.0 != end.0 {
+            return Ok(());
+        }
         tracing::warn!(%shard, %raft_id, end = %end.0, "reading what is left of a damaged log");
         let write = LogWrite { shard, raft_id, sync: true, ..Default::default() };
         let hard_state = HardState { commit: stored.checkpoint.index, ..stored.hard_state };
@@ -472,12 +483,16 @@ fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> 
             anyhow::Ok(())
         })
     })?;
-    let is_there = disk.load_log(shard)?.0.is_some();
-    anyhow::ensure!(
-        is_there,
-        "the log that it is to go on from is gone: put `raft.damaged-N` back"
-    );
-    Ok(())
+    // An operator decides again.
+    let is_gone = || {
+        "the log that it was to go on from has changed, or is gone (`raft.damaged-N`)".to_owned()
+    };
+    disk.load_log(shard)?.0.map(drop).ok_or_else(|| OpenError::Amnesia(is_gone()))
+}
+
+/// The replica from whose data an operator has had the shard founded anew.
+fn goes_on_from(what: &Opening) -> Option<v1::ReplicaOrigin> {
+    what.replica.origin.filter(|origin| origin.raft_id != 0)
 }
 
 /// Whether promises were made under this id, whatever the log has.
@@ -501,7 +516,7 @@ pub(crate) fn open(
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
     if !put_back {
-        salvage_if_due(disk, what).with_context(|| format!("{shard}: read its damaged log"))?;
+        salvage_if_due(disk, what)?;
     }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };

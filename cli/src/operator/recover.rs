@@ -178,13 +178,16 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
             say!("{MISSED_MOVES}");
         }
     }
+    if !found.refusal.is_empty() {
+        return;
+    }
     if found.restore_epoch > 0 && !found.copies.is_empty() {
         say!("If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups");
     } else if found.restore_epoch > 0 {
         let left = if found.damaged.is_empty() { "no copy is" } else { "only damaged copies are" };
         say!(
             "{left} left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
-             was not archived. If a node was only started on the wrong folder, start it on the right one instead."
+             was not archived: everything, if `holdfast backup list` and `backup log` show nothing. If a node was only started on the wrong folder, start it on the right one instead."
         );
     }
 }
