@@ -113,6 +113,15 @@ fn a_leaver_that_only_votes_stays_instead_of_one_that_does_not() {
     assert_eq!(run_caught(&plan, false).violation, None);
 }
 
+/// Its node is drained. It has answered a deadly record, and leads again before the sentinels have recorded its vote.
+#[test]
+fn a_learner_that_leads_is_not_dropped() {
+    let mut plan = PlanKind::Medley.plan(59_000_707);
+    assert_eq!(run_caught(&plan, false).violation, None);
+    plan.faults.retain(|(at, _)| [1657, 1806, 2101, 3924].contains(&at.as_millis()));
+    assert_eq!(run_caught(&plan, false).violation, None);
+}
+
 /// It is behind a partition when its proxy gives up, and arrives after another client's.
 #[test]
 fn a_write_of_unknown_outcome_may_come_late() {

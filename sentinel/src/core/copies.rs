@@ -536,7 +536,9 @@ impl Round<'_> {
             ));
         }
         let learns = || places(shard).any(|r| r.role() == ReplicaRole::Learner);
-        if !has_no_vote(shard, need.instead_of()) && (is_changing(shard) || learns()) {
+        let goes_at_once =
+            has_no_vote(shard, need.instead_of()) && !self.votes(shard, need.instead_of());
+        if !goes_at_once && (is_changing(shard) || learns()) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
         let command = TakePlace {
@@ -550,6 +552,19 @@ impl Round<'_> {
             Box::new(Command::TakePlace(command)),
             format!("the copy on node {node:#} is to vote"),
         )
+    }
+
+    /// By its own word, which the metadata may lack yet. It may even lead, and be the only one that can apply the log.
+    fn votes(&self, shard: &v1::ShardInfo, raft_id: Option<RaftId>) -> bool {
+        let primary = self.view.serving(shard.id()).map(|primary| primary.node);
+        let votes = |replica: &v1::ReplicaInfo| {
+            let status = self.view.status(replica.node(), shard.id(), replica.raft_id());
+            let members = status.and_then(|status| status.membership.as_ref());
+            primary == Some(replica.node())
+                || self.view.is_live(replica.node())
+                    && members.is_some_and(|it| it.voters.contains(&replica.raft_id))
+        };
+        places(shard).filter(|replica| Some(replica.raft_id()) == raft_id).any(votes)
     }
 }
 
