@@ -158,11 +158,21 @@ pub enum Bug {
     HeaderNotMended = 118,
     /// The archive never gets past a damaged entry.
     ArchiveStopsAtDamage = 119,
+    /// A connection of Raft is kept although nothing gets through.
+    SilentPeerKept = 120,
+    /// A node that no proxy reaches keeps its primaries.
+    UnreachedLeads = 121,
+    /// What is proposed behind a change of the voters is committed by the former ones.
+    FormerVotersCommit = 122,
+    /// A read that waits for a key to expire is overtaken by later ones.
+    ReadOvertakesExpiry = 123,
+    /// A client that leaves while one of its requests waits for another is never missed.
+    ParkedNeverLeave = 124,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 20] = [
+    const OF_TESTS: [Self; 25] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -183,6 +193,11 @@ impl Bug {
         Self::LoadsPileUp,
         Self::HeaderNotMended,
         Self::ArchiveStopsAtDamage,
+        Self::SilentPeerKept,
+        Self::UnreachedLeads,
+        Self::FormerVotersCommit,
+        Self::ReadOvertakesExpiry,
+        Self::ParkedNeverLeave,
     ];
 
     /// All others.

@@ -19,6 +19,9 @@ use crate::ids::{NodeId, ShardId, Term, WorkerId};
 use crate::slot::Slot;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+/// The tag of a [`RecordOp::Evict`] whose keys were chosen for having a time to live. Writes ahead of it may take that away.
+pub const EVICT_VOLATILE: u64 = 1;
+
 /// Largest frame body: Redis's query buffer limit (1 GiB) would be larger, but no single command
 /// may exceed 512 MiB of arguments here; the rest is room for headers.
 pub const FRAME_LEN_MAX: usize = 512 * 1024 * 1024 + 64 * 1024;
