@@ -7,6 +7,9 @@
 //! drops the connections that a newer one of the same process has superseded, so that messages of
 //! one sender never arrive twice. Only a last batch of the old connection may come behind the first of the new one.
 //!
+//! The only thing that goes back is a byte for each *probe*, an empty frame. TCP does not tell of a relay that
+//! acknowledges and forwards nothing; probes that stay unanswered do, and the connection is made anew.
+//!
 //! A few small messages are written to an idle connection by whoever sends them: to wake its thread would cost more.
 //!
 //! Messages are dropped when a queue is full or a connection breaks, and the peer is reported as
@@ -23,10 +26,11 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
-use holdfast_platform::mtls::{Mtls, ReadHalf, Role, Stream, WriteHalf};
+use holdfast_platform::mtls::{Mtls, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
 use holdfast_platform::tcp::{delay_acknowledgements, make_room};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::topology::Founding;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, PeerHello, RaftMessage};
@@ -35,7 +39,7 @@ use raft::eraftpb::MessageType;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 /// Length of a frame's header: the length of its body, big endian.
 const HEADER_LEN: usize = 4;
@@ -59,6 +63,10 @@ const DIAL_MAX: Duration = Duration::from_millis(500);
 const DELAY_ACKS_EVERY: u32 = 16;
 /// Limits how long a hello may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+/// Probes in a row that may stay unanswered.
+const UNANSWERED_MAX: u32 = 2;
+/// The same for a peer that has never answered one: earlier builds do not, and each new connection costs messages.
+const NEVER_ANSWERED_MAX: u32 = 24;
 
 /// Options of the transport.
 #[derive(Clone)]
@@ -83,6 +91,8 @@ pub struct TransportConfig {
     pub queue_messages_max: usize,
     /// Threads that serve the bulk connections.
     pub bulk_threads: usize,
+    /// Between two probes of a connection.
+    pub probe_period: Duration,
 }
 
 impl TransportConfig {
@@ -99,6 +109,7 @@ impl TransportConfig {
             queue_bytes_max: 128 << 20,
             queue_messages_max: 1 << 16,
             bulk_threads: 1,
+            probe_period: Duration::from_secs(5),
         }
     }
 }
@@ -281,8 +292,8 @@ impl TransportHandle {
             });
             peers.insert(*node, Arc::clone(&peer));
             for urgent in [true, false] {
-                let dialer =
-                    Dialer { shared: Arc::clone(&self.shared), peer: Arc::clone(&peer), urgent };
+                let (shared, peer) = (Arc::clone(&self.shared), Arc::clone(&peer));
+                let dialer = Dialer { shared, peer, urgent, unanswered_max: NEVER_ANSWERED_MAX };
                 let runtime = if urgent { &self.urgent } else { &self.shared.bulk };
                 runtime.spawn(dialer.run());
             }
@@ -411,6 +422,11 @@ impl Outbox {
         }
     }
 
+    /// For the dialer, which takes it next.
+    fn push_probe(&self) {
+        put_frame(&mut lock(&self.queue).encoded, &PeerFrame::default());
+    }
+
     fn clear(&self) -> bool {
         let queue = std::mem::take(&mut *lock(&self.queue));
         !queue.is_empty()
@@ -462,16 +478,22 @@ struct Dialer {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
     urgent: bool,
+    /// Of probes.
+    unanswered_max: u32,
 }
 
 impl Dialer {
-    async fn run(self) {
+    async fn run(mut self) {
         let mut pause = REDIAL_MIN;
         while !self.peer.is_closed() {
             match self.dial().await {
                 Ok(stream) => {
-                    let began = tokio::time::Instant::now();
+                    let began = Instant::now();
                     if let Err(error) = self.serve(stream).await {
+                        if error.kind() != io::ErrorKind::TimedOut {
+                            // It may come back with another build.
+                            self.unanswered_max = NEVER_ANSWERED_MAX;
+                        }
                         tracing::debug!(peer = self.peer.node, urgent = self.urgent, %error, "lost a peer");
                     }
                     // A peer that refuses this process does so after a handshake, which costs both.
@@ -511,19 +533,34 @@ impl Dialer {
         Ok(stream)
     }
 
-    async fn serve(&self, stream: Stream) -> io::Result<()> {
+    async fn serve(&mut self, stream: Stream) -> io::Result<()> {
         let (mut read, stream) = stream.into_split();
         let stream = Arc::new(stream);
         let outbox = self.peer.outbox(self.urgent);
         let mut messages = Vec::new();
         let mut out = BytesMut::new();
+        let period = self.shared.cfg.probe_period;
+        let mut probes = interval_at(Instant::now() + period, period);
+        // A long write, or a pause of this process, is not the peer's silence.
+        probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut unanswered = 0;
         loop {
             outbox.take(&mut out, &mut messages, &stream);
             if messages.is_empty() && out.is_empty() {
-                // The peer never sends: whatever happens on the reading side is the end.
                 tokio::select! {
                     () = outbox.wake.notified() => {}
-                    end = ended(&mut read) => return Err(end),
+                    answer = read.read_u8() => {
+                        answer?;
+                        (unanswered, self.unanswered_max) = (0, UNANSWERED_MAX);
+                    }
+                    _ = probes.tick() => {
+                        if unanswered >= self.unanswered_max && !bugs::active(Bug::SilentPeerKept) {
+                            self.shared.events.unreachable(self.peer.node);
+                            return Err(io::Error::new(io::ErrorKind::TimedOut, "no probe is answered"));
+                        }
+                        unanswered += 1;
+                        outbox.push_probe();
+                    }
                 }
                 if self.peer.is_closed() {
                     return Ok(());
@@ -542,11 +579,6 @@ impl Dialer {
             }
         }
     }
-}
-
-/// Waits for the end of a connection on which the peer never sends.
-async fn ended(read: &mut ReadHalf) -> io::Error {
-    read.read_u8().await.err().unwrap_or_else(|| invalid("the peer sent something"))
 }
 
 /// Frames of about [`FRAME_FILL`] each.
@@ -671,17 +703,23 @@ async fn receive_messages(
             delay_acknowledgements(&stream);
         }
         let frame = read_frame(&mut stream, &mut buf, FRAME_LEN_MAX).await?;
-        let mut messages = Vec::new();
+        let (mut messages, mut probed) = (Vec::new(), frame.is_empty());
         decode_messages(frame, &mut messages)?;
         // Whatever else has arrived goes in the same batch.
         while let Some(frame) = take_frame(&mut buf, FRAME_LEN_MAX)? {
+            probed |= frame.is_empty();
             decode_messages(frame, &mut messages)?;
         }
         if lock(&shared.newest).get(&place) != Some(&name) {
             return Err(invalid("superseded by a newer connection"));
         }
         check_founding(shared, founding)?;
-        shared.events.received(place.0, messages);
+        if !messages.is_empty() {
+            shared.events.received(place.0, messages);
+        }
+        if probed {
+            stream.send(&[0]).await?;
+        }
     }
 }
 

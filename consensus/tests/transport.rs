@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -122,6 +123,63 @@ fn a_peer_that_is_away_is_reported_and_found_again() {
         handle.send(2, ShardId(1), heartbeat(2));
         seen.count() > 0
     });
+}
+
+/// Passes connections on to `to`.
+fn relay(to: SocketAddr) -> (SocketAddr, Arc<Relayed>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let relayed = Arc::new(Relayed::default());
+    let (addr, shared) = (listener.local_addr().unwrap(), Arc::clone(&relayed));
+    std::thread::spawn(move || {
+        for near in listener.incoming() {
+            let (near, far) = (near.unwrap(), TcpStream::connect(to).unwrap());
+            let number = shared.connections.fetch_add(1, Ordering::SeqCst);
+            let back = (far.try_clone().unwrap(), near.try_clone().unwrap(), true);
+            for (mut from, mut to, is_back) in [(near, far, false), back] {
+                let shared = Arc::clone(&shared);
+                std::thread::spawn(move || {
+                    let mut bytes = [0; 4096];
+                    while let Ok(len @ 1..) = from.read(&mut bytes) {
+                        if number >= shared.hung_below.load(Ordering::SeqCst) {
+                            let _ = to.write_all(&bytes[..len]);
+                            shared.answers.fetch_add(usize::from(is_back), Ordering::SeqCst);
+                        }
+                    }
+                });
+            }
+        }
+    });
+    (addr, relayed)
+}
+
+#[derive(Default)]
+struct Relayed {
+    connections: AtomicUsize,
+    answers: AtomicUsize,
+    /// Connections with lower numbers are read, and nothing is passed on.
+    hung_below: AtomicUsize,
+}
+
+#[test]
+fn connections_through_a_relay_that_hangs_are_made_anew() {
+    for from_the_start in [false, true] {
+        let (b, seen) = start(2);
+        let (addr, relayed) = relay(b.local_addr());
+        let cfg = TransportConfig { probe_period: Duration::from_millis(100), ..config(1, 1) };
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let a = Transport::start(cfg, listener, Seen::default()).unwrap();
+        relayed.hung_below.store(if from_the_start { 2 } else { 0 }, Ordering::SeqCst);
+        a.handle().set_peers(&peers(&[(2, addr)]));
+        if !from_the_start {
+            wait("probes are answered", || relayed.answers.load(Ordering::SeqCst) >= 4);
+            relayed.hung_below.store(relayed.connections.load(Ordering::SeqCst), Ordering::SeqCst);
+        }
+        wait("both connections carry messages", || {
+            a.handle().send_batch(2, [(ShardId(1), append(1, 10)), (ShardId(1), heartbeat(1))]);
+            let received = seen.received.lock().unwrap();
+            received.iter().any(|(_, _, m)| m.kind != received[0].2.kind)
+        });
+    }
 }
 
 #[test]
