@@ -29,6 +29,9 @@ pub struct ReplicaConfig {
     /// It stops when a leader's log contradicts what it knows to be committed, also outside of a recovery: the others' folders
     /// were put back. Default: no, for what only this replica has may be worth more than they are.
     pub yields_to_leader: bool,
+    /// Proposals are refused as busy while a change of the members is under way: the former ones could commit them, and
+    /// [`crate::deputy`] needs all that is committed on both of two voters. Default: yes.
+    pub changes_hold_proposals: bool,
     /// How often the shell calls `tick`; default 50 ms.
     pub tick: Duration,
     /// Ticks between plain heartbeats of a leader; default 4 (200 ms). The rounds that renew the lease
@@ -94,6 +97,7 @@ impl ReplicaConfig {
             put_back: false,
             refounded_at: LogIndex(0),
             yields_to_leader: false,
+            changes_hold_proposals: true,
             tick: Duration::from_millis(50),
             heartbeat_ticks: 4,
             election_ticks: 20,

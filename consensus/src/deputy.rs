@@ -4,7 +4,8 @@
 //! sentinels) decides which one goes on: once, on record, and never for both. That one then has the vote
 //! of the other, too: what it would send there is answered as if it had been granted and stored.
 //!
-//! Nothing is lost, because what is committed is on both of them. Nothing is served twice: the other one can
+//! Nothing is lost, because what is committed is on both of them: also right after they have become the voters, since
+//! nothing is proposed behind a change until it has taken effect. Nothing is served twice: the other one can
 //! neither commit nor renew a lease without this one, and this one campaigns only when a lease that it
 //! confirmed is over, as ever.
 

@@ -67,8 +67,8 @@ pub enum ProposeError {
         /// 0: not known.
         leader: RaftId,
     },
-    /// Too much is uncommitted: try again after some of it was committed.
-    #[error("too much is uncommitted")]
+    /// Too much is uncommitted, or a change of the members is under way: try again after more was handed over.
+    #[error("too much is uncommitted, or the members change")]
     Busy,
     /// Leadership is being handed over: try again shortly, most likely elsewhere.
     #[error("leadership is being handed to {to}")]

@@ -23,7 +23,7 @@ use raft::{INVALID_ID, ProgressState, RawNode, StateRole};
 use crate::config::ReplicaConfig;
 use crate::convert::{membership_to_wire, message_from_wire};
 use crate::effects::{InFlight, QUIET_TICKS};
-use crate::error::{CampaignError, OpenError, ProposeError, StepError};
+use crate::error::{CampaignError, OpenError, ProposeError, StepError, TransferError};
 use crate::lease::{self, Rounds};
 use crate::log::LogReader;
 use crate::output::{Outputs, Role, RoleChange};
@@ -341,14 +341,19 @@ impl Replica {
     /// A stalled log stops a leader from applying what the majority has stored (raft 0.7 applies
     /// only what is persisted locally), so it hands leadership away. That works without its disk.
     fn flee_stalled_disk(&mut self, now: Duration) {
-        let best = self
-            .progress()
-            .into_iter()
-            .filter(|p| p.raft_id != self.cfg.raft_id && p.voter && p.active && !p.snapshot)
-            .max_by_key(|p| p.matched);
-        if let Some(best) = best {
-            tracing::warn!(shard = %self.cfg.shard, to = %best.raft_id, "log write stalls, handing leadership over");
-            let _ = self.transfer_leader(now, best.raft_id);
+        let voters: Vec<_> = self.progress().into_iter().filter(|p| p.voter).collect();
+        let own = self.cfg.raft_id;
+        let fit = || voters.iter().filter(|p| p.raft_id != own && p.active && !p.snapshot);
+        let Some(best) = fit().max_by_key(|p| p.matched) else { return };
+        tracing::warn!(shard = %self.cfg.shard, to = %best.raft_id, "log write stalls, handing leadership over");
+        // A change of the members does not end without this disk, and none is handed over: the others have to elect.
+        if self.transfer_leader(now, best.raft_id) == Err(TransferError::MembershipPending)
+            && self.waits_for_disk(self.cfg.disk_stall * HANG_FACTOR)
+            && self.raw.raft.prs().has_quorum(&fit().map(|p| p.raft_id.0).collect())
+        {
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, INVALID_ID);
+            self.observe();
         }
     }
 
@@ -551,6 +556,11 @@ impl Replica {
         self.check_leads()?;
         if self.is_recovering() {
             return Err(ProposeError::Recovering);
+        }
+        // Until it serves, Raft takes any entry of the log for a change.
+        let changes = self.serving && self.raw.raft.has_pending_conf();
+        if changes && self.cfg.changes_hold_proposals && !bugs::active(Bug::FormerVotersCommit) {
+            return Err(ProposeError::Busy);
         }
         let mut entry = Entry::default();
         entry.data = data;

@@ -149,12 +149,13 @@ impl Replica {
         _now: Duration,
         index: LogIndex,
     ) -> Result<(), InstallError> {
+        // First: a snapshot that was just installed may have overtaken it.
+        self.pump();
         let meta = self.checkpoint_meta(index)?;
         if self.raw.store().checkpoint().index == index {
             // Recorded, or being recorded: not for us to say that it is durable.
             return Ok(());
         }
-        self.pump();
         let place = self.memberships.partition_point(|m| m.0 <= index.0);
         self.memberships.drain(..place.saturating_sub(1));
         let place = self.recoveries.partition_point(|(from, _)| *from <= index.0);

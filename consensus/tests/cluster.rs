@@ -310,6 +310,22 @@ fn a_stalled_disk_makes_the_leader_hand_over() {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_in_a_change_steps_down() {
+    let mut cluster = Cluster::new(3, World::calm(11));
+    let old = cluster.elect();
+    cluster.run(ms(500));
+    cluster.world.write = (Duration::from_secs(60), Duration::from_secs(60));
+    let add = MembershipChange { add_learners: vec![RaftId(4)], ..Default::default() };
+    change(&mut cluster, old, add).unwrap();
+    cluster.world.write = (ms(1), ms(1));
+    cluster.add(RaftId(4), Vec::new());
+    cluster.run(Duration::from_secs(10));
+    let new = cluster.leader().unwrap();
+    assert_ne!(new, old);
+    assert!(cluster.machines[&new].serving);
+}
+
+#[test]
 fn a_disk_that_writes_a_huge_value_is_not_stalled() {
     let mut cluster = Cluster::new(3, World::calm(11));
     let leader = cluster.elect();
@@ -419,6 +435,32 @@ fn a_replica_is_replaced_through_learner_snapshot_and_joint_state() {
     let leader = cluster.elect();
     assert!([third, new].contains(&leader));
     assert_eq!(cluster.machines[&leader].state.len(), 30);
+}
+
+#[test]
+fn what_is_committed_is_on_both_who_have_just_become_the_voters() {
+    let mut tried = 0;
+    // The other one is cut off at any moment of the change.
+    for cut_at in 0..60 {
+        let mut cluster = Cluster::new(3, World::calm(cut_at));
+        let leader = cluster.elect();
+        cluster.run(ms(200));
+        let [leaver, other] = others(&cluster, leader)[..] else { unreachable!() };
+        let remove = MembershipChange { remove: vec![leaver], ..Default::default() };
+        change(&mut cluster, leader, remove).unwrap();
+        for step in 0..60 {
+            cluster.isolate(other, step >= cut_at);
+            let _ = cluster.propose(leader, format!("value {step}"));
+            cluster.run(Duration::from_micros(200));
+        }
+        cluster.run(ms(200));
+        let (leader, other) = (cluster.status(leader), cluster.status(other));
+        if other.membership.unwrap().voters.len() == 2 {
+            tried += 1;
+            assert!(other.last_index >= leader.commit_index, "cut at {cut_at}");
+        }
+    }
+    assert!(tried > 0);
 }
 
 #[test]

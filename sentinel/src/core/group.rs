@@ -82,6 +82,8 @@ impl GroupConfig {
             lease_renewal: LEASE_RENEWAL,
             // Or it would tell proxies and operators of a state that never changes again.
             yields_to_leader: !bugs::active(Bug::AheadSentinelStays),
+            // No sentinel ever goes on alone.
+            changes_hold_proposals: false,
             cache_bytes: self.cache_bytes,
             log_tail_bytes: self.log_tail_bytes,
             ..config
@@ -407,8 +409,9 @@ impl<T> Group<T> {
         match due {
             Due::Written(number) => self.replica.persisted(now, number),
             Due::Taken(index) => {
-                let taken = self.replica.checkpoint_taken(now, index);
-                taken.expect("the applied state can be recorded");
+                if let Err(error) = self.replica.checkpoint_taken(now, index) {
+                    tracing::debug!(%error, "a later snapshot is installed already");
+                }
             }
             Due::Installed(index) => {
                 if let Err(error) = self.replica.install_snapshot(now, index) {
