@@ -237,6 +237,23 @@ async fn an_only_copy_that_is_damaged_twice_goes_on_from_its_later_log() {
 }
 
 #[tokio::test]
+async fn an_only_copy_outlives_the_record_of_its_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let name = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    write_keys(&cluster).await;
+    cluster.signal(&name, Signal::STOP).unwrap();
+    std::fs::write(cluster.folder.join(&name).join("raft/durable.json"), "{").unwrap();
+    cluster.signal(&name, Signal::KILL).unwrap();
+    assert_eq!(recoverable(&cluster, "1").await["copies"][0]["damaged"], true);
+    let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
+    assert!(done.status.success(), "{done:?}");
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
+#[tokio::test]
 async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

@@ -6,7 +6,8 @@ use crate::node::stored_replicas;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::readable_part;
 use holdfast_consensus::log::side_record::SideRecord;
-use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
+use holdfast_consensus::state::CheckpointMeta;
+use holdfast_consensus::{LogError, LogReader, LogStore, LogWrite, StoredState};
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
@@ -29,7 +30,12 @@ pub(crate) fn open_store(
         Err(error @ LogError::Corrupt(_)) if has_other_copies => error,
         Err(error) if RaftEngineStore::is_damaged_entry(&error) => {
             match open().and_then(|mut store| Ok(can_be_replayed(&mut store)?.then_some(store))) {
-                Ok(Some(store)) => return Ok(store),
+                Ok(Some(mut store)) => {
+                    drop_tails(&mut store)?;
+                    drop(store);
+                    // To read the damage has left a note again, which the first attempt takes.
+                    return open().or_else(|_| open());
+                }
                 Err(other) if !RaftEngineStore::is_damaged_entry(&other) => return Err(other),
                 _ => error,
             }
@@ -54,6 +60,23 @@ fn can_be_replayed(store: &mut dyn LogStore) -> Result<bool, LogError> {
         }
     }
     Ok(true)
+}
+
+/// The damage is behind a checkpoint. Left there, it would end every process that rewrites old files.
+fn drop_tails(store: &mut dyn LogStore) -> Result<(), LogError> {
+    for shard in store.shards() {
+        let Some(stored) = store.load(shard)? else { continue };
+        let (raft_id, start) = (stored.raft_id, (stored.checkpoint.index, stored.checkpoint.term));
+        let (index, term) = stored.truncated;
+        let checkpoint = CheckpointMeta { index, term, ..stored.checkpoint.clone() };
+        let tail = StoredState { checkpoint, last: start, ..stored };
+        // What can be read may not be archived yet.
+        if readable_part(&*store.reader(), shard, &tail)?.last != start {
+            let write = LogWrite { shard, raft_id, truncate: Some(start), ..Default::default() };
+            store.write(&[write], true)?;
+        }
+    }
+    Ok(())
 }
 
 /// By their numbers. Operators delete some.
@@ -96,9 +119,8 @@ pub(crate) fn visit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_consensus::LogWrite;
     use holdfast_consensus::log::writer::SyncPolicy;
-    use holdfast_consensus::state::{CheckpointMeta, Entry};
+    use holdfast_consensus::state::Entry;
     use holdfast_proto::ids::{LogIndex, Term};
 
     const SHARD: ShardId = ShardId(1);
@@ -133,7 +155,8 @@ mod tests {
     #[test]
     fn an_only_copy_keeps_a_log_whose_damage_it_does_not_need() {
         let (_root, folder, room) = damaged_at(2);
-        assert_eq!(open_store(&folder, &room, false).unwrap().shards(), [SHARD]);
+        let stored = open_store(&folder, &room, false).unwrap().load(SHARD).unwrap().unwrap();
+        assert_eq!((stored.truncated.0, stored.last.0), (LogIndex(3), LogIndex(6)));
     }
 
     #[test]

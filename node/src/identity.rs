@@ -11,7 +11,9 @@
 //! kept/            data of only copies whose shards went on without them
 //! ```
 
+use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::SideRecord;
+use holdfast_consensus::{LogError, LogStore as _};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{durable, random};
@@ -20,12 +22,15 @@ use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "identity.json";
+const RECORD: &str = "raft/durable.json";
 
 /// Why a data directory cannot be used. One clear line each: the process ends with it.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     #[error("data-dir {path}: {source}")]
     Io { path: PathBuf, source: std::io::Error },
+    #[error("{0}: delete that file, it is made anew")]
+    Starts(String),
     #[error("data-dir {0} is in use by another process")]
     InUse(PathBuf),
     #[error("data-dir {path} belongs to another cluster ({found}, this one is {wanted})")]
@@ -33,7 +38,7 @@ pub enum DataDirError {
     #[error("data-dir {path}: {IDENTITY} is damaged: {reason}")]
     Damaged { path: PathBuf, reason: String },
     #[error(
-        "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder"
+        "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder, without what only this node has"
     )]
     Incomplete { path: PathBuf, lacks: &'static str },
 }
@@ -68,9 +73,25 @@ impl DataDir {
         }
         let dir = Self { path: path.to_owned(), _lock: lock };
         match dir.lacks() {
+            Some(RECORD) if dir.replace_record().is_ok_and(|replaced| replaced) => Ok(dir),
             Some(lacks) => Err(DataDirError::Incomplete { path: dir.path, lacks }),
             None => Ok(dir),
         }
+    }
+
+    /// If the log can say who its replicas were. They do not vote again, but `holdfast recover` can go on from them.
+    fn replace_record(&self) -> Result<bool, LogError> {
+        let folder = self.raft_dir();
+        if !folder.exists() {
+            return Ok(false);
+        }
+        let mut log = RaftEngineStore::open(&folder, &RaftEngineOptions::default())?;
+        let logged: Vec<_> = log.shards().iter().map(|shard| self.shard_dir(shard.0)).collect();
+        if logged.is_empty() || !self.shard_dirs().all(|dir| logged.contains(&dir)) {
+            return Ok(false);
+        }
+        tracing::error!("{RECORD} is missing or damaged: the replicas of this node are made anew");
+        SideRecord::condemn_found(&folder, &mut log).map(|()| true)
     }
 
     /// Without its identity a node would delete its data as another's. Without the record of its log it would vote as
@@ -79,7 +100,7 @@ impl DataDir {
         let was_used = self.topology_file().exists() || self.shard_dirs().next().is_some();
         let parts = [
             (IDENTITY, self.path.join(IDENTITY).exists()),
-            ("raft/durable.json", SideRecord::exists(&self.raft_dir())),
+            (RECORD, SideRecord::exists(&self.raft_dir())),
         ];
         parts.into_iter().find_map(|(name, is_there)| (was_used && !is_there).then_some(name))
     }
@@ -134,8 +155,10 @@ impl DataDir {
 
     /// Names this process; durable when it returns.
     pub(crate) fn count_start(&self) -> Result<Start, DataDirError> {
-        starts::count(&self.path)
-            .map_err(|source| DataDirError::Io { path: self.path.clone(), source })
+        starts::count(&self.path).map_err(|source| match source.kind() {
+            std::io::ErrorKind::InvalidData => DataDirError::Starts(source.to_string()),
+            _ => DataDirError::Io { path: self.path.clone(), source },
+        })
     }
 
     pub(crate) fn record(&self, identity: &Identity) -> Result<(), DataDirError> {

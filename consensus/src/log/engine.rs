@@ -170,8 +170,9 @@ impl RaftEngineStore {
             std::fs::remove_file(dir.join(DAMAGE))?;
             return Err(LogError::Corrupt(damage));
         }
-        mend_headers(dir)?;
-        check_alignments(dir)?;
+        // All are mended, also behind one that is beyond that: the log may be read for `holdfast recover`.
+        let checked: Vec<_> = log_files(dir)?.iter().map(|path| check_header(path)).collect();
+        checked.into_iter().collect::<Result<(), _>>()?;
         let files = LogFiles::expecting(log_files(dir)?);
         let end = Arc::clone(&files.end);
         let engine = noting_holes(dir, || Engine::open_with_file_system(config, Arc::new(files)));
@@ -442,10 +443,12 @@ impl LogStore for RaftEngineStore {
     }
 
     fn purger(&self) -> Purger {
-        let engine = Arc::clone(&self.engine);
+        let (engine, dir) = (Arc::clone(&self.engine), self.dir.clone());
         // The groups that hold old files back are not reported further: checkpoints are taken on a
         // schedule that bounds every log.
-        Box::new(move || engine.purge_expired_files().map(drop).map_err(engine_error))
+        Box::new(move || {
+            engine.purge_expired_files().map(drop).map_err(|error| read_error(&dir, error))
+        })
     }
 }
 
@@ -481,12 +484,7 @@ impl LogReader for Reader {
         };
         despite_purge(fetch).map_err(|error| match error {
             raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
-            raft_engine::Error::Corruption(damage) => {
-                // Without the note it is found again.
-                let _ = std::fs::write(self.dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
-                LogError::Corrupt(damage)
-            }
-            other => engine_error(other),
+            other => read_error(&self.dir, other),
         })?;
         if out.len() == before && low < high {
             return Err(missing());
@@ -589,37 +587,27 @@ const VERSION_2: [u8; 8] = 2u64.to_be_bytes();
 /// How every log file begins.
 const MAGIC: &[u8; 53] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 
-/// raft-engine takes any wrong header of the newest file for a torn one, and empties the file. Headers are all alike,
-/// so one with a byte or two that are wrong can be written anew.
-fn mend_headers(dir: &Path) -> Result<(), LogError> {
-    for path in log_files(dir)? {
-        let mut header = Vec::with_capacity(ALIGNMENT.end);
-        File::open(&path)?.take(ALIGNMENT.end as u64).read_to_end(&mut header)?;
-        let Some((front, after)) = header.split_at_checked(ALIGNMENT.start) else { continue };
-        let is_version_1 = front.ends_with(&1u64.to_be_bytes())
-            || !front.ends_with(&VERSION_2) && after.iter().any(|byte| *byte != 0);
-        let right =
-            [&MAGIC[..], &if is_version_1 { 1u64.to_be_bytes() } else { VERSION_2 }].concat();
-        let wrong = front.iter().zip(&right).filter(|(is, right)| is != right).count();
-        if (1..=2).contains(&wrong) && !bugs::active(Bug::HeaderNotMended) {
-            tracing::warn!(file = %path.display(), "a damaged header of the log is written anew");
-            let file = File::options().write(true).open(&path)?;
-            std::os::unix::fs::FileExt::write_all_at(&file, &right, 0)?;
-            file.sync_data()?;
-        }
+/// Looks at the header of a log file before raft-engine does. That takes any wrong header of the newest file for a torn
+/// one, and empties the file. Headers are all alike, so one with a byte or two that are wrong can be written anew.
+fn check_header(path: &Path) -> Result<(), LogError> {
+    let mut header = Vec::with_capacity(ALIGNMENT.end);
+    File::open(path)?.take(ALIGNMENT.end as u64).read_to_end(&mut header)?;
+    let Some((mut front, after)) = header.split_at_checked(ALIGNMENT.start) else { return Ok(()) };
+    let is_aligned = after.iter().any(|byte| *byte != 0);
+    let is_version_1 =
+        front.ends_with(&1u64.to_be_bytes()) || !front.ends_with(&VERSION_2) && is_aligned;
+    let right = [&MAGIC[..], &if is_version_1 { 1u64.to_be_bytes() } else { VERSION_2 }].concat();
+    let wrong = front.iter().zip(&right).filter(|(is, right)| is != right).count();
+    if (1..=2).contains(&wrong) && !bugs::active(Bug::HeaderNotMended) {
+        tracing::warn!(file = %path.display(), "a damaged header of the log is written anew");
+        let file = File::options().write(true).open(path)?;
+        std::os::unix::fs::FileExt::write_all_at(&file, &right, 0)?;
+        file.sync_data()?;
+        front = &right;
     }
-    Ok(())
-}
-
-/// raft-engine believes the alignment a file states, and panics on one that cannot be.
-fn check_alignments(dir: &Path) -> Result<(), LogError> {
-    for path in log_files(dir)? {
-        let mut header = Vec::with_capacity(ALIGNMENT.end);
-        File::open(&path)?.take(ALIGNMENT.end as u64).read_to_end(&mut header)?;
-        let Some((front, alignment)) = header.split_at_checked(ALIGNMENT.start) else { continue };
-        if front.ends_with(&VERSION_2) && alignment.iter().any(|&byte| byte != 0) {
-            return Err(LogError::Corrupt(format!("the header of {}", path.display())));
-        }
+    // raft-engine believes the alignment a file states, and panics on one that cannot be.
+    if front.ends_with(&VERSION_2) && is_aligned {
+        return Err(LogError::Corrupt(format!("the header of {}", path.display())));
     }
     Ok(())
 }
@@ -634,6 +622,14 @@ fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut paths = files.collect::<Result<Vec<_>, _>>()?;
     paths.retain(|path| path.extension().is_some_and(|end| end == APPENDED || end == "rewrite"));
     Ok(paths)
+}
+
+/// Tells the next process of a damaged entry.
+fn read_error(dir: &Path, error: raft_engine::Error) -> LogError {
+    let raft_engine::Error::Corruption(damage) = error else { return engine_error(error) };
+    // Without the note it is found again.
+    let _ = std::fs::write(dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
+    LogError::Corrupt(damage)
 }
 
 fn engine_error(error: raft_engine::Error) -> LogError {

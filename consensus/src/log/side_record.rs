@@ -265,6 +265,20 @@ impl SideRecord {
         side.save().map(|()| true)
     }
 
+    /// In place of a record that is gone or damaged: nobody knows whether the replicas in `log` have all that they acknowledged.
+    pub fn condemn_found(dir: &Path, log: &mut dyn LogStore) -> Result<(), LogError> {
+        let mut side = Self { path: Some(dir.join(FILE)), ..Self::default() };
+        for shard in log.shards() {
+            let Some(StoredState { raft_id, last: (index, term), .. }) = log.load(shard)? else {
+                continue;
+            };
+            let (raft_id, index, term) = (raft_id.0, index.0, term.0);
+            let group = GroupRecord { raft_id, index, term, lost: true, cut_in: None };
+            side.record.groups.insert(shard.0, group);
+        }
+        side.save()
+    }
+
     /// Forgets a group: its replica was removed for good.
     pub fn forget(&mut self, shard: ShardId) -> Result<(), LogError> {
         self.votes.forget(shard);
