@@ -11,6 +11,7 @@ use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
 use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
 use crate::records::InternalRecord;
+use crate::salvage;
 use crate::shared::NodeShared;
 use crate::topology_cache;
 use crate::turns::Turns;
@@ -315,7 +316,7 @@ impl Host {
                     tracing::warn!(%shard, %error, "what is left of the replica cannot be read");
                     std::thread::sleep(EXAMINE_AGAIN_AFTER);
                 };
-                open::remains(&node, &*disk, &what).inspect_err(failed).ok()
+                salvage::remains(&node, &*disk, &what).inspect_err(failed).ok()
             };
             // A disk that goes on failing must not keep the shard from its other copies, or its backups.
             let remains = (0..3).find_map(look).flatten();

@@ -70,6 +70,7 @@ mod pull;
 mod readiness;
 mod records;
 mod restore;
+mod salvage;
 mod script_kill;
 mod shard_shared;
 mod shared;

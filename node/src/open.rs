@@ -15,14 +15,14 @@ use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, Restored};
+use crate::salvage;
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_consensus::log::{is_only_voter, newest_data, readable_part, visit_after_checkpoint};
-use holdfast_consensus::state::HardState;
+use holdfast_consensus::log::{is_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
@@ -399,104 +399,13 @@ pub(crate) fn engine_config(
     }
 }
 
-fn engine_config_of(node: &NodeShared, what: &Opening) -> EngineConfig {
+pub(crate) fn engine_config_of(node: &NodeShared, what: &Opening) -> EngineConfig {
     let seeded_as = if what.info.common_seed { ShardId(1) } else { what.shard() };
     engine_config(&node.cluster_id, seeded_as, &what.spec)
 }
 
-/// What is left of a replica that must not run, if its shard could be founded anew from that. Blocks on the disk.
-pub(crate) fn remains(
-    node: &NodeShared,
-    disk: &dyn ReplicaDisk,
-    what: &Opening,
-) -> anyhow::Result<Option<v1::ShardCopy>> {
-    let (shard, raft_id) = (what.shard(), what.raft_id());
-    let (present, log) = disk.load_log(shard)?;
-    let present = present.filter(|stored| stored.raft_id == raft_id);
-    let mut found = None;
-    let mut look = |stored: &StoredState, log: &dyn LogReader| {
-        let part = readable_part(log, shard, stored)?;
-        // Otherwise the next start gives the present log up.
-        if present.is_none() || part.last == stored.last {
-            found = Some((last_entry_ms(log, shard, Some(&part)), part));
-        }
-        Ok(())
-    };
-    match &present {
-        Some(stored) => look(stored, &*log)?,
-        // What it was to go on from has had less than was thought.
-        None if goes_on_from(what).is_some() && !has_run(disk, shard, raft_id) => {
-            disk.visit_damaged_log(shard, RaftId(0)..=raft_id, &mut look)?;
-        }
-        None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
-    }
-    let Some((last_entry_ms, stored)) = found else { return Ok(None) };
-    let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
-    let is_usable = last_index > StoredState::GENESIS
-        && stored.contradiction().is_none()
-        && (recorded <= StoredState::GENESIS
-            || disk.has_checkpoint(shard, recorded, engine_config_of(node, what))?)
-        && !bugs::active(Bug::DamagedCopyWorthless);
-    let (raft_id, node, last_term, last_index) =
-        (raft_id.0, node.node.0, last_term.0, last_index.0);
-    Ok(is_usable.then_some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }))
-}
-
-/// Brings the log of the replica that a shard is to go on from back, if that was given up: up to where the operator was told.
-fn salvage_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> Result<(), OpenError> {
-    const WRITE_BYTES: usize = 16 << 20;
-    let Some(origin) = goes_on_from(what) else { return Ok(()) };
-    let (shard, raft_id) = (what.shard(), RaftId(origin.raft_id));
-    let end = (LogIndex(origin.last_index), Term(origin.term));
-    // A shorter one is what a process has left that ended here.
-    if disk.load_log(shard)?.0.is_some_and(|it| it.raft_id != raft_id || it.last.0 >= end.0)
-        || has_run(disk, shard, what.raft_id())
-    {
-        return Ok(());
-    }
-    disk.visit_damaged_log(shard, RaftId(0)..=raft_id, &mut |stored, log| {
-        if readable_part(log, shard, stored)?.last.0 != end.0 {
-            return Ok(());
-        }
-        tracing::warn!(%shard, %raft_id, end = %end.0, "reading what is left of a damaged log");
-        let write = LogWrite { shard, raft_id, sync: true, ..Default::default() };
-        let hard_state = HardState { commit: stored.checkpoint.index, ..stored.hard_state };
-        disk.write_log(LogWrite {
-            reset: Some(stored.checkpoint.clone()),
-            hard_state: Some(hard_state),
-            recovery: Some(stored.recovery),
-            ..write.clone()
-        })?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        visit_after_checkpoint(log, shard, &StoredState { last: end, ..stored.clone() }, |entry| {
-            entries.push(entry.clone());
-            bytes += entry.data.len();
-            if bytes >= WRITE_BYTES || entry.index == end.0.0 {
-                bytes = 0;
-                disk.write_log(LogWrite {
-                    entries: std::mem::take(&mut entries),
-                    ..write.clone()
-                })?;
-                // Waits for the write, so that no more is in memory.
-                disk.load_log(shard)?;
-            }
-            anyhow::Ok(())
-        })
-    })?;
-    // An operator decides again.
-    let is_gone = || {
-        "the log that it was to go on from has changed, or is gone (`raft.damaged-N`)".to_owned()
-    };
-    disk.load_log(shard)?.0.map(drop).ok_or_else(|| OpenError::Amnesia(is_gone()))
-}
-
-/// The replica from whose data an operator has had the shard founded anew.
-fn goes_on_from(what: &Opening) -> Option<v1::ReplicaOrigin> {
-    what.replica.origin.filter(|origin| origin.raft_id != 0)
-}
-
 /// Whether promises were made under this id, whatever the log has.
-fn has_run(disk: &dyn ReplicaDisk, shard: ShardId, raft_id: RaftId) -> bool {
+pub(crate) fn has_run(disk: &dyn ReplicaDisk, shard: ShardId, raft_id: RaftId) -> bool {
     !matches!(disk.decide(shard, raft_id, None), Decision::Fresh)
 }
 
@@ -516,7 +425,7 @@ pub(crate) fn open(
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
     if !put_back {
-        salvage_if_due(disk, what)?;
+        salvage::bring_back_if_due(disk, what)?;
     }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
@@ -694,7 +603,11 @@ fn replica_config(what: &Opening, seed: u64) -> ReplicaConfig {
 }
 
 /// Cluster time of the newest entry in a log; 0: not known.
-fn last_entry_ms(reader: &dyn LogReader, shard: ShardId, stored: Option<&StoredState>) -> u64 {
+pub(crate) fn last_entry_ms(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    stored: Option<&StoredState>,
+) -> u64 {
     let newest = stored.and_then(|stored| newest_data(reader, shard, stored));
     let header = newest.and_then(|data| BatchHeader::decode(&data).ok());
     header.map_or(0, |header| header.time_ms)

@@ -24,6 +24,7 @@ use crate::mark::{self, Life, Mark};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
+use crate::salvage;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::turns::Turn as _;
 use anyhow::Context;
@@ -537,7 +538,7 @@ impl SimNode {
                 Effect::Forget { shard } => self.told.push_back(Event::Forget { shard }),
                 Effect::ReportAmnesia(report) => self.told.push_back(Event::Amnesia(report)),
                 Effect::Examine(what) => {
-                    let remains = open::remains(&self.shared, &self.disk, &what)
+                    let remains = salvage::remains(&self.shared, &self.disk, &what)
                         .expect("memory does not fail");
                     let (shard, raft_id) = (what.shard(), what.raft_id());
                     self.step_hosting(hosting::Input::Examined { shard, raft_id, remains });
