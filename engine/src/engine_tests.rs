@@ -261,6 +261,19 @@ fn a_gap_is_refused() {
 }
 
 #[test]
+fn a_checkpoint_is_whole_after_any_number_that_were_given_up() {
+    let mut client = Client::new();
+    client.engine.checkpoint_begin();
+    client.run("SET k v");
+    client.engine.checkpoint_abort();
+    for _ in 1..u16::MAX {
+        client.engine.space.next_checkpoint_number();
+    }
+    client.restart();
+    assert_eq!(client.run("EXISTS k"), ":1\r\n");
+}
+
+#[test]
 fn a_record_is_not_executed_before_its_clients_earlier_one() {
     let mut client = Client::new();
     let (first, second) = (Slot::of_key(b"a"), Slot::of_key(b"b"));

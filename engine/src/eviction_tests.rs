@@ -43,6 +43,16 @@ fn eviction_prefers_what_was_not_used() {
 }
 
 #[test]
+fn a_victim_that_has_lost_its_time_to_live_stays() {
+    let mut client = Client::new();
+    for command in ["SET a 1 EX 100", "SET b 1 EX 100", "PERSIST a"] {
+        client.run(command);
+    }
+    client.own(RecordOp::Evict, holdfast_proto::frame::EVICT_VOLATILE, &encode("a b"));
+    assert_eq!(client.run("MGET a b"), "*2\r\n$1\r\n1\r\n$-1\r\n");
+}
+
+#[test]
 fn frequencies_and_idle_times_are_shown_by_the_policy() {
     let mut client = Client::new();
     client.run("SET key x");

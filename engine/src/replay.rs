@@ -150,7 +150,7 @@ impl Replay {
             } else if header.is_command()
                 && backlog.is_some_and(|first| first <= (LogIndex(index), number))
             {
-                self.engine.put_off_with_backlog(&batch, &header, &mut self.outcomes);
+                self.engine.put_off_with_backlog(&batch, number, &header, &mut self.outcomes);
             } else {
                 self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
             }

@@ -20,8 +20,8 @@ pub(crate) struct Reply<'a> {
     start: usize,
     /// Most bytes that it may have.
     room: usize,
-    /// Something was left out.
-    cut: bool,
+    /// Bytes that were left out.
+    cut: usize,
 }
 
 /// Where a collection of yet unknown length begins ([`Reply::deferred`]).
@@ -31,7 +31,7 @@ pub(crate) struct Deferred(usize);
 impl<'a> Reply<'a> {
     pub(crate) fn new(out: &'a mut Vec<u8>, resp3: bool) -> Self {
         let start = out.len();
-        Self { out, resp3, start, room: REPLY_BYTES_MAX, cut: false }
+        Self { out, resp3, start, room: REPLY_BYTES_MAX, cut: 0 }
     }
 
     /// With less room than [`REPLY_BYTES_MAX`].
@@ -45,12 +45,17 @@ impl<'a> Reply<'a> {
 
     /// Follows from the sum of what was to be written, in whatever order: replicas agree on it.
     pub(crate) fn is_too_long(&self) -> bool {
-        self.cut || self.len() > self.room
+        self.cut > 0 || self.len() > self.room
     }
 
     /// Bytes written so far.
     pub(crate) fn len(&self) -> usize {
         self.out.len() - self.start
+    }
+
+    /// With what was left out: the same whatever its room, which replicas may not agree on.
+    pub(crate) fn whole_len(&self) -> usize {
+        self.len() + self.cut
     }
 
     pub(crate) fn is_resp3(&self) -> bool {
@@ -60,7 +65,7 @@ impl<'a> Reply<'a> {
     /// Drops what the command has replied so far.
     pub(crate) fn reset(&mut self) {
         self.out.truncate(self.start);
-        self.cut = false;
+        self.cut = 0;
     }
 
     /// A whole reply that is encoded already.
@@ -97,7 +102,8 @@ impl<'a> Reply<'a> {
 
     pub(crate) fn bulk(&mut self, bytes: &[u8]) {
         if self.len() + bytes.len() > self.room {
-            self.cut = true;
+            self.cut +=
+                "$\r\n\r\n".len() + itoa::Buffer::new().format(bytes.len()).len() + bytes.len();
             return;
         }
         encode::bulk(self.out, bytes);
@@ -204,5 +210,21 @@ impl<'a> Reply<'a> {
     /// A double: a RESP3 double, or a bulk string with the same digits.
     pub(crate) fn double(&mut self, value: f64) {
         encode::double(self.out, value, self.resp3);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_whole_length_does_not_depend_on_the_room() {
+        let lengths = [0, 20, usize::MAX].map(|room| {
+            let mut out = Vec::new();
+            let mut reply = Reply::new(&mut out, false).within(room);
+            [0, 9, 10, 1000].into_iter().for_each(|len| reply.bulk(&vec![7; len]));
+            reply.whole_len()
+        });
+        assert_eq!(lengths, [lengths[2]; 3]);
     }
 }

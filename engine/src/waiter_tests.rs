@@ -147,6 +147,27 @@ fn a_suspended_wait_takes_nothing_until_it_is_sent_again() {
 }
 
 #[test]
+fn suspended_waits_that_come_again_within_a_backlog_are_served() {
+    let mut client = Client::new();
+    for seq in 1..=2 {
+        assert_eq!(client.all("BLPOP k 0"), blocked(seq));
+        suspend(&mut client, seq, seq);
+    }
+    client.worker = 2;
+    client.next = 1;
+    assert_eq!(client.run("RPUSH k x y"), ":2\r\n");
+    let (level, time_ms) = (crate::LEVEL, client.time_ms);
+    let batch = BatchHeader { level, count: 2, time_ms, seed: 1, grow_to: u64::MAX };
+    for seq in 1..=2 {
+        let header = client.header(RecordOp::Command, seq);
+        let header = RecordHeader { worker: WorkerId(1), first_unacked: 1, ..header };
+        client.engine.put_off_with_backlog(&batch, seq as u32 - 1, &header, &mut client.out);
+    }
+    client.restart();
+    assert_eq!(client.run("LLEN k"), ":0\r\n");
+}
+
+#[test]
 fn a_suspension_that_was_overtaken_by_the_workers_return_is_void() {
     let mut client = Client::new();
     assert_eq!(client.all("BLPOP k 0"), blocked(1));

@@ -6,8 +6,8 @@ use bytes::{BufMut, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, visit_loaded_code};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
-    AnswerStatus, BATCH_HEADER_LEN, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN, RecordHeader,
-    RecordOp, UnblockReason, flags,
+    AnswerStatus, BATCH_HEADER_LEN, EVICT_VOLATILE, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
+    RecordHeader, RecordOp, UnblockReason, flags,
 };
 use holdfast_proto::ids::{ShardId, WorkerId};
 use holdfast_proto::resp::encode;
@@ -105,10 +105,11 @@ impl InternalRecord {
         db: u16,
         slot: Slot,
         keys: impl ExactSizeIterator<Item = &'a [u8]>,
+        only_volatile: bool,
     ) -> Self {
         let mut body = Vec::new();
         encode::command(&mut body, keys);
-        Self::new(RecordOp::Evict, db, slot, 0, &body)
+        Self::new(RecordOp::Evict, db, slot, if only_volatile { EVICT_VOLATILE } else { 0 }, &body)
     }
 
     /// Ends a recovery; see [`RecordOp::Recover`].

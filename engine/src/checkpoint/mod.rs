@@ -137,6 +137,7 @@ impl Engine {
         let done = checkpoint.walk(&mut self.space, &mut self.lanes, budget_bytes);
         checkpoint.hand_out(done, out);
         if done {
+            self.space.unfinished_checkpoints = 0;
             self.lanes.recorder = None;
             return CheckpointStep::Done;
         }

@@ -38,14 +38,18 @@ struct Allowance {
     entries_max: usize,
     bytes_max: usize,
     taken: usize,
+    /// What the reply has no room for counts too.
+    counts_whole: bool,
 }
 
 impl Allowance {
-    const ANY: Self = Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0 };
+    const ANY: Self =
+        Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0, counts_whole: true };
 
     /// The first entry goes in however long it is.
     fn is_spent(&self, reply: &Reply<'_>) -> bool {
-        self.taken >= self.entries_max || (self.taken > 0 && reply.len() >= self.bytes_max)
+        let len = if self.counts_whole { reply.whole_len() } else { reply.len() };
+        self.taken >= self.entries_max || (self.taken > 0 && len >= self.bytes_max)
     }
 
     /// Counts an entry, if there is room for one.
@@ -61,7 +65,7 @@ impl<'a, 'b> Request<'a, 'b> {
         let (now_ms, has_allowance) = (ctx.keys.now_ms(), ctx.keys.level() >= 2);
         let mut request = Self {
             count: usize::MAX,
-            allowance: Allowance::ANY,
+            allowance: Allowance { counts_whole: ctx.keys.level() >= 12, ..Allowance::ANY },
             block: None,
             group: None,
             noack: false,

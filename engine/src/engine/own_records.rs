@@ -5,7 +5,7 @@ use crate::config::EncodingLimits;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp};
+use holdfast_proto::frame::{AnswerStatus, BatchHeader, EVICT_VOLATILE, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -97,7 +97,8 @@ impl Engine {
         self.lanes.retire(workers);
     }
 
-    /// Expire deletes what is due by the batch's time, Evict whatever is named.
+    /// Expire deletes what is due by the batch's time, Evict whatever is named: with [`EVICT_VOLATILE`] only what
+    /// still has a time to live.
     fn delete_keys(&mut self, header: &RecordHeader, body: &[u8]) {
         let mut keys = SmallVec::new();
         if parse_array(body, &mut keys).is_err() || usize::from(header.db) >= self.space.dbs.len() {
@@ -105,12 +106,15 @@ impl Engine {
         }
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        let only_volatile = header.tag == EVICT_VOLATILE && self.space.level >= 12;
         for key in keys {
             let mut view = self.space.keys(header.db, clock);
             // Looking a due key up deletes it.
             if header.op == RecordOp::Expire {
                 view.exists(key);
-            } else if view.remove(key) {
+            } else if !(only_volatile && matches!(view.expire_at(key), Some(None)))
+                && view.remove(key)
+            {
                 view.notify(EventClasses::EVICTED, "evicted", key);
                 self.space.stats.evicted += 1;
             }

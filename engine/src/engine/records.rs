@@ -115,6 +115,7 @@ impl Engine {
     pub fn put_off_with_backlog(
         &mut self,
         batch: &BatchHeader,
+        index: u32,
         header: &RecordHeader,
         out: &mut Outcomes,
     ) {
@@ -122,7 +123,10 @@ impl Engine {
         self.space.enter_level(batch.level);
         // Also behind a gap: only this answer lets a worker drop what its client has left.
         let is_new = header.seq >= self.lanes.next(header.slot, header.worker).unwrap_or(1);
-        if is_new || self.admit(header, out) {
+        if !is_new && self.space.level >= 12 {
+            // Its body is not looked at. It may be a suspended wait, which takes what has come meanwhile.
+            self.apply(batch, index, header, &[], out);
+        } else if is_new || self.admit(header, out) {
             answer_busy(header, out);
         }
     }

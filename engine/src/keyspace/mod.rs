@@ -75,6 +75,8 @@ pub(crate) struct Keyspace {
     pub(crate) export: Option<Box<Export>>,
     /// Number of the last checkpoint, 0 before the first.
     checkpoint_number: u16,
+    /// Begun since one has ended.
+    pub(crate) unfinished_checkpoints: u16,
     /// What others than the client are to be told.
     pub(crate) effects: Effects,
     /// Counts of HyperLogLogs that need not be computed again; not replicated.
@@ -150,6 +152,7 @@ impl Keyspace {
             checkpoint: None,
             export: None,
             checkpoint_number: 0,
+            unfinished_checkpoints: 0,
             effects: Effects::default(),
             cardinalities: Cardinalities::default(),
             long_names_at_ms: 0,
@@ -160,8 +163,13 @@ impl Keyspace {
     }
 
     /// Numbers the next checkpoint. After 65,535 numbers they begin anew: by then every entry
-    /// has been marked by a later one (each checkpoint that ends has marked them all).
+    /// has been marked by a later one, if one has ended (that marks them all).
     pub(crate) fn next_checkpoint_number(&mut self) -> u16 {
+        self.unfinished_checkpoints += 1;
+        if self.unfinished_checkpoints == u16::MAX {
+            self.dbs.iter().flat_map(Db::iter).for_each(|(_, entry)| entry.set_checkpoint(0));
+            self.unfinished_checkpoints = 1;
+        }
         self.checkpoint_number = self.checkpoint_number.checked_add(1).unwrap_or(1);
         self.checkpoint_number
     }

@@ -195,7 +195,8 @@ impl Executor {
         // Nothing may go: as without eviction.
         self.shared.set_out_of_memory(freed == 0);
         if !victims.is_empty() {
-            let (shard, records) = (self.shared.shard, records(victims));
+            let (shard, records) =
+                (self.shared.shard, records(victims, self.memory.eviction.policy));
             self.memory.proposed = Some(under_way_from(&records));
             self.node.consensus.send(ToConsensus::Internal { shard, records });
         }
@@ -203,13 +204,13 @@ impl Executor {
 }
 
 /// One record per database and slot, of which a record has one each.
-fn records(mut victims: Vec<Victim>) -> Vec<InternalRecord> {
+fn records(mut victims: Vec<Victim>, policy: EvictPolicy) -> Vec<InternalRecord> {
     victims.sort_unstable();
     let groups = victims.chunk_by(|a, b| (a.db, a.slot) == (b.db, b.slot));
     groups
         .map(|group| {
             let keys = group.iter().map(|victim| &victim.key[..]);
-            InternalRecord::evict(group[0].db, group[0].slot, keys)
+            InternalRecord::evict(group[0].db, group[0].slot, keys, policy.is_volatile())
         })
         .collect()
 }

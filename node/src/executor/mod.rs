@@ -434,7 +434,7 @@ impl Executor {
             } else if is_in_rest && header.worker != WorkerId::SHARD {
                 self.refuse_with_rest(&batch, &header);
             } else if self.aside.is_put_off(place) && header.is_command() {
-                self.engine.put_off_with_backlog(&batch, &header, &mut self.outcomes);
+                self.engine.put_off_with_backlog(&batch, position, &header, &mut self.outcomes);
             } else {
                 self.effort.spend_on(is_long, || {
                     faults::strike(body, || {
