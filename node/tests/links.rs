@@ -161,3 +161,40 @@ fn a_write_that_is_sent_again_is_once_in_the_slow_log() {
     let log = client.read(&[b"SLOWLOG", b"GET"]);
     assert_eq!(String::from_utf8_lossy(&log).matches("INCR").count(), 1, "{log:?}");
 }
+
+#[test]
+fn a_read_of_a_key_that_is_due_is_not_overtaken() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    let read = |tag, key: &[u8]| ReadRequest {
+        shard: ShardId(1),
+        flags: 0,
+        db: 0,
+        slot: Slot::of_key(key),
+        tag,
+        depends_on_slot: Slot::default(),
+        depends_on_seq: 0,
+        op: ReadOp::Command,
+        body: command(&[b"GET", key]),
+    };
+    let mut frames = BytesMut::new();
+    Request::Read(read(1, b"flag")).encode(&mut frames);
+    Request::Read(read(2, b"data")).encode(&mut frames);
+    // Now and then the primary deletes the key before a read finds it due.
+    for _ in 0..20 {
+        client.write(&[b"SET", b"flag", b"1", b"PX", b"3"]);
+        let link = client.link.as_mut().unwrap();
+        let mut is_gone = false;
+        while !is_gone {
+            link.send_bytes(&frames).unwrap();
+            let mut tags = Vec::new();
+            while tags.len() < 2 {
+                if let Response::Answer { tag, payload, .. } = link.receive(PATIENCE).unwrap() {
+                    is_gone |= tag == 1 && payload == "$-1\r\n";
+                    tags.push(tag);
+                }
+            }
+            assert_eq!(tags, [1, 2]);
+        }
+    }
+}

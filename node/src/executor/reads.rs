@@ -17,7 +17,7 @@ use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::resp::encode;
-use holdfast_proto::snapshot_read::Question;
+use holdfast_proto::snapshot_read::{Question, Step};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -26,6 +26,8 @@ use tokio::sync::oneshot;
 /// A parked read that nothing releases for this long is answered Busy: the proxy sends it again.
 /// The write that it depends on was then refused or lost.
 const PARKED_MAX: Duration = Duration::from_secs(5);
+/// Reads go on while disks hang, or are full: they wait behind one that needs a log entry for so long only.
+const BEHIND_MAX: Duration = Duration::from_millis(500);
 /// A turn in which one read took longer has no room for scripts any more: they come again, behind what others have
 /// sent meanwhile, or not at all if their clients have left. A worker whose reads together took longer lets writes and
 /// other workers go first.
@@ -50,6 +52,10 @@ pub(crate) struct Reads {
     waiting: Vec<(Condition, Parked)>,
     /// Workers with reads that wait for [`Condition::Room`]. Their later ones wait behind these.
     crowded: Vec<WorkerId>,
+    /// Likewise for [`Condition::Time`]: or a client's later read could see an older state than its earlier one.
+    timed: Vec<WorkerId>,
+    /// One has waited for [`BEHIND_MAX`]: nobody waits behind those.
+    time_stands: bool,
 }
 
 struct Parked {
@@ -66,6 +72,9 @@ enum Condition {
     Written,
     /// The cluster time is at least this: a key is due that no entry has made expired yet.
     Time(u64),
+    /// No earlier read of its worker waits for the time. It goes by when it came, so that keys which are due meanwhile
+    /// do not make it wait again.
+    Behind(u64),
     /// A move of slots is settled. Reads wait for that here, where they keep their order.
     Settled,
     /// The worker has taken earlier answers, and others have had their turn.
@@ -86,6 +95,18 @@ impl Reads {
         if !self.crowded.contains(&worker) {
             self.crowded.push(worker);
         }
+    }
+
+    /// A validation ends the hold that the time may be waiting for, and its first round has had its place.
+    fn is_behind(&self, worker: WorkerId, read: &ReadHeader, body: &[u8]) -> bool {
+        let validates = || {
+            read.op == ReadOp::Snapshot
+                && Question::decode(body).is_some_and(|it| it.trailer.step == Step::Validate)
+        };
+        self.timed.contains(&worker)
+            && !self.time_stands
+            && !validates()
+            && !bugs::active(bugs::Bug::ReadOvertakesExpiry)
     }
 
     fn holds_message(&self) -> bool {
@@ -212,6 +233,8 @@ impl Executor {
     /// Serves the parked reads whose condition holds now. Called after each apply.
     pub(super) fn serve_ready_reads(&mut self) {
         self.reads.crowded.clear();
+        self.reads.timed.clear();
+        self.reads.time_stands = false;
         if self.reads.waiting.is_empty() {
             return;
         }
@@ -223,11 +246,12 @@ impl Executor {
                 // As of the applied time nothing can be due and not expired: no second wait.
                 Condition::Time(at) if at <= self.engine.time_ms() => Some(self.engine.time_ms()),
                 Condition::Time(at) if at <= wall_ms => None,
+                Condition::Behind(at) if at <= wall_ms => Some(at.max(self.engine.time_ms())),
                 // The others, and those that wait for a time from which the clock was set back.
                 _ => Some(wall_ms),
             };
             let Some(now_ms) = now_ms else {
-                self.reads.waiting.push((condition, parked));
+                self.park(condition, parked);
                 continue;
             };
             let begun = clock::instant();
@@ -248,6 +272,10 @@ impl Executor {
     fn park(&mut self, condition: Condition, parked: Parked) {
         if let Condition::Time(_) = condition {
             self.duties.want_tick(&self.node, &self.shared, InternalRecord::tick());
+            self.reads.time_stands |= clock::since(parked.since) >= BEHIND_MAX;
+            if !self.reads.timed.contains(&parked.worker) {
+                self.reads.timed.push(parked.worker);
+            }
         }
         self.reads.waiting.push((condition, parked));
     }
@@ -312,6 +340,9 @@ impl Executor {
             }
             self.answer_node_command(worker, read, &command);
             return Served::Yes;
+        }
+        if self.reads.is_behind(worker, read, body) {
+            return Served::Later(Condition::Behind(now_ms));
         }
         if self.is_crowded(worker) {
             return Served::Later(Condition::Room);
@@ -389,6 +420,7 @@ impl Executor {
         let (term, leader) = (self.shared.term(), self.shared.leader_node());
         let rounds = std::mem::take(&mut self.reads.rounds);
         let waiting = std::mem::take(&mut self.reads.waiting);
+        self.reads.timed.clear();
         let parked = rounds.into_iter().flat_map(|(_, reads)| reads);
         for read in parked.chain(waiting.into_iter().map(|(_, read)| read)) {
             self.replies.not_primary(read.worker, read.header.tag, term, leader);
@@ -425,6 +457,9 @@ impl Executor {
             reads.retain(|read| keep(read, AnswerStatus::Busy));
             !reads.is_empty()
         });
+        if !self.reads.timed.is_empty() {
+            self.serve_ready_reads();
+        }
     }
 }
 
