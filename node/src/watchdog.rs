@@ -8,6 +8,7 @@
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
+use crate::mark::Mark;
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
@@ -28,6 +29,10 @@ const STAGED_BYTES_PER_S: u64 = 1024 * 1024;
 const AT_LEAST: Duration = Duration::from_secs(4);
 /// A script's budget ends it after some seconds.
 const SCRIPT: Duration = Duration::from_secs(20);
+
+/// A record that was applied before, and perhaps answered, has so many times as long: to fear it stops the shard. Not for
+/// ever, since after a restart of the machine that is assumed of the whole log.
+const AGAIN: u32 = 8;
 
 /// What each executor was doing when it was last seen to begin with something else, and its processor time then.
 #[derive(Debug, Default)]
@@ -58,6 +63,12 @@ fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
     AT_LEAST + Duration::from_secs(bytes / BYTES_PER_S + staged_bytes / STAGED_BYTES_PER_S)
 }
 
+/// How long it may be at what the mark says. `reads`: that has begun reads, which may have been left out before.
+fn patience(mark: &Mark, allowed: Duration, reads: bool) -> Duration {
+    let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
+    if again && !reads { allowed * AGAIN } else { allowed }
+}
+
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut watchdog = Watchdog::default();
@@ -76,14 +87,12 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
             let reads = shared.overdue.has_read();
-            // What was applied before, and perhaps answered, comes to an end again: but for reads that were left out then.
-            let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
             let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
             let allowed = allowed(shared);
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
-            if spent > allowed && (reads || !again) {
+            if spent > patience(mark, allowed, reads) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 if reads {
                     mark.hurry()
@@ -116,6 +125,16 @@ fn processor_time(thread: u32) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_may_have_been_applied_before_has_longer_but_not_for_ever() {
+        use holdfast_proto::ids::LogIndex;
+        let mark = Mark::forgetful();
+        for (reached, reads, seconds) in [(4, false, 4), (5, false, 32), (5, true, 4)] {
+            mark.enter(LogIndex(5), LogIndex(reached));
+            assert_eq!(patience(&mark, AT_LEAST, reads), Duration::from_secs(seconds));
+        }
+    }
 
     #[test]
     fn who_stays_at_one_thing_for_too_long_is_lost() {

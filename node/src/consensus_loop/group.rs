@@ -3,6 +3,7 @@
 mod orders;
 
 use super::Shell;
+use super::arrears::Arrears;
 use super::catch_up::CatchUp;
 use super::impasse::{Heard, Impasse, WayOut};
 use super::pacing::Pacing;
@@ -105,6 +106,7 @@ pub(crate) struct Group {
     given_to_executor: LogIndex,
     /// Of those, entries and bytes for which it was not woken yet.
     unapplied: (usize, usize),
+    arrears: Arrears,
     /// Each entry is synced before it counts as persisted.
     synced: bool,
     /// Nothing is to survive a loss of power.
@@ -168,6 +170,7 @@ impl Group {
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
+            arrears: Arrears::default(),
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
@@ -271,6 +274,15 @@ impl Group {
         }
         self.disks.hear(&message);
         self.pacing.hear(&message);
+        let shared = &self.handle.shared;
+        if !message.entries.is_empty()
+            && message.term == self.term.0
+            && self.arrears.are_too_large(shared.applied_index(), 2 * APPLY_LAG_MAX)
+            && shared.standstill().is_none()
+        {
+            // As if it were lost: the leader sends it again.
+            return;
+        }
         match self.replica.step(now, message) {
             Ok(()) if self.leads => {
                 if let Some(heard) = heard {
@@ -733,8 +745,9 @@ impl Group {
         }
         self.given_to_executor = last;
         faults::reach(Point::AfterCommit);
-        self.unapplied.0 += committed.len();
-        self.unapplied.1 += committed.iter().map(|entry| entry.data.len()).sum::<usize>();
+        let bytes = committed.iter().map(|entry| entry.data.len()).sum();
+        self.arrears.add(last, bytes, self.handle.shared.applied_index());
+        self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);
         self.handle.executor.send_quietly(ToExecutor::Committed(committed));
         let (entries, bytes) = self.unapplied;
         let many = entries >= UNAPPLIED_MAX || bytes >= UNAPPLIED_BYTES_MAX;

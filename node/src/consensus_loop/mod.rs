@@ -6,6 +6,7 @@
 //! only where it is a copy into the system's memory. Turns are taken by whoever brings something
 //! ([`crate::turns`]).
 
+mod arrears;
 mod catch_up;
 mod group;
 mod impasse;
