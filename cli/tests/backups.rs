@@ -487,6 +487,26 @@ async fn only_copies_come_back_although_slots_have_moved_since_their_backup() {
     );
 }
 
+#[tokio::test]
+async fn a_checkpoint_that_is_left_of_a_lost_log_is_not_taken_for_the_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "a", "1"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    let node = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    let shard = cluster.folder.join(node).join("shard-1");
+    let mut files = std::fs::read_dir(&shard).unwrap().map(|file| file.unwrap().path());
+    let taken = files.find(|path| path.extension().is_some_and(|end| end == "rdb")).unwrap();
+    std::fs::copy(&taken, shard.join("checkpoint-9999.rdb")).unwrap();
+    let description = std::fs::read(taken.with_extension("json")).unwrap();
+    let mut description: Value = serde_json::from_slice(&description).unwrap();
+    description["index"] = 9999.into();
+    std::fs::write(shard.join("checkpoint-9999.json"), description.to_string()).unwrap();
+    call(&mut client, &["SET", "b", "1"]).await;
+    assert_eq!(json(&cluster.folder, &["backup", "create"]).await["keys"], 2);
+}
+
 /// The first is due at once; `sentinel/src/core/metadata/backups.rs` tests the weeks.
 #[tokio::test]
 async fn a_node_drills_a_backup_unasked() {

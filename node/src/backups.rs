@@ -220,7 +220,9 @@ impl Job {
         );
         let shard = self.handle.shared.shard.0;
         let files = checkpoint_files::list(&self.folder).context("look for the checkpoint")?;
-        let file = files.into_iter().find(|file| file.index >= index);
+        // Any other may be left of a log that was lost, however high its index.
+        let own = [index, LogIndex(self.handle.shared.checkpoint_index.load(Ordering::Relaxed))];
+        let file = files.into_iter().find(|file| file.index >= index && own.contains(&file.index));
         let file = file.context("the checkpoint is gone already")?;
         let summary = self.summary(file.index)?;
         let term = self.term_at(file.index).await?;

@@ -263,7 +263,12 @@ pub(crate) struct CheckedReader {
 /// Whether the checkpoint at `index` reads back as it was written, or a newer one has taken its place. An error says
 /// nothing about the file.
 pub(crate) fn is_sound(folder: &Path, index: LogIndex) -> io::Result<bool> {
-    Ok(is_whole(folder, index)? || list(folder)?.iter().any(|file| file.index > index))
+    // Beside it, a newer one may as well be left of a log that was lost.
+    let is_replaced = || {
+        let is_gone = !rdb_path(folder, index).try_exists()?;
+        Ok(list(folder)?.iter().any(|file| is_gone && file.index > index))
+    };
+    if is_whole(folder, index)? { Ok(true) } else { is_replaced() }
 }
 
 /// Whether the checkpoint at `index` is there, and reads back as it was written.
@@ -362,5 +367,7 @@ mod tests {
         assert_eq!([6, 7, 8].map(sound), [true, true, false]);
         std::fs::write(rdb_path(folder.path(), LogIndex(7)), b"stale").unwrap();
         assert!(!sound(7));
+        Writer::create(folder.path(), "taken").unwrap().finish(LogIndex(9)).unwrap();
+        assert!(!sound(7), "that one may be of a log that was lost");
     }
 }

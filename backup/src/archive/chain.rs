@@ -121,7 +121,8 @@ impl ShardLog {
         for part in self.parts().into_iter().skip_while(|part| part.last <= index) {
             let begins = part.first == part.piece.first && part.first == last + 1;
             let fits = !begins || term.is_none_or(|term| term == part.piece.before);
-            if part.first > last + 1 || !fits {
+            let is_lost = term.is_some_and(|term| part.piece.term < term);
+            if part.first > last + 1 || !fits || is_lost {
                 break;
             }
             chain.push(Part { first: last + 1, ..part });
@@ -142,7 +143,8 @@ impl ShardLog {
     pub fn has_gap_after(&self, checkpoint: Option<&ShardPart>) -> bool {
         let (index, term) = checkpoint.map_or(GENESIS, |part| (part.index, part.term));
         let reached = self.after_checkpoint(checkpoint).last().map_or(index, |part| part.last);
-        self.end().is_some_and(|(end, _)| reached < end) || self.contradicts(index, term)
+        self.end().is_some_and(|(end, of)| reached < end && of >= term)
+            || self.contradicts(index, term)
     }
 
     /// Whether the names of the pieces show that the shard has lost entry `index` of `term`, and gone on without it.
@@ -229,6 +231,14 @@ mod tests {
         let torn = self::log(&[(2, 100, 1, 1), (101, 130, 2, 3)]);
         assert_eq!(after(&torn, 1, None), [(2, 100)]);
         assert_eq!(after(&torn, 100, Some(1)), []);
+    }
+
+    #[test]
+    fn what_was_lost_does_not_follow_on_a_later_checkpoint() {
+        let log = log(&[(550, 700, 1, 1)]);
+        let part = ShardPart { index: 600, term: 2, ..ShardPart::default() };
+        assert_eq!(log.after_checkpoint(Some(&part)), []);
+        assert!(!log.has_gap_after(Some(&part)), "another backup would not help");
     }
 
     #[test]
