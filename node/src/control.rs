@@ -13,6 +13,7 @@ use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
 use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
+use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
@@ -222,16 +223,23 @@ impl CheckpointSource for Handlers {
         let Some(meta) = meta else {
             // Unless a newer one has taken its place, it would be offered again and again.
             if let Some(handle) = handle
-                && handle.shared.checkpoint_index.load(Ordering::Relaxed) == index.0
+                && handle.shared.checkpoint_recorded.load(Ordering::Relaxed) == index.0
             {
                 handle.executor.send(ToExecutor::CheckpointDamaged(index));
             }
             return Err(Status::not_found(format!("no checkpoint at {index}")));
         };
-        let file = std::fs::File::open(checkpoint_files::rdb_path(&folder, index))
-            .map_err(|error| Status::internal(error.to_string()))?;
-        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let executor = handle.map(|handle| handle.executor);
+        let file =
+            std::fs::File::open(checkpoint_files::rdb_path(&folder, index)).map_err(|error| {
+                // Others pass, such as a want of descriptors.
+                let lasts = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ACCESS));
+                if let Some(executor) = executor.as_ref().filter(|_| lasts) {
+                    executor.send(ToExecutor::CheckpointDamaged(index));
+                }
+                Status::internal(error.to_string())
+            })?;
+        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         tokio::task::spawn_blocking(move || {
             if send_chunks(file, meta, &sender).is_err()
                 && let Some(executor) = executor
@@ -279,7 +287,7 @@ impl Service<http::Request<Body>> for Services {
     }
 }
 
-/// The bytes on this disk are not those that were written.
+/// The bytes on this disk are not those that were written, or cannot be read.
 struct Damaged;
 
 fn send_chunks(
@@ -304,13 +312,15 @@ fn send_chunks(
                 let total_len = if offset == 0 { total_len } else { 0 };
                 let chunk = v1::PullChunk { offset, data: data.into(), total_len, crc32 };
                 offset += len as u64;
-                Ok(chunk)
+                chunk
             }
-            Err(error) => Err(Status::internal(error.to_string())),
+            Err(error) => {
+                let _ = chunks.blocking_send(Err(Status::internal(error.to_string())));
+                return Err(Damaged);
+            }
         };
-        let failed = chunk.is_err();
         // A receiver that went away pulls again when it wants.
-        if chunks.blocking_send(chunk).is_err() || failed {
+        if chunks.blocking_send(Ok(chunk)).is_err() {
             return Ok(());
         }
     }

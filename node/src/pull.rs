@@ -8,12 +8,16 @@ use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_client::CheckpointSourceClient;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::transport::Endpoint;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a chunk for this long the source is given up.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many this process has begun.
+static PULLS: AtomicU64 = AtomicU64::new(0);
 
 /// Pulls the checkpoint at `index` into `folder`; durable and checked when this returns.
 pub(crate) async fn pull(
@@ -36,7 +40,9 @@ pub(crate) async fn pull(
     let mut source = CheckpointSourceClient::new(channel);
     let chunks = tokio::time::timeout(CHUNK_TIMEOUT, source.pull(request)).await;
     let mut chunks = chunks.context("the source does not answer")??.into_inner();
-    let mut writer = Writer::create(folder, "pulled")?;
+    // One for a replica that was closed meanwhile may still be going on.
+    let name = format!("pulled-{}", PULLS.fetch_add(1, Ordering::Relaxed));
+    let mut writer = Writer::create(folder, &name)?;
     let mut total = None;
     loop {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;

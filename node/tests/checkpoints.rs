@@ -104,6 +104,20 @@ fn a_checkpoint_that_was_deleted_is_taken_again() {
     replace_a_lost_replica(Some(|path| std::fs::remove_file(path).unwrap()));
 }
 
+#[test]
+fn a_checkpoint_that_cannot_be_read_is_taken_again() {
+    replace_a_lost_replica(Some(|path| {
+        // It opens, and every read fails. Its description is made to fit.
+        std::fs::remove_file(path).unwrap();
+        std::os::unix::fs::symlink(path.parent().unwrap().parent().unwrap(), path).unwrap();
+        let description = path.with_extension("json");
+        let text = std::fs::read_to_string(&description).unwrap();
+        let length = text.lines().find(|line| line.contains("len-bytes")).unwrap();
+        let fitting = format!("\"len-bytes\": {},", std::fs::metadata(path).unwrap().len());
+        std::fs::write(description, text.replace(length, &fitting)).unwrap();
+    }));
+}
+
 fn replace_a_lost_replica(damage: Option<fn(&std::path::Path)>) -> String {
     let mut cluster = Cluster::start_with_spares(4, 1, 1, PersistenceMode::AofEverysec);
     let topology = cluster.topology.clone();
