@@ -142,6 +142,7 @@ impl Service {
             last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
             replicas: node.replicas.clone(),
             short_of_room: node.short_of_room,
+            unreached: node.is_unreached(),
             persistence: node.persistence.into(),
         });
         nodes.collect()

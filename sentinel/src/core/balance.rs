@@ -1,4 +1,5 @@
-//! Slow corrections: primaries spread over the nodes again, and away from slow or full disks and wrong clocks.
+//! Slow corrections: primaries spread over the nodes again, and away from slow or full disks, wrong clocks and nodes
+//! that no proxy reaches.
 //!
 //! Always by planned transfers, one at a time, and only in a cluster that has been quiet for a while.
 
@@ -39,6 +40,8 @@ pub enum Reason {
     Planned,
     /// Other nodes lead fewer shards.
     Balance,
+    /// Proxies reach other nodes, and none reaches the primary's.
+    Unreached,
     /// The primary's disk is slow.
     SlowDisk,
     /// The primary's disk is nearly full.
@@ -62,6 +65,7 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Self::Planned => "an operator asked",
             Self::Balance => "other nodes lead fewer shards",
+            Self::Unreached => "no proxy reaches it",
             Self::SlowDisk => "its disk is slow",
             Self::FullDisk => "its disk is full",
             Self::NoCheckpoint => "it cannot write checkpoints",
@@ -127,7 +131,9 @@ impl Balancer {
         let settled = self
             .quiet_since
             .is_some_and(|since| now >= self.paused_until.max(since + QUIET_BEFORE));
-        let waited_for = |t: &Transfer| matches!(t.reason, Reason::Maintenance | Reason::Leaving);
+        let waited_for = |t: &Transfer| {
+            matches!(t.reason, Reason::Maintenance | Reason::Leaving | Reason::Unreached)
+        };
         let next = away_from_trouble(view)
             .find(|transfer| rested || waited_for(transfer))
             .or_else(|| if settled && rested { towards_balance(view) } else { None })?;
@@ -209,7 +215,8 @@ fn best_target(
         .filter(|r| r.node() != from && check_target(view, shard, from, r).is_ok());
     let best = fit.min_by_key(|r| {
         let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
-        let troubled = trouble(view, r.node()).map(|trouble| trouble != Reason::NoCheckpoint);
+        let troubled = trouble(view, r.node())
+            .map(|trouble| (is_left_at_once(trouble), trouble != Reason::NoCheckpoint));
         let leads = leads.get(&r.node()).copied().unwrap_or(0);
         (troubled, has_much_to_apply(view, shard, r), leads, std::cmp::Reverse(applied), r.node)
     });
@@ -269,6 +276,10 @@ fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
             Reason::WrongState | Reason::Leaving => true,
             // It goes, whatever is wrong with the others.
             Reason::Maintenance => trouble(view, node) != Some(Reason::Maintenance),
+            // Any is better, but for one that hands over at once.
+            Reason::Unreached => {
+                trouble(view, node).is_none_or(|trouble| !is_left_at_once(trouble))
+            }
             Reason::NoCheckpoint => trouble(view, node).is_none(),
             // Clients notice these, and not that one.
             _ => trouble(view, node).is_none_or(|trouble| trouble == Reason::NoCheckpoint),
@@ -291,6 +302,11 @@ fn away_from_backlog(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Transf
     Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason: Reason::Behind })
 }
 
+/// A primary that comes to such a node does not stay there.
+fn is_left_at_once(trouble: Reason) -> bool {
+    matches!(trouble, Reason::Unreached | Reason::Maintenance | Reason::FullDisk)
+}
+
 /// Why a node should not lead if another can.
 fn trouble(view: &ClusterView, node: NodeId) -> Option<Reason> {
     let info = view.topology.nodes.iter().find(|info| info.id() == node)?;
@@ -298,6 +314,9 @@ fn trouble(view: &ClusterView, node: NodeId) -> Option<Reason> {
         return Some(Reason::Maintenance);
     }
     let known = view.nodes.get(&node)?;
+    if known.is_unreached() {
+        return Some(Reason::Unreached);
+    }
     if known.fsync_latency >= SLOW_FSYNC {
         return Some(Reason::SlowDisk);
     }
@@ -438,6 +457,27 @@ mod tests {
         view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
+    }
+
+    #[test]
+    fn a_node_that_no_proxy_reaches_hands_over() {
+        for (links, to) in [
+            ([Some(0), Some(0), Some(2)], Some(3)),
+            ([Some(1), Some(2), Some(2)], None),
+            // No proxy runs.
+            ([Some(0); 3], None),
+            // An earlier build.
+            ([None, Some(2), Some(2)], None),
+        ] {
+            let mut view = three_nodes();
+            for second in 1..=5 {
+                assert_eq!(away_from_trouble(&view).next(), None, "proxies may be dialing");
+                for (node, links) in (1..).zip(links) {
+                    view.heartbeat(ms(second * 1000), v1::HeartbeatReply { links, ..reply(node) });
+                }
+            }
+            assert_eq!(away_from_trouble(&view).next().map(|it| it.to_node.0), to, "{links:?}");
+        }
     }
 
     #[test]

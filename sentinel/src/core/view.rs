@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clocks::TOLERANCE;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::{placement, v1};
 
 use super::audits::{Audits, Difference};
@@ -29,6 +30,9 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Beyond every pause that a process recovers from in time.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
+
+/// Proxies dial four times a second, and hear of a new node sooner than this.
+const LINKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// What was heard of a copy must be so new to decide about its log: no machine loses power and is back in less.
 pub const HEARD_WITHIN: Duration = Duration::from_millis(500);
@@ -52,6 +56,10 @@ pub struct NodeView {
     /// The highest behaviour level that it knows.
     pub level: u32,
     pub replicas: Vec<v1::ReplicaStatus>,
+    /// A proxy has a link to it.
+    linked: bool,
+    /// Since when none has, while other nodes have some.
+    unlinked_since: Option<Duration>,
     /// By shard and Raft id, of the replicas that have not applied all that they know to be committed.
     backlogs: BTreeMap<(u32, u64), Backlog>,
     /// By shard and Raft id: the terms in which it has reported that it serves, until its heartbeats are as new.
@@ -113,6 +121,12 @@ impl NodeView {
         u128::from(self.clock_ahead_ms.unsigned_abs()) > TOLERANCE.as_millis()
     }
 
+    /// Proxies reach other nodes and not this one: what it leads, nobody can use.
+    pub fn is_unreached(&self) -> bool {
+        self.unlinked_since.is_some_and(|since| self.last_reply >= since + LINKED_WITHIN)
+            && !bugs::active(Bug::UnreachedLeads)
+    }
+
     /// Not heard of yet, and watched from `now` on.
     fn unheard(now: Duration) -> Self {
         Self {
@@ -128,6 +142,8 @@ impl NodeView {
             persistence: v1::PersistenceMode::Unspecified,
             level: 0,
             replicas: Vec::new(),
+            linked: false,
+            unlinked_since: None,
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
@@ -217,6 +233,13 @@ impl ClusterView {
             restarted.map(|n| Restarted { node: NodeId(reply.node), last_alive: n.last_reply });
         let verdict = former.map_or(Verdict::Unknown, |n| n.verdict);
         reply.replicas.iter().for_each(|status| self.audits.hear(status));
+        let has_links = |other: &NodeView| other.linked && now < other.last_reply + SILENT_AFTER;
+        let unlinked_since =
+            (reply.links == Some(0) && self.nodes.values().any(has_links)).then(|| {
+                let last =
+                    former.filter(|it| restarted.is_none() && now < it.last_reply + SILENT_AFTER);
+                last.and_then(|it| it.unlinked_since).unwrap_or(now)
+            });
         let mut view = NodeView {
             verdict,
             last_reply: now,
@@ -230,6 +253,8 @@ impl ClusterView {
             persistence: reply.persistence(),
             level: reply.level,
             replicas: reply.replicas,
+            linked: reply.links.is_some_and(|links| links > 0),
+            unlinked_since,
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),

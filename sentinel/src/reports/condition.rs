@@ -83,6 +83,11 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                     report.add(Condition::Healthy, text);
                 }
             }
+            Some(seen) if seen.unreached && hosts(topology, node.id) => {
+                let leads = seen.replicas.iter().any(|replica| replica.serving);
+                let text = format!("no proxy reaches node {name} at {}", node.link_addr);
+                report.add(if leads { Condition::Down } else { Condition::Degraded }, text);
+            }
             Some(seen) if seen.short_of_room && hosts(topology, node.id) => {
                 let text =
                     format!("node {name} is short of disk space or inodes: it takes no writes");
@@ -300,6 +305,11 @@ mod tests {
         let report = examine(&status, &topology, &[]);
         assert_eq!((report.condition, report.findings.len()), (Condition::Healthy, 0));
 
+        for (node, condition) in [(0, Condition::Down), (1, Condition::Degraded)] {
+            status.nodes[node].unreached = true;
+            assert_eq!(examine(&status, &topology, &[]).condition, condition);
+            status.nodes[node].unreached = false;
+        }
         status.nodes[0].short_of_room = true;
         assert_eq!(examine(&status, &topology, &[]).condition, Condition::Degraded);
         status.nodes[0].short_of_room = false;
