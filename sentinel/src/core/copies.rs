@@ -24,6 +24,7 @@ use super::metadata::copies::{
     heir_and_leaver, is_changing, is_changing_besides, only_leaver, places,
 };
 use super::quorum::Verdict;
+use super::recovery::memberships;
 use super::sites::{self, Traffic};
 use super::view::{ClusterView, is_left_out, quorum};
 
@@ -554,15 +555,19 @@ impl Round<'_> {
         )
     }
 
-    /// By its own word, which the metadata may lack yet. It may even lead, and be the only one that can apply the log.
+    /// By its own word or the primary's, which the metadata may lack yet; or it is given its vote just now. It may even lead,
+    /// and be the only one that can apply the log.
     fn votes(&self, shard: &v1::ShardInfo, raft_id: Option<RaftId>) -> bool {
         let primary = self.view.serving(shard.id()).map(|primary| primary.node);
+        let leader = self.view.leading(shard.id()).map(|(_, status)| status);
         let votes = |replica: &v1::ReplicaInfo| {
             let status = self.view.status(replica.node(), shard.id(), replica.raft_id());
             let members = status.and_then(|status| status.membership.as_ref());
+            let names = |members: &v1::Membership| members.voters.contains(&replica.raft_id);
             primary == Some(replica.node())
-                || self.view.is_live(replica.node())
-                    && members.is_some_and(|it| it.voters.contains(&replica.raft_id))
+                || self.view.has_caught_up(shard, replica)
+                || leader.into_iter().flat_map(memberships).any(names)
+                || self.view.is_live(replica.node()) && members.is_some_and(names)
         };
         places(shard).filter(|replica| Some(replica.raft_id()) == raft_id).any(votes)
     }

@@ -311,6 +311,33 @@ fn a_heir_that_dies_before_it_votes_is_replaced() {
     assert!(cluster.view.topology.shards[0].replicas.iter().all(|r| r.node != 5));
 }
 
+/// The group would count a replica that its node deletes.
+#[test]
+fn a_heir_that_is_getting_its_vote_is_not_dropped() {
+    let mut cluster = cluster(2);
+    cluster.duty(3, NodeDuty::Drained);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(5);
+    let (_, moved) = cluster.until(2).unwrap();
+    cluster.apply(moved).unwrap();
+    cluster.down(5);
+    cluster.duty(5, NodeDuty::Drained);
+    let (_, begun) = cluster.until(60).expect("another reserve");
+    cluster.apply(begun).unwrap();
+    cluster.members(&[11, 12, 13], &[14, 15]);
+    cluster.catches_up(4);
+    cluster.catches_up(5);
+    assert_eq!(cluster.change(), (vec![], vec![14], vec![13]));
+    assert_eq!(cluster.until(70), None);
+    status_mut(&mut cluster.view, 5).applied_index = 0;
+    let pending = v1::Membership { voters: vec![11, 12, 14], ..Default::default() };
+    status_mut(&mut cluster.view, 1).pending_memberships.push(pending);
+    assert_eq!(cluster.until(80), None);
+    status_mut(&mut cluster.view, 1).pending_memberships.clear();
+    assert!(matches!(cluster.until(90), Some((_, Command::TakePlace(_)))), "it was refused");
+}
+
 /// Node 4, the only spare, is lost when it has just been given the place of node 3, which is drained.
 fn with_a_lost_heir() -> Cluster {
     let mut cluster = cluster(1);

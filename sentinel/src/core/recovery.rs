@@ -186,8 +186,11 @@ impl<'a> Group<'a> {
     /// The same, and its log is not below the floor of a recovery that is not over.
     fn may_lead(&self, raft_id: RaftId, patient: bool) -> bool {
         let floor = (self.last.floor_term, self.last.floor_index);
+        // Only a floor that has led to nothing is given up with its log. Otherwise who is away may have acknowledged
+        // writes, and no majority is known to have lost power.
+        let is_awaited = !patient || self.last.number == 0 || self.has_begun();
         self.may_vote(raft_id)
-            && self.status(raft_id).map_or(!patient, |status| {
+            && self.status(raft_id).map_or(is_awaited, |status| {
                 let over = !status.recovering && !self.is_late(status);
                 // It may know of its removal while the others do not.
                 let stands = status.replays
@@ -634,6 +637,18 @@ mod tests {
         assert_eq!(recoveries.plan(ms(60_000), &view), []);
         assert_eq!(recoveries.plan(ms(69_999), &view), []);
         assert_eq!(recoveries.plan(ms(70_000), &view), [recover(&[11, 13], 45)]);
+    }
+
+    #[test]
+    fn a_minority_without_power_waits_also_if_the_third_has_never_caught_up() {
+        let (mut recoveries, mut view) = (Recoveries::default(), recovering(&[]));
+        let first = status_mut(&mut view, 1);
+        (first.held, first.recovering, first.last_term, first.last_index) = (true, false, 6, 60);
+        down(&mut view, 2);
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(2 * PATIENCE, &view), [], "node 2 may have what node 1 lost");
+        topology_mut(&mut view).nodes[1].heartbeat_addr.clear();
+        assert!(matches!(recoveries.plan(2 * PATIENCE, &view)[..], [Step::Recover(_)]));
     }
 
     #[test]

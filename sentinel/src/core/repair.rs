@@ -10,6 +10,7 @@ use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
+use super::quorum::Verdict;
 use super::view::{ClusterView, Primary, is_left_out};
 
 /// The next step for one shard.
@@ -101,7 +102,9 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
         return Some(change(vec![], vec![], vec![stray]));
     }
     let released = |r: &&v1::ReplicaInfo| !stays(r) && !members().any(|id| *id == r.raft_id);
-    let released = shard.replicas.iter().find(released)?.raft_id;
+    // What a primary said before this sentinel ceased to hear it may be from before the leaver came.
+    let is_heard = view.verdict(primary) == Verdict::Up;
+    let released = shard.replicas.iter().find(released).filter(|_| is_heard)?.raft_id;
     Some(Step::Release { shard: shard.id(), epoch: shard.epoch, raft_id: RaftId(released) })
 }
 
@@ -287,6 +290,8 @@ mod tests {
         topology_mut(&mut view).shards[0].replicas[3].role = ReplicaRole::Voter.into();
         let release = Step::Release { shard: ShardId(SHARD), epoch: 1, raft_id: RaftId(12) };
         assert_eq!(plan(&view), [release]);
+        verdict(&mut view, 1, Verdict::SubjectivelyDown);
+        assert_eq!(plan(&view), [], "its word may be of any age");
     }
 
     #[test]
