@@ -262,17 +262,22 @@ impl Disk {
         Ok(())
     }
 
-    /// The state after everything in the log, committed or not.
-    pub(crate) fn replay(&mut self) -> anyhow::Result<(StoredState, Metadata)> {
+    /// The snapshot, and all that the log has behind it.
+    fn read(&mut self) -> anyhow::Result<(StoredState, Metadata, Vec<LogRecord>)> {
         let stored = self.store.load(ShardId::METADATA)?.context("there is no log")?;
-        let mut metadata = match stored_snapshot(Some(&stored)) {
+        let metadata = match stored_snapshot(Some(&stored)) {
             Some(index) => self.snapshots.load(index, &self.cipher)?,
             None => Metadata::default(),
         };
-        for data in data_after_checkpoint(&*self.store.reader(), ShardId::METADATA, &stored)? {
-            // What was refused then is refused again.
-            let _ = metadata.apply(&self.cipher.read(&data)?);
-        }
+        let log = data_after_checkpoint(&*self.store.reader(), ShardId::METADATA, &stored)?;
+        let log = log.iter().map(|data| self.cipher.read(data)).collect::<Result<_, _>>()?;
+        Ok((stored, metadata, log))
+    }
+
+    /// The state after everything in the log, committed or not.
+    pub(crate) fn replay(&mut self) -> anyhow::Result<(StoredState, Metadata)> {
+        let (stored, mut metadata, log) = self.read()?;
+        metadata.replay_and_adopt(&log, None);
         Ok((stored, metadata))
     }
 
@@ -284,15 +289,13 @@ impl Disk {
         heard: Option<v1::Topology>,
         now_ms: u64,
     ) -> anyhow::Result<()> {
-        let (stored, mut metadata) = self.replay()?;
-        let nodes = match heard {
-            None => "no node answered, so what it has missed is not known".to_owned(),
-            Some(heard) => match metadata.adopt(heard) {
-                0 => "the nodes know nothing newer".to_owned(),
-                missed => format!(
-                    "{missed} changes that it had missed are taken from the nodes, but not those of users, passwords and backups"
-                ),
-            },
+        let (stored, mut metadata, log) = self.read()?;
+        let nodes = match (heard.is_some(), metadata.replay_and_adopt(&log, heard)) {
+            (false, _) => "no node answered, so what it has missed is not known".to_owned(),
+            (true, 0) => "the nodes know nothing newer".to_owned(),
+            (true, missed) => format!(
+                "{missed} changes that it had missed are taken from the nodes, but not those of users, passwords and backups"
+            ),
         };
         metadata.begin_anew();
         // Slots may have moved since its first parts were stored.

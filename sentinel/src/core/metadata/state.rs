@@ -150,10 +150,26 @@ impl Metadata {
 
     /// Takes a node's topology if that is later, and says how many changes were missed at least. Shards have acted on
     /// it, and no id in it may be given again.
-    pub fn adopt(&mut self, mut heard: v1::Topology) -> u64 {
-        let Some(own) = self.topology_field.take_if(|own| own.rank() < heard.rank()) else {
-            return 0;
-        };
+    pub fn adopt(&mut self, heard: v1::Topology) -> u64 {
+        let is_later = self.topology().is_some_and(|own| own.rank() < heard.rank());
+        if is_later { self.replace_topology(heard) } else { 0 }
+    }
+
+    /// Applies a log whose end may never have been committed, then as [`Self::adopt`]. A topology that the log passes by
+    /// is of a later leader, who has overruled that end: it holds, whatever its rank.
+    pub fn replay_and_adopt(&mut self, log: &[LogRecord], mut heard: Option<v1::Topology>) -> u64 {
+        heard.take_if(|heard| self.topology().is_some_and(|own| own.rank() >= heard.rank()));
+        let place = |topology: &v1::Topology| (topology.rank(), topology.slot_move);
+        for record in log {
+            // What was refused then is refused again.
+            let _ = self.apply(record);
+            heard.take_if(|heard| self.topology().map(place) == Some(place(heard)));
+        }
+        heard.map_or(0, |heard| self.replace_topology(heard))
+    }
+
+    fn replace_topology(&mut self, mut heard: v1::Topology) -> u64 {
+        let Some(own) = self.topology_field.take() else { return 0 };
         let changes = heard.version % REFOUNDING;
         let missed = changes.saturating_sub(own.version % REFOUNDING).max(1);
         heard.version = heard.version.max(own.version);

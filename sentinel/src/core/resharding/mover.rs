@@ -23,6 +23,7 @@ use crate::core::metadata::resharding::ReshardStep;
 use crate::core::observer::Effect;
 use crate::core::view::ClusterView;
 
+const ALL_SLOTS: RangeInclusive<u32> = 0..=SLOT_COUNT as u32 - 1;
 /// Proxies hear of a resharding before its first move. One that has not may have to answer TRYAGAIN.
 const NOTICE: Duration = Duration::from_millis(200);
 /// After a refusal, and while something is in the way. Before a new move, as many times as there were failures.
@@ -245,12 +246,12 @@ impl Mover {
         Some(ReshardStep::EndMove(decided.id))
     }
 
-    /// A shard that an operator has founded anew from an outdated copy may have missed moves. Whether none has.
+    /// Whether no shard that has recovered is still to be told what it owns.
     fn settle_recovered(&mut self, view: &ClusterView, out: &mut Vec<Effect>) -> bool {
         let mut all = true;
         for shard in view.topology.shards.iter().filter(|shard| shard.recovery.is_some()) {
-            let slots = 0..=u32::from(SLOT_COUNT) - 1;
-            all &= view.topology.last_move_id == 0 || self.settle(view, shard.id(), 1, slots, out);
+            all &=
+                view.topology.last_move_id == 0 || self.settle(view, shard.id(), 1, ALL_SLOTS, out);
         }
         all
     }
@@ -274,6 +275,8 @@ impl Mover {
             if view.serving(shard).is_none() {
                 self.progress.trouble = format!("shard {shard:#} has no primary");
             }
+            // One that an operator has founded anew from an outdated copy may have missed earlier moves.
+            let slots = if info.recovery.is_some() { ALL_SLOTS } else { slots };
             let owned = info.slots.clone();
             self.orders.ask(view, shard, slots, Action::Settle(v1::SettleSlots { owned }), out);
         }

@@ -14,6 +14,7 @@ use super::weights::{Weights, first_part, obstacle};
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
 use crate::core::metadata::shards::even_slots;
 use crate::core::metadata::{LogRecord, Metadata};
+use crate::core::observer::{Effect, NodeOrder};
 use crate::core::view::ClusterView;
 use crate::core::view::testing::{status_mut, three_nodes, topology_mut};
 
@@ -207,6 +208,50 @@ fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
         let shares = topology.spec.as_ref().unwrap().memory_divisor();
         assert_eq!((accepted, topology.shards[1].slots_epoch, shares), expected, "line {line}");
     }
+}
+
+#[test]
+fn a_commit_that_was_overruled_does_not_come_back_with_the_last_sentinel() {
+    use ReshardStep::{AbortMove, Begin, BeginMove, Commit, EndMove};
+    let view = cluster(1);
+    let plan = planned(&view, Order::AddShards(1), &[]).unwrap().unwrap();
+    let begin = v1::SlotMove { id: 1, transfer: Some(plan.resharding.transfers[0]), phase: 0 };
+    let after = |steps: Vec<ReshardStep>, heard| {
+        let mut metadata = Metadata::default();
+        metadata.set_topology_for_test((*view.topology).clone());
+        let steps = [Begin(plan.clone()), BeginMove(begin)].into_iter().chain(steps);
+        let record =
+            |step: ReshardStep| LogRecord { command: Some(step.into()), ..Default::default() };
+        metadata.replay_and_adopt(&steps.map(record).collect::<Vec<_>>(), heard);
+        metadata.topology().cloned()
+    };
+    for (heard, epoch) in
+        [(vec![], 1), (vec![AbortMove(1)], 0), (vec![AbortMove(1), EndMove(1)], 0)]
+    {
+        let topology = after(vec![Commit(1)], after(heard, None)).unwrap();
+        assert_eq!(topology.shards[1].slots_epoch, epoch);
+    }
+}
+
+#[test]
+fn a_shard_that_is_recovered_during_a_move_drops_what_it_has_given_away_before() {
+    let mut view = cluster(2);
+    let topology = topology_mut(&mut view);
+    let transfer =
+        Some(v1::SlotTransfer { from: 1, to: 2, first: 7, last: 9, ..Default::default() });
+    let phase = v1::MovePhase::Committed.into();
+    (topology.slot_move, topology.last_move_id) =
+        (Some(v1::SlotMove { id: 5, transfer, phase }), 5);
+    topology.shards[0].recovery = Some(v1::ShardRecovery { number: 1, ..Default::default() });
+    let mut out = Vec::new();
+    super::Mover::default().next(Duration::ZERO, &view, &mut out);
+    let slots = out.iter().map(|effect| match effect {
+        Effect::Order(NodeOrder { order: v1::order_request::Order::MoveSlots(step), .. }) => {
+            step.first..=step.last
+        }
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(slots.collect::<Vec<_>>(), [7..=9, 0..=16383]);
 }
 
 #[test]
