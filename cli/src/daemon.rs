@@ -53,7 +53,7 @@ impl DaemonArgs {
         } else {
             builder.with_ansi(false).init();
         }
-        let ended = role();
+        let ended = outlive_file_size_limit().and_then(|()| role());
         output.drain();
         ended
     }
@@ -66,6 +66,22 @@ fn raise_file_limit() {
     limit.current = limit.maximum;
     // What the system refuses stays as it is: connections beyond it wait to be accepted.
     let _ = setrlimit(Resource::Nofile, limit);
+}
+
+/// A write beyond `ulimit -f` is to fail with an error that says so: the signal would end the process without a word.
+fn outlive_file_size_limit() -> anyhow::Result<()> {
+    use rustix::process::{Resource, Signal, getrlimit};
+    use tokio::signal::unix::{SignalKind, signal};
+    if let Some(bytes) = getrlimit(Resource::Fsize).current {
+        tracing::warn!(
+            bytes,
+            "the size of files is limited (`ulimit -f`): no log or checkpoint can be longer"
+        );
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _inside = runtime.enter();
+    // The handler outlasts both.
+    signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop).context("handle SIGXFSZ")
 }
 
 pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {

@@ -129,6 +129,7 @@ async fn keys_that_were_deleted_for_a_rule_do_not_come_back() {
         let known = || std::fs::read(cluster.folder.join(&node).join("topology")).unwrap();
         while !String::from_utf8_lossy(&known()).contains("ruled:") {
             assert!(begun.elapsed() < SERVES_WITHIN, "{node} does not hear of the rule");
+            // Between two looks at a file.
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

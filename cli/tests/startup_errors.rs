@@ -105,6 +105,24 @@ fn an_unknown_key_is_named_with_file_and_line() {
 }
 
 #[test]
+fn a_limit_on_the_size_of_files_is_named() {
+    for role in ["node", "sentinel"] {
+        let case = Case::new(role);
+        let path = case.folder.path().join("config.toml");
+        fs::write(&path, &case.text).unwrap();
+        let script = r#"ulimit -f 0 && exec timeout 20 "$@""#;
+        let ended = Command::new("sh")
+            .args(["-c", script, "sh", HOLDFAST, role, "--config"])
+            .arg(&path)
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.code(), Some(74), "{text}");
+        assert!(text.contains("`ulimit -f`") && text.contains("File too large"), "{text}");
+    }
+}
+
+#[test]
 fn a_wrong_value_is_named_with_file_line_and_key() {
     let case = Case::new("node").with("[\"127.0.0.1:1\"]", "[\"nowhere\"]");
     case.refused_with(&["node.toml:3: sentinels: \"nowhere\" is not host:port"]);

@@ -7,7 +7,7 @@ use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, SentinelStanding, ShardCopy,
     Topology,
 };
-use holdfast_sentinel::core::entrance::are_two_foundings;
+use holdfast_sentinel::core::entrance::{WAY_OUT, are_two_foundings};
 use holdfast_sentinel::core::metadata::state::date_and_time;
 use holdfast_sentinel::reports::names;
 use std::io::{BufRead, IsTerminal, Write};
@@ -349,7 +349,7 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
     }
     let best = members.into_iter().max_by_key(|(_, said)| (said.last_term, said.last_index));
     best.map(|(addr, said)| (addr.clone(), said.raft_id))
-        .ok_or_else(|| "no sentinel that answers has the cluster's metadata".to_owned())
+        .ok_or_else(|| format!("no sentinel that answers has the cluster's metadata. {WAY_OUT}"))
 }
 
 fn print_sentinels(asked: &Asked) {

@@ -29,6 +29,10 @@ use holdfast_proto::v1::SentinelStanding as Standing;
 const ASK_FIRST: Duration = Duration::from_millis(50);
 const ASK_MAX: Duration = Duration::from_secs(1);
 
+/// The way out when no sentinel has data.
+pub const WAY_OUT: &str = "Start all sentinels on empty folders and restart one node; then `holdfast recover sentinels` \
+    takes all but users and passwords from the nodes";
+
 /// Of a raft id: which sentinel it is.
 const SENTINEL_BITS: u32 = 8;
 /// The greatest id of a sentinel.
@@ -255,10 +259,14 @@ impl Entrance {
         match self.place.standing {
             Standing::Member => format!("another sentinel to go on with: {silent} did not answer"),
             Standing::Lost if silent.is_empty() => {
-                "its data are lost, and no other sentinel has the cluster's metadata".to_owned()
+                format!(
+                    "an operator: its data are lost, and no other sentinel has the cluster's metadata. {WAY_OUT}"
+                )
             }
             Standing::Lost => {
-                format!("its data are lost: sentinel {silent} may have the cluster's metadata")
+                format!(
+                    "sentinel {silent}, who may have the cluster's metadata: its own data are lost"
+                )
             }
             _ if silent.is_empty() => "the other sentinels to found the cluster with".to_owned(),
             _ => format!(
