@@ -48,8 +48,7 @@ impl Executor {
                 out.extend_from_slice(&told);
             }
             if self.watched.keys {
-                let cause = if record.worker == WorkerId::SHARD { 0 } else { record.tag };
-                self.deliver_invalidations(&effects, cause);
+                self.deliver_invalidations(&effects, (record.worker, record.tag));
             }
             self.deliver(&effects, || {
                 *ordinal += 1;

@@ -105,8 +105,10 @@ impl Executor {
         }
     }
 
-    /// Tells the workers which of their keys changed; `cause` is the tag of the record.
-    pub(super) fn deliver_invalidations(&mut self, effects: &[Effect], cause: u64) {
+    /// Tells the workers which of their keys changed; `cause` is the worker and the tag of the record.
+    pub(super) fn deliver_invalidations(&mut self, effects: &[Effect], cause: (WorkerId, u64)) {
+        // Each worker has its own tags.
+        let cause = |worker| if worker == cause.0 { cause.1 } else { 0 };
         let mut told: BTreeMap<WorkerId, Vec<&[u8]>> = BTreeMap::new();
         let mut all = false;
         for effect in effects {
@@ -130,12 +132,12 @@ impl Executor {
             self.tracked.clear();
             self.replies.refresh(&self.node.links);
             for worker in self.replies.workers() {
-                self.invalidate(worker, cause, &[]);
+                self.invalidate(worker, cause(worker), &[]);
             }
             return;
         }
         for (worker, keys) in told {
-            self.invalidate(worker, cause, &keys);
+            self.invalidate(worker, cause(worker), &keys);
         }
     }
 

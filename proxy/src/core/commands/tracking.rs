@@ -229,6 +229,8 @@ impl WorkerCore {
             return tracing::error!("a node sent a malformed invalidation");
         }
         let writer = self.upstream.asker_of_tag(body.get_u64_le());
+        // Another client may have its place by now.
+        let writer = writer.filter(|asker| self.clients.is_connected(*asker));
         let Ok(keys) = invalidated_keys(body) else {
             return tracing::error!("a node sent a malformed invalidation");
         };

@@ -40,6 +40,20 @@ fn line(text: &str) -> String {
 }
 
 #[test]
+fn the_write_of_a_client_that_has_left_is_not_its_successors_own() {
+    let mut world = World::new(1);
+    let writer = world.client();
+    world.send(writer, "SET k 1");
+    let (write, now) = (world.received_one(0), world.now());
+    world.core.client_gone(writer, now);
+    let client = world.tracking_client(" NOLOOP");
+    assert_eq!(client.index, writer.index);
+    world.reads(client, "k");
+    world.invalidate(0, write.tag(), &["k"]);
+    assert_eq!(line(&world.told(client)), ">2 $10 invalidate *1 $1 k ");
+}
+
+#[test]
 fn a_key_that_was_read_is_invalidated_once() {
     let mut world = World::new(1);
     let client = world.tracking_client("");
