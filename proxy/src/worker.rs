@@ -209,10 +209,28 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// All that `waiting` counts come in one turn: the runtime would give 128, and other workers send more than that in theirs.
+async fn next_message(
+    inbox: &mut mpsc::UnboundedReceiver<ToWorker>,
+    waiting: &mut usize,
+) -> Option<ToWorker> {
+    if *waiting > 0
+        && let Ok(message) = inbox.try_recv()
+    {
+        *waiting -= 1;
+        return Some(message);
+    }
+    tokio::task::yield_now().await;
+    let message = inbox.recv().await;
+    *waiting = inbox.len();
+    message
+}
+
 /// Does what the worker is told, until that is to drain.
 async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) {
     let mut monitoring: Vec<usize> = Vec::new();
-    while let Some(message) = inbox.recv().await {
+    let mut waiting = 0;
+    while let Some(message) = next_message(inbox, &mut waiting).await {
         match message {
             ToWorker::Topology(topology) => {
                 shell.core.borrow_mut().topology(topology, clock::now());

@@ -426,11 +426,11 @@ impl WorkerCore {
     }
 
     /// Whether the client is let go when it hangs up, with what it has sent and is unread: it waits for something to take or for
-    /// the end of a pause, or its writes hold a shard up. Any other wait ends by itself, and what was sent is executed then.
+    /// the end of a pause, its writes hold a shard up, or it has long been waiting. Otherwise what was sent is executed.
     pub fn ends_with_hang_up(&self, key: ClientKey) -> bool {
         self.clients.get(key.index).is_some_and(|client| {
             client.generation == key.generation
-                && (client.is_blocked() || self.now_us < client.backlog_until_us)
+                && (client.is_blocked() || client.crawls() || self.now_us < client.backlog_until_us)
         })
     }
 
@@ -692,7 +692,8 @@ impl WorkerCore {
         self.set_now(now);
         self.matching = Allowance::default();
         self.upstream.abandon_in_held_lanes(|asker| self.clients.is_connected(asker));
-        self.upstream.tick();
+        let last_writes = self.clients.iter().flat_map(|(_, client)| &client.last_writes);
+        self.upstream.tick(last_writes.map(|write| write.request));
         self.clients.end_pause(self.now_us);
         if self.clients.pause.is_none() {
             self.pubsub.set_flag(Topic::Pause, false);
@@ -730,6 +731,7 @@ impl WorkerCore {
         self.commands_at_check = self.stats.commands;
         self.idle_check_us = self.now_us;
         self.review_turns();
+        self.clients.measure_paces();
         self.clients.close_idle(self.now_us, self.idle_timeout_s() * 1_000_000);
     }
 

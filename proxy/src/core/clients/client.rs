@@ -7,6 +7,7 @@
 use super::budget::Window;
 use super::heavy_writes::HeavyWrites;
 use super::open_reads::OpenReads;
+use super::pace::Pace;
 use super::replies::{Item, ReplyMode};
 use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction};
 use crate::core::index::ShardIndex;
@@ -161,6 +162,7 @@ pub(crate) struct Client {
     pub(super) slow_since_us: Option<u64>,
     /// Until then it counts as having writes in a shard's backlog.
     pub(crate) backlog_until_us: u64,
+    pub(super) pace: Pace,
     pub(crate) last_command: Option<&'static CommandSpec>,
     /// Where the answer to the next change of the metadata goes, if it has a place already.
     pub(crate) change_place: Option<ChangePlace>,
@@ -229,6 +231,7 @@ impl Client {
             active_us: now_us,
             slow_since_us: None,
             backlog_until_us: 0,
+            pace: Pace::default(),
             last_command: None,
             change_place: None,
         }
@@ -322,7 +325,9 @@ impl Client {
     pub(super) fn held_bytes(&self) -> usize {
         let parked = self.parked.as_ref().map_or(0, |request| request.raw.len());
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.len_bytes());
-        let names = self.subscriptions.as_ref().map_or(0, |all| all.held_bytes());
+        // Those of one that is cut off are about to go: nobody else is to be cut off for them.
+        let names = self.subscriptions.as_ref().filter(|_| !self.cut);
+        let names = names.map_or(0, |all| all.held_bytes());
         self.unread() + self.input.len() + parked + queued + names
     }
 

@@ -6,6 +6,7 @@ mod client;
 mod heavy_writes;
 mod limits;
 mod open_reads;
+mod pace;
 mod replies;
 
 use crate::core::index::ClientIndex;

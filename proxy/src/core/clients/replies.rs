@@ -112,6 +112,10 @@ impl Client {
     /// Answers a command at once: straight to the output when nothing is ahead of it.
     pub(crate) fn reply_now(&mut self, write: impl FnOnce(&mut BytesMut)) {
         if !matches!(self.reply_mode, ReplyMode::On | ReplyMode::SkipNext) {
+            // It takes its place all the same: what is ahead must not be routed again with the database of a later `SELECT`.
+            if !self.replies.is_empty() {
+                self.push_ready(BytesMut::new());
+            }
             return;
         }
         if self.replies.is_empty() {

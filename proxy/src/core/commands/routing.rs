@@ -28,7 +28,7 @@ pub(crate) enum Route {
 }
 
 /// With its headers a longer one would break the link that all clients share.
-const BODY_BYTES_MAX: usize = holdfast_proto::frame::FRAME_LEN_MAX - 1024;
+pub(super) const BODY_BYTES_MAX: usize = holdfast_proto::frame::FRAME_LEN_MAX - 1024;
 
 impl WorkerCore {
     /// A data command: to the shard of its keys, or Redis's error.

@@ -401,6 +401,16 @@ impl WorkerCore {
             return self.clients.park(index, request, Stall::Script);
         }
         self.recheck_transaction(index);
+        if let Some(shard) = self.full_shard_of_exec(index) {
+            // Like any EXEC that is answered, it ends the transaction.
+            if self.is_overdue(index, shard)
+                && let Some(client) = self.clients.get_mut(index)
+            {
+                client.transaction = None;
+                client.forget_watches();
+            }
+            return self.park_for_shard(index, shard, request);
+        }
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = client.transaction.take() else {
             return self.reply_error(index, respond::EXEC_WITHOUT_MULTI);
@@ -459,6 +469,15 @@ impl WorkerCore {
             client.exec_rest = Some(Box::new(rest));
             client.stall = Stall::Reply(reply);
         }
+    }
+
+    /// The shard that a client's transaction is for, if too much waits for that already.
+    fn full_shard_of_exec(&self, index: ClientIndex) -> Option<ShardIndex> {
+        let client = self.clients.get(index).filter(|client| !client.watch_broken)?;
+        let transaction = client.transaction.as_ref().filter(|it| !it.aborted)?;
+        let has_records = transaction.queue.iter().any(|q| matches!(q, Queued::Shard(_)));
+        let (shard, _) = self.place_of_exec(transaction, client.watches.as_deref()).ok()?;
+        (has_records && self.upstream.has_no_room(shard)).then_some(shard)
     }
 
     /// What its user may not do any more is left out of a transaction.

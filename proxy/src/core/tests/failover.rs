@@ -452,6 +452,23 @@ fn a_write_that_ends_with_its_session_lets_nothing_overtake_an_earlier_one() {
 }
 
 #[test]
+fn the_end_of_a_wait_does_not_outlive_its_session() {
+    let mut world = World::new(1);
+    let (leaves, stays) = (world.client(), world.client());
+    [leaves, stays].into_iter().for_each(|client| world.send(client, "BLPOP q 0"));
+    for sent in world.received(0) {
+        world.answer(0, sent.tag(), AnswerStatus::SessionExpired, b"");
+    }
+    let now = world.now();
+    world.core.client_gone(leaves, now);
+    world.core.new_session(WorkerId(10), now);
+    world.pass(600, &[0]);
+    world.connect(0);
+    let again = world.received_one(0);
+    assert_eq!((again.text().as_str(), again.seq()), ("BLPOP q 0", 1));
+}
+
+#[test]
 fn a_blocked_command_is_asked_again_when_its_session_ends() {
     let mut world = World::new(1);
     let client = world.client();
@@ -704,6 +721,37 @@ fn a_write_that_full_disks_hold_up_has_a_deadline_too() {
     // Reads go on, however long they take.
     world.reply(0, &sent[1], "*0\r\n");
     assert_eq!(world.told(client), "*0\r\n");
+}
+
+#[test]
+fn writes_that_are_refused_behind_one_that_is_held_up_leave_nothing() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "INCR a");
+    world.received(0);
+    world.push(0, Response::OutOfRoom { shard: ShardId(1), out: true });
+    world.pass(10_100, &[0, 1, 2]);
+    for _ in 0..3000 {
+        world.send(client, "INCR b");
+        assert!(world.told(client).contains("MISCONF"));
+    }
+    world.pass(100, &[0, 1, 2]);
+    assert_eq!(world.core.upstream.skipped_count(), 1, "its next write looks past the last");
+}
+
+#[test]
+fn transactions_wait_for_room_too() {
+    let mut world = World::new(1);
+    let clients = [(); 20].map(|()| world.client());
+    for client in clients {
+        world.send(client, &format!("MULTI\nSET a {}\nEXEC", "x".repeat(100_000)));
+    }
+    assert_eq!(world.received(0).len(), 11, "there is no room for more");
+    world.disconnect(0);
+    world.pass(10_200, &[1, 2]);
+    world.send(clients[19], "DISCARD");
+    let ended = format!("+OK\r\n+QUEUED\r\n-{SHARD_DOWN}\r\n-ERR DISCARD without MULTI\r\n");
+    assert_eq!(world.told(clients[19]), ended);
 }
 
 #[test]

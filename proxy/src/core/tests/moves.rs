@@ -119,6 +119,19 @@ fn a_flush_is_repeated_if_a_slot_moves_between_its_parts() {
 }
 
 #[test]
+fn a_flush_is_not_repeated_in_a_database_that_was_selected_silently() {
+    let mut world = World::new(2);
+    let (client, [_, moves]) = (world.client(), keys_of_shard(1, 2));
+    world.send(client, "FLUSHDB\nCLIENT REPLY SKIP\nSELECT 1");
+    reply_to(&mut world, 1, "FLUSHDB", "+OK\r\n");
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    confirm_void(&mut world);
+    assert!(world.received(0).is_empty() && world.received(1).is_empty());
+    assert!(world.told(client).starts_with('-'));
+}
+
+#[test]
 fn a_watch_of_a_key_that_moves_is_broken() {
     let (mut world, client, [stays, moves]) = resharding();
     world.send(client, &format!("WATCH {stays} {moves}"));

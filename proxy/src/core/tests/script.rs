@@ -274,6 +274,39 @@ fn writes_for_all_shards_take_turns_and_wait_where_they_end_with_their_clients()
 }
 
 #[test]
+fn who_has_long_waited_behind_a_slow_command_ends_when_it_hangs_up() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "LCS a b\nSET a 1");
+    let read = world.received_one(0);
+    assert!(!world.core.wants_input(client));
+    (0..80).for_each(|_| world.pass(100, &[0, 1, 2]));
+    assert!(!world.core.ends_with_hang_up(client), "a failover costs nobody its writes");
+    (0..40).for_each(|_| world.pass(100, &[0, 1, 2]));
+    assert!(world.core.ends_with_hang_up(client));
+    world.reply(0, &read, "$0\r\n\r\n");
+    (0..12).for_each(|_| world.pass(100, &[0, 1, 2]));
+    assert!(!world.core.ends_with_hang_up(client));
+}
+
+#[test]
+fn who_waits_for_a_turn_is_answered_at_its_deadline() {
+    let mut world = World::new(2);
+    let clients = [(); 30].map(|()| world.client());
+    clients.iter().for_each(|client| world.send(*client, "FUNCTION LOAD a"));
+    for request in world.received(1) {
+        world.reply(1, &request, "$1\r\nl\r\n");
+    }
+    world.disconnect(0);
+    (0..90).for_each(|_| world.pass(100, &[1, 2]));
+    assert!(clients.iter().all(|client| world.told(*client).is_empty()));
+    (0..30).for_each(|_| world.pass(100, &[1, 2]));
+    for client in clients {
+        assert!(world.told(client).starts_with('-'), "{client:?}");
+    }
+}
+
+#[test]
 fn what_follows_a_write_of_a_backlog_goes_with_it_and_so_does_a_wait() {
     let mut world = World::new(1);
     let (stays, leaves, waits) = (world.client(), world.client(), world.client());

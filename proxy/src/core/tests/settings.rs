@@ -156,3 +156,20 @@ fn a_proxy_that_ends_answers_what_it_took_and_lets_transactions_end() {
     world.core.drain(Drain::Final);
     assert!(world.is_closing(slow));
 }
+
+#[test]
+fn a_greedy_subscriber_is_cut_off_alone() {
+    let mut world = world(&[("maxmemory-clients", "1048576")]);
+    let (modest, greedy) = (world.client(), world.client());
+    world.send(modest, "SUBSCRIBE a");
+    for number in 0..1000 {
+        world.send(greedy, &format!("SUBSCRIBE {number}{}", "x".repeat(10_000)));
+        world.confirm();
+        if world.core.stats().clients_cut > 0 {
+            break;
+        }
+        [modest, greedy].into_iter().for_each(|client| drop(world.told(client)));
+    }
+    assert_eq!(world.core.stats().clients_cut, 1);
+    assert!(world.core.client_output(modest).is_some());
+}

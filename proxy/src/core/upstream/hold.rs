@@ -2,7 +2,7 @@
 
 use super::blocked::blocked_bytes;
 use super::moves::Steps;
-use super::request::{Asker, Kind, NONE, Owner, Progress, Request};
+use super::request::{Asker, Handle, Kind, NONE, Owner, Progress, Request};
 use super::router::Primary;
 use super::{Event, LinkState, Session, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
@@ -122,15 +122,15 @@ impl Upstream {
         self.hurry = true;
     }
 
-    /// Deadlines, pauses, pings, probes.
-    pub(crate) fn tick(&mut self) {
+    /// Deadlines, pauses, pings, probes. `last_writes`: of all clients.
+    pub(crate) fn tick(&mut self, last_writes: impl Iterator<Item = Handle>) {
         self.hurry = false;
         if !self.departed.is_empty() {
             self.abandon_later_writes();
         }
         self.tick_session();
         self.confirm_long_replies();
-        self.requests.forget_skipped();
+        self.requests.forget_skipped(last_writes);
         for link in self.links.indices() {
             if self.links[link].ping_if_due(self.now_us) {
                 self.mark_link(link);

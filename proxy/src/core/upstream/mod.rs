@@ -605,3 +605,10 @@ impl Upstream {
 pub(crate) fn is_single_key(spec: &CommandSpec) -> bool {
     spec.first_key == 1 && spec.last_key == 1 && !spec.flags.has(flag::MOVABLEKEYS)
 }
+
+#[cfg(test)]
+impl Upstream {
+    pub(crate) fn skipped_count(&self) -> usize {
+        self.requests.skipped_count()
+    }
+}

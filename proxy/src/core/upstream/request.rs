@@ -293,10 +293,19 @@ impl Requests {
         }
     }
 
-    /// Forgets skipped writes that nobody needs to look past any more.
-    pub(crate) fn forget_skipped(&mut self) {
-        let ends = self.skipped.keys().map(|skipped| (*skipped, self.unskipped(*skipped)));
-        self.skipped = ends.filter(|(_, before)| self.resolve(*before).is_some()).collect();
+    /// Forgets skipped writes that nobody needs to look past any more. `last_writes`: of all clients.
+    pub(crate) fn forget_skipped(&mut self, last_writes: impl Iterator<Item = Handle>) {
+        /// With so few it is not worth looking who names them.
+        const FEW: usize = 1024;
+        let end = |skipped: Handle| (skipped, self.unskipped(skipped));
+        let is_needed = |(_, before): &(Handle, Handle)| self.resolve(*before).is_some();
+        self.skipped = if self.skipped.len() <= FEW {
+            self.skipped.keys().copied().map(end).filter(is_needed).collect()
+        } else {
+            let requests = self.entries.iter().filter_map(|entry| entry.request.as_ref());
+            let named = requests.map(|request| request.depends_on).chain(last_writes);
+            named.filter(|it| self.skipped.contains_key(it)).map(end).filter(is_needed).collect()
+        };
     }
 
     pub(crate) fn next_in_shard(&self, index: RequestIndex) -> RequestIndex {
@@ -357,5 +366,12 @@ fn unlink(
         list.tail = previous;
     } else {
         links(&mut entries[next]).previous = previous;
+    }
+}
+
+#[cfg(test)]
+impl Requests {
+    pub(crate) fn skipped_count(&self) -> usize {
+        self.skipped.len()
     }
 }

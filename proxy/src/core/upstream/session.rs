@@ -1,10 +1,11 @@
 //! The worker's session with the shards: its id names the lanes, and can expire.
 
 use super::lane::Lanes;
-use super::request::{NONE, Owner, Progress};
+use super::request::{Kind, NONE, Owner, Progress};
 use super::{Event, LinkState, Upstream};
 use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::{Action, respond};
+use holdfast_proto::frame::RecordOp;
 use holdfast_proto::ids::WorkerId;
 
 /// A new session replaces the old one after at most this long, so that other shards can answer
@@ -103,6 +104,10 @@ impl Upstream {
     fn detach_from_session(&mut self, index: RequestIndex) {
         let request = self.requests.get(index);
         if request.seq == 0 {
+            // It names a wait by a number of the former session, which the next one gives again.
+            if request.kind == Kind::Write(RecordOp::Unblock) {
+                self.take_out(index);
+            }
             return;
         }
         self.leave_lane(index);

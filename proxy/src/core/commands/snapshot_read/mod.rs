@@ -46,6 +46,11 @@ impl SnapshotRead {
     }
 }
 
+/// With all values that may be fetched for it. A node closes the link on which a longer one comes.
+fn fits_a_frame(request: &RawRequest) -> bool {
+    request.raw.len() + snapshot_read::VALUES_BYTES_MAX <= super::routing::BODY_BYTES_MAX
+}
+
 impl WorkerCore {
     /// Whether a command is read in this way if its keys are on several shards.
     pub(super) fn reads_snapshot(&self, resolved: Resolved, request: &RawRequest) -> bool {
@@ -65,6 +70,9 @@ impl WorkerCore {
         resolved: Resolved,
         request: RawRequest,
     ) {
+        if !fits_a_frame(&request) {
+            return self.reject(index, resolved.index, snapshot_read::TOO_LARGE);
+        }
         let attempt = Attempt::new(&self.locator(), self.db_of(index), resolved, &request);
         let Some(attempt) = attempt else {
             return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
@@ -94,7 +102,8 @@ impl WorkerCore {
         request: RawRequest,
     ) -> Option<()> {
         let client = self.clients.of_generation(asker.client, asker.generation);
-        let db = client.filter(|client| client.is_last_reply(asker.reply))?.db;
+        let db =
+            client.filter(|client| client.is_last_reply(asker.reply) && fits_a_frame(&request))?.db;
         let attempt = Attempt::new(&self.locator(), db, resolved, &request)?;
         self.begin_snapshot(asker, resolved, request, attempt);
         Some(())
