@@ -326,6 +326,10 @@ impl Group {
         }
         if !self.catch_up.is_over() {
             self.catch_up.look(now, &self.replica.status());
+        } else if !shell.node.clock.awaits_majority() {
+            let (unix_us, ahead_ms) =
+                (shell.node.clock.unix_us(), self.handle.shared.clock_ahead_ms());
+            self.clock.watch(clock::monotonic(), unix_us, ahead_ms);
         }
         self.publish_status();
         self.tick_awaited();

@@ -15,6 +15,9 @@ use std::time::Duration;
 /// A difference beyond this is no correction: the clock was set.
 const CORRECTION_MAX: i64 = 2_000_000;
 
+/// A primary has recorded by then that the clock was set, and all nodes have heard of that.
+const SETTLED_WITHIN: Duration = Duration::from_secs(10);
+
 /// In µs, except for stamps and the clock's lead, which are in ms.
 #[derive(Debug, Default)]
 pub(crate) struct ShardClock {
@@ -22,6 +25,10 @@ pub(crate) struct ShardClock {
     /// When it was that time, by the monotonic clock.
     at: Duration,
     last_stamp: u64,
+    /// From the monotonic clock to the time that the clock showed at the last look.
+    watched: Option<i64>,
+    /// The same before it leapt, and when that was.
+    before_leap: Option<(i64, Duration)>,
 }
 
 impl ShardClock {
@@ -29,8 +36,26 @@ impl ShardClock {
     /// clock; `ahead_ms`: its recorded lead.
     pub(crate) fn begin(&mut self, now: Duration, unix_us: u64, ahead_ms: i64, applied_ms: u64) {
         self.last_stamp = self.last_stamp.max(applied_ms);
-        self.time = shown(unix_us, ahead_ms).max(self.last_stamp * 1000);
+        if self.watched.is_some() {
+            self.watch(now, unix_us, ahead_ms);
+        }
+        let steady =
+            self.before_leap.map(|(distance, _)| (now.as_micros() as i64 + distance) as u64);
+        let time = shown(unix_us, ahead_ms).min(steady.unwrap_or(u64::MAX));
+        self.time = time.max(self.last_stamp * 1000);
         self.at = now;
+    }
+
+    /// On any replica. When the clock is set, its node and the log learn that at different moments. If it comes to lead
+    /// in between, it must not take the difference for time that has passed.
+    pub(crate) fn watch(&mut self, now: Duration, unix_us: u64, ahead_ms: i64) {
+        let distance = shown(unix_us, ahead_ms) as i64 - now.as_micros() as i64;
+        let is_near = |other: i64| (distance - other).abs() <= CORRECTION_MAX;
+        self.before_leap.take_if(|(_, at)| now >= *at + SETTLED_WITHIN);
+        if let Some(last) = self.watched.replace(distance).filter(|last| !is_near(*last)) {
+            self.before_leap.get_or_insert((last, now));
+        }
+        self.before_leap.take_if(|(before, _)| is_near(*before));
     }
 
     /// Follows the clock. `Some`: it was set, and the lead to be recorded is this.
@@ -177,6 +202,17 @@ mod tests {
         assert_eq!(clock.follow(ms(50), unix(50, 0), 0), Some(-DAY));
         assert_eq!(clock.follow(ms(100), unix(100, 0), -DAY), None);
         assert_eq!(clock.stamp(ms(100)), poisoned + 100);
+    }
+
+    #[test]
+    fn who_comes_to_lead_while_the_clock_is_set_moves_no_time() {
+        // Its node has heard of it first, or the log has.
+        for (clock_ahead_ms, recorded_ms) in [(DAY, 0), (0, -DAY)] {
+            let mut clock = ShardClock::default();
+            clock.watch(ms(0), unix(0, 0), 0);
+            clock.begin(ms(50), unix(50, clock_ahead_ms), recorded_ms, UNIX);
+            assert_eq!(clock.stamp(ms(60)), UNIX + 60);
+        }
     }
 
     #[test]
