@@ -12,9 +12,12 @@ use holdfast_proto::v1;
 /// Audits remembered for each shard: replicas apply one at nearly the same time.
 const INDEXES_MAX: usize = 4;
 
-/// The latest digests of each shard: by log index, then by raft id.
+/// The latest digests of each shard: by place in the log, then by raft id.
 #[derive(Clone, Debug, Default)]
-pub struct Audits(BTreeMap<ShardId, BTreeMap<u64, BTreeMap<RaftId, Bytes>>>);
+pub struct Audits(BTreeMap<ShardId, BTreeMap<Place, BTreeMap<RaftId, Bytes>>>);
+
+/// The number of a recovery, and an index: a shard that recovers may go on from an earlier one.
+type Place = (u64, u64);
 
 /// Replicas that have another state than they should.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +35,7 @@ impl Audits {
             return;
         }
         let shard = self.0.entry(status.shard()).or_default();
-        let digests = shard.entry(status.digest_index).or_default();
+        let digests = shard.entry((status.recovery, status.digest_index)).or_default();
         digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
         while shard.len() > INDEXES_MAX {
             shard.pop_first();
@@ -46,7 +49,7 @@ impl Audits {
         replicas: &[RaftId],
         primary: RaftId,
     ) -> Option<Difference> {
-        let (index, digests) = self.0.get(&shard)?.iter().rev().find(|(_, digests)| {
+        let ((_, index), digests) = self.0.get(&shard)?.iter().rev().find(|(_, digests)| {
             replicas.len() > 1 && replicas.iter().all(|id| digests.contains_key(id))
         })?;
         let with = |digest: &Bytes| replicas.iter().filter(|id| digests[id] == digest).count();
@@ -106,5 +109,15 @@ mod tests {
             "13 has not said anything"
         );
         assert_eq!(audits.difference(ShardId(2), &[RaftId(11), RaftId(12)], RaftId(12)), None);
+    }
+
+    #[test]
+    fn replicas_are_compared_again_when_their_shard_goes_on_from_an_earlier_entry() {
+        let mut audits = heard(&[(101, 1, b"a"), (102, 1, b"a"), (103, 1, b"a"), (104, 1, b"a")]);
+        for (raft_id, digest) in [(4, "a"), (5, "b")] {
+            let status = v1::ReplicaStatus { shard: 1, raft_id, recovery: 1, ..Default::default() };
+            audits.hear(&v1::ReplicaStatus { digest_index: 7, digest: digest.into(), ..status });
+        }
+        assert!(audits.difference(ShardId(1), &[RaftId(4), RaftId(5)], RaftId(4)).is_some());
     }
 }
