@@ -244,9 +244,15 @@ impl Upstream {
     pub(super) fn end_long_script(&mut self, index: RequestIndex) {
         let request = self.requests.get_mut(index);
         if std::mem::take(&mut request.long) {
-            let shard = request.shard;
+            let own = request.shard;
             self.long_scripts -= 1;
-            self.pause(shard, 0);
+            // Slots that have moved may have taken some of that along.
+            for shard in self.router.shards.indices() {
+                if shard == own || self.router.epoch > 0 && self.router.shards[shard].unanswered > 0
+                {
+                    self.pause(shard, 0);
+                }
+            }
         }
     }
 
