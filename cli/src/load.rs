@@ -75,9 +75,10 @@ impl Target {
         self.claim.get_or_init(|| claim)
     }
 
-    async fn check_claim(&self) -> Result<(), Trouble> {
+    /// An error if another process has taken over.
+    pub(crate) async fn check_claim(&self) -> anyhow::Result<()> {
         let Some(claim) = self.claim.get() else { return Ok(()) };
-        claim.check(self).await.map_err(Trouble::Lasting)
+        claim.check(self).await
     }
 
     /// Connects to one of the proxies, to another one with each number.
@@ -337,7 +338,7 @@ async fn store(
             kept.insert((connection, u32::MAX))
         }
     };
-    target.check_claim().await?;
+    target.check_claim().await.map_err(Trouble::Lasting)?;
     if batch.keys[0].value.len() > VALUE_BYTES_MAX {
         *database = batch.database;
         return store_in_pieces(target, connection, existing, batch).await;
@@ -388,7 +389,7 @@ async fn store_in_pieces(
     let joined = async {
         for piece in value.chunks(PIECE_BYTES) {
             ask(connection, name, &[b"RPUSH", name, piece]).await?;
-            target.check_claim().await?;
+            target.check_claim().await.map_err(Trouble::Lasting)?;
         }
         let expires = expires_ms.to_string();
         ask(
@@ -400,7 +401,7 @@ async fn store_in_pieces(
     };
     let joined = joined.await;
     if let Err(Trouble::Lasting(_)) = joined {
-        target.check_claim().await?;
+        target.check_claim().await.map_err(Trouble::Lasting)?;
         ask(connection, name, &[b"DEL", name]).await?;
     }
     joined.map(drop)

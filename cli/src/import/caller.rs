@@ -6,6 +6,7 @@ use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, bail};
 use holdfast_proto::resp::reply::Value;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -84,7 +85,23 @@ impl Caller {
 
     /// The databases in use, each with its number of keys.
     pub(super) async fn keyspace(&mut self) -> anyhow::Result<Vec<(u32, u64)>> {
-        Ok(Info::new(&self.call(0, &["INFO", "keyspace"]).await?).keyspace("keys").collect())
+        let info = Info::new(&self.call(0, &["INFO", "keyspace"]).await?);
+        let mut used: BTreeMap<u32, u64> = info.keyspace("keys").collect();
+        let server = self.call(0, &["INFO", "server"]).await?;
+        // Holdfast's leaves out shards that have no primary; `DBSIZE` waits for them.
+        if String::from_utf8_lossy(server.as_bytes().unwrap_or_default())
+            .contains("holdfast_version:")
+        {
+            for database in 0.. {
+                match self.call_all(database, &[["DBSIZE"]]).await?.pop() {
+                    Some(Value::Integer(0)) => {}
+                    Some(Value::Integer(keys)) => drop(used.insert(database, keys.unsigned_abs())),
+                    Some(answer) if passes(&answer) => bail!("DBSIZE: {answer:?}"),
+                    _ => break,
+                }
+            }
+        }
+        Ok(used.into_iter().collect())
     }
 
     /// Keys of all databases, once every shard has answered.

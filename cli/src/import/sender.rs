@@ -42,7 +42,7 @@ impl Sender {
         transactions: Vec<Transaction>,
     ) -> anyhow::Result<(Self, Vec<Slot>)> {
         let slots = transactions.iter().map(|transaction| transaction.slot).collect();
-        let (mut left, mut check) = (transactions, false);
+        let (mut left, mut check, mut again) = (transactions, false, false);
         loop {
             if check {
                 match self.drop_executed(&mut left).await {
@@ -55,6 +55,10 @@ impl Sender {
             }
             if left.is_empty() {
                 return Ok((self, slots));
+            }
+            // While the cluster was out of reach, another process may have done all of it.
+            if std::mem::replace(&mut again, true) {
+                self.target.check_claim().await?;
             }
             let outcomes = self.attempt(&left).await?;
             let unclear = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unclear));

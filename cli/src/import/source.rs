@@ -87,6 +87,8 @@ pub(super) struct Link {
     pub(super) news: mpsc::Sender<News>,
     /// What has been received so far.
     pub(super) known: Option<Known>,
+    /// Up to where in that history an earlier process has executed some of it.
+    pub(super) marked: u64,
 }
 
 impl Link {
@@ -138,6 +140,12 @@ impl Link {
             ["+CONTINUE", rest @ ..] => {
                 let known = self.known.as_mut().context("the source continues what never began")?;
                 if let Some(history) = rest.first() {
+                    if *history != known.history && known.offset < self.marked {
+                        self.known = None;
+                        bail!(
+                            "the source's successor may lack writes that are imported: all is copied anew"
+                        );
+                    }
                     (*history).clone_into(&mut known.history);
                 }
                 let history = known.history.clone();
@@ -163,7 +171,7 @@ impl Link {
         known: Known,
     ) -> anyhow::Result<()> {
         // What was known is of another history, or too old.
-        self.known = None;
+        (self.known, self.marked) = (None, 0);
         let epoch = self.shared.spool().begin()?;
         let line = reader.line().await?;
         let announced = || format!("{:?} announces no snapshot", String::from_utf8_lossy(&line));

@@ -98,6 +98,7 @@ impl Live {
             folder: plan.folder.clone(),
             news: sender,
             known,
+            marked: executed.values().copied().max().unwrap_or(0),
         };
         let idle = (0..SENDERS)
             .map(|number| Sender::new(Arc::clone(&plan.target), number, state.stream))
