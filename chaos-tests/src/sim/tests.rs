@@ -122,6 +122,12 @@ fn a_learner_that_leads_is_not_dropped() {
     assert_eq!(run_caught(&plan, false).violation, None);
 }
 
+/// It has the longer log, so the only one that stands is not elected: the recovery is declared again when the third is back.
+#[test]
+fn a_recovery_does_not_wait_for_the_vote_of_one_that_was_removed() {
+    assert_eq!(run_caught(&PlanKind::Regroup.plan(61_002_929), false).violation, None);
+}
+
 /// It is behind a partition when its proxy gives up, and arrives after another client's.
 #[test]
 fn a_write_of_unknown_outcome_may_come_late() {

@@ -257,9 +257,17 @@ impl<'a> Group<'a> {
         let stages: Vec<v1::Membership> =
             memberships(best).map(|members| self.without_given_up(members.clone())).collect();
         let members = stages.first()?;
-        let elect =
-            is_majority(members, |raft_id| self.may_vote(raft_id) && !closed.contains(&raft_id))
-                && all_voters(members).any(|raft_id| self.may_lead(raft_id, patient));
+        let may_win = |candidate| {
+            // Who knows of its own removal does not stand, and still votes for nobody with a shorter log.
+            let knows_more = |id| {
+                self.status(id)
+                    .zip(self.status(candidate))
+                    .is_some_and(|(it, other)| end(it) > end(other))
+            };
+            let grants = |id| self.may_vote(id) && !closed.contains(&id) && !knows_more(id);
+            self.may_lead(candidate, patient) && is_majority(members, grants)
+        };
+        let elect = all_voters(members).any(may_win);
         let awaited = |id| self.exists(id) && self.status(id).is_none();
         let complete = !stages.iter().flat_map(all_voters).any(awaited);
         if elect || !(complete || patient) {
