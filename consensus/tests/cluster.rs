@@ -439,28 +439,26 @@ fn a_replica_is_replaced_through_learner_snapshot_and_joint_state() {
 
 #[test]
 fn what_is_committed_is_on_both_who_have_just_become_the_voters() {
-    let mut tried = 0;
-    // The other one is cut off at any moment of the change.
-    for cut_at in 0..60 {
-        let mut cluster = Cluster::new(3, World::calm(cut_at));
-        let leader = cluster.elect();
-        cluster.run(ms(200));
-        let [leaver, other] = others(&cluster, leader)[..] else { unreachable!() };
-        let remove = MembershipChange { remove: vec![leaver], ..Default::default() };
-        change(&mut cluster, leader, remove).unwrap();
-        for step in 0..60 {
-            cluster.isolate(other, step >= cut_at);
-            let _ = cluster.propose(leader, format!("value {step}"));
-            cluster.run(Duration::from_micros(200));
-        }
-        cluster.run(ms(200));
-        let (leader, other) = (cluster.status(leader), cluster.status(other));
-        if other.membership.unwrap().voters.len() == 2 {
-            tried += 1;
-            assert!(other.last_index >= leader.commit_index, "cut at {cut_at}");
-        }
-    }
-    assert!(tried > 0);
+    let mut cluster = Cluster::new(1, World::calm(14));
+    let (leader, other) = (cluster.elect(), RaftId(2));
+    cluster.add(other, Vec::new());
+    let add = MembershipChange { add_learners: vec![other], ..Default::default() };
+    change(&mut cluster, leader, add).unwrap();
+    cluster.run(Duration::from_secs(2));
+    cluster.world.write = (ms(50), ms(50));
+    let vote = MembershipChange { add_voters: vec![other], ..Default::default() };
+    let (_, index) = change(&mut cluster, leader, vote).unwrap();
+    assert!(cluster.run_until(ms(200), |c| c.status(leader).commit_index == index.0));
+    // It takes effect when its commit is synced. The log writer does that together with what comes next.
+    let committed = cluster.with(leader, |replica, now| {
+        let (_, mut out) = (replica.propose(now, "value".into()), Outputs::default());
+        replica.ready(now, &mut out);
+        out.writes.last().inspect(|write| replica.persisted(now, write.number));
+        replica.status().commit_index
+    });
+    assert_eq!(committed, index.0, "the other one has heard of no more");
+    cluster.run(ms(200));
+    cluster.propose(leader, "value").unwrap();
 }
 
 #[test]

@@ -162,14 +162,11 @@ fn a_greedy_subscriber_is_cut_off_alone() {
     let mut world = world(&[("maxmemory-clients", "1048576")]);
     let (modest, greedy) = (world.client(), world.client());
     world.send(modest, "SUBSCRIBE a");
-    for number in 0..1000 {
-        world.send(greedy, &format!("SUBSCRIBE {number}{}", "x".repeat(10_000)));
-        world.confirm();
-        if world.core.stats().clients_cut > 0 {
-            break;
-        }
-        [modest, greedy].into_iter().for_each(|client| drop(world.told(client)));
-    }
+    world.confirm();
+    // Each takes far more than its name.
+    let names: String = (0..20_000).map(|number| format!(" {number}")).collect();
+    world.send(greedy, &format!("SUBSCRIBE{names}"));
+    world.confirm();
     assert_eq!(world.core.stats().clients_cut, 1);
     assert!(world.core.client_output(modest).is_some());
 }
