@@ -34,6 +34,32 @@ async fn add_for_ever(
     calls
 }
 
+#[tokio::test]
+async fn slow_reads_of_clients_that_have_left_do_not_go_between_all_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..400 {
+        clients.push(cluster.connect().await.unwrap());
+    }
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.push(&["SET", &number.to_string(), "1"]);
+        client.push(&["EVAL_RO", "while true do end", "1", &number.to_string()]);
+        client.flush().await.unwrap();
+        // Each write is to be an entry.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    drop(clients);
+    let mut other = cluster.connect().await.unwrap();
+    // Some seconds; to execute all of them would take minutes.
+    let writes = async {
+        for _ in 0..5 {
+            other.call(&["INCR", "count"]).await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), writes).await.unwrap();
+}
+
 /// It has changed nothing, so it is tried beside everything else and never held up the log.
 #[tokio::test]
 async fn an_endless_script_holds_nobody_up_and_can_be_killed() {

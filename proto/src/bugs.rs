@@ -168,11 +168,13 @@ pub enum Bug {
     ReadOvertakesExpiry = 123,
     /// A client that leaves while one of its requests waits for another is never missed.
     ParkedNeverLeave = 124,
+    /// Each entry that is applied lets one more slow read that waits go first.
+    SlowReadPerEntry = 125,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 25] = [
+    const OF_TESTS: [Self; 26] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -198,6 +200,7 @@ impl Bug {
         Self::FormerVotersCommit,
         Self::ReadOvertakesExpiry,
         Self::ParkedNeverLeave,
+        Self::SlowReadPerEntry,
     ];
 
     /// All others.

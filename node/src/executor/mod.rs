@@ -186,7 +186,7 @@ impl Executor {
         self.mark.turn();
         self.effort.begin_turn();
         let begun = self.checkpoint.is_running().then(clock::instant);
-        self.reads.long_turn = false;
+        self.reads.begin_turn();
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
         for input in &*inputs {

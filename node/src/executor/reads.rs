@@ -47,7 +47,9 @@ pub(crate) struct Reads {
     /// Who only wants to know the index of a round, by token.
     askers: BTreeMap<u64, oneshot::Sender<LogIndex>>,
     /// One has taken long in this turn.
-    pub(super) long_turn: bool,
+    long_turn: bool,
+    /// Workers whose reads have had their time in this turn, however often the others are looked at in it.
+    spent: Vec<WorkerId>,
     /// For an index to be applied, for a write of their client, or for the cluster time.
     waiting: Vec<(Condition, Parked)>,
     /// Workers with reads that wait for [`Condition::Room`]. Their later ones wait behind these.
@@ -91,9 +93,18 @@ impl Reads {
         !self.crowded.is_empty()
     }
 
+    pub(super) fn begin_turn(&mut self) {
+        self.long_turn = false;
+        self.spent.clear();
+    }
+
+    /// The worker's reads have taken long.
     fn crowd(&mut self, worker: WorkerId) {
         if !self.crowded.contains(&worker) {
             self.crowded.push(worker);
+        }
+        if !self.spent.contains(&worker) && !bugs::active(bugs::Bug::SlowReadPerEntry) {
+            self.spent.push(worker);
         }
     }
 
@@ -232,7 +243,7 @@ impl Executor {
 
     /// Serves the parked reads whose condition holds now. Called after each apply.
     pub(super) fn serve_ready_reads(&mut self) {
-        self.reads.crowded.clear();
+        self.reads.crowded.clone_from(&self.reads.spent);
         self.reads.timed.clear();
         self.reads.time_stands = false;
         if self.reads.waiting.is_empty() {
