@@ -39,7 +39,7 @@ use raft::eraftpb::MessageType;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 /// Length of a frame's header: the length of its body, big endian.
 const HEADER_LEN: usize = 4;
@@ -539,8 +539,8 @@ impl Dialer {
         let outbox = self.peer.outbox(self.urgent);
         let mut messages = Vec::new();
         let mut out = BytesMut::new();
-        let period = self.shared.cfg.probe_period;
-        let mut probes = interval_at(Instant::now() + period, period);
+        // The first at once: it tells whether the peer's build answers any.
+        let mut probes = interval(self.shared.cfg.probe_period);
         // A long write, or a pause of this process, is not the peer's silence.
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut unanswered = 0;
