@@ -244,6 +244,8 @@ async fn an_only_copy_outlives_the_record_of_its_log() {
     write_keys(&cluster).await;
     cluster.signal(&name, Signal::STOP).unwrap();
     std::fs::write(cluster.folder.join(&name).join("raft/durable.json"), "{").unwrap();
+    // As any node has that has loaded a checkpoint: it is no shard's folder.
+    std::fs::write(cluster.folder.join(&name).join("shard-1.loads"), [0; 4096]).unwrap();
     cluster.signal(&name, Signal::KILL).unwrap();
     assert_eq!(recoverable(&cluster, "1").await["copies"][0]["damaged"], true);
     let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);

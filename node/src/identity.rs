@@ -29,7 +29,9 @@ const RECORD: &str = "raft/durable.json";
 pub enum DataDirError {
     #[error("data-dir {path}: {source}")]
     Io { path: PathBuf, source: std::io::Error },
-    #[error("{0}: delete that file, it is made anew")]
+    #[error(
+        "{0}: delete that file. The folder then counts as an old one: an only copy needs `holdfast recover`, and loses nothing by it"
+    )]
     Starts(String),
     #[error("data-dir {0} is in use by another process")]
     InUse(PathBuf),
@@ -87,7 +89,8 @@ impl DataDir {
         }
         let mut log = RaftEngineStore::open(&folder, &RaftEngineOptions::default())?;
         let logged: Vec<_> = log.shards().iter().map(|shard| self.shard_dir(shard.0)).collect();
-        if logged.is_empty() || !self.shard_dirs().all(|dir| logged.contains(&dir)) {
+        if logged.is_empty() || self.shard_dirs().any(|dir| dir.is_dir() && !logged.contains(&dir))
+        {
             return Ok(false);
         }
         tracing::error!("{RECORD} is missing or damaged: the replicas of this node are made anew");
