@@ -2,6 +2,7 @@
 
 use super::marks::StreamId;
 use super::queues::{Part, Transaction};
+use crate::claim::Lost;
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, anyhow};
@@ -58,7 +59,14 @@ impl Sender {
             }
             // While the cluster was out of reach, another process may have done all of it.
             if std::mem::replace(&mut again, true) {
-                self.target.check_claim().await?;
+                match self.target.check_claim().await {
+                    Ok(()) => {}
+                    Err(error) if error.is::<Lost>() => return Err(error),
+                    Err(_) => {
+                        self.reconnect().await;
+                        continue;
+                    }
+                }
             }
             let outcomes = self.attempt(&left).await?;
             let unclear = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unclear));
