@@ -128,6 +128,12 @@ fn a_recovery_does_not_wait_for_the_vote_of_one_that_was_removed() {
     assert_eq!(run_caught(&PlanKind::Regroup.plan(61_002_929), false).violation, None);
 }
 
+/// The rules give their key another slot between the two.
+#[test]
+fn a_write_does_not_overtake_a_read_from_before_the_rules_changed() {
+    assert_eq!(run_caught(&PlanKind::Rules.plan(61_011_764), false).violation, None);
+}
+
 /// It is behind a partition when its proxy gives up, and arrives after another client's.
 #[test]
 fn a_write_of_unknown_outcome_may_come_late() {

@@ -265,6 +265,11 @@ impl Client {
         self.open_reads.add(slot, reply, self.first_reply);
     }
 
+    /// The co-location rules have changed.
+    pub(crate) fn forget_slots_of_reads(&mut self) {
+        self.open_reads.forget_slots();
+    }
+
     /// Whether [`Client::read_before_write`] needs to know the slot.
     pub(crate) fn has_open_reads(&self) -> bool {
         !self.open_reads.is_empty()

@@ -51,6 +51,12 @@ impl OpenReads {
         self.mark(slot);
     }
 
+    /// Their keys may have other slots from now on: every write waits for them.
+    pub(crate) fn forget_slots(&mut self) {
+        self.reads.iter_mut().for_each(|read| read.slot = None);
+        self.spanning |= !self.reads.is_empty();
+    }
+
     fn mark(&mut self, slot: Option<Slot>) {
         match (slot, &mut self.slots) {
             (None, _) => self.spanning = true,

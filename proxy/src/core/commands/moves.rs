@@ -144,6 +144,7 @@ impl WorkerCore {
         for index in all {
             let Some(client) = self.clients.get_mut(index) else { continue };
             client.watch_broken |= client.watches.take().is_some();
+            client.forget_slots_of_reads();
             if let Some(handle) = client.blocked {
                 self.upstream.unblock_if_outdated(handle);
             }
