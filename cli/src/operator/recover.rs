@@ -348,8 +348,14 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
         });
     }
     let best = members.into_iter().max_by_key(|(_, said)| (said.last_term, said.last_index));
-    best.map(|(addr, said)| (addr.clone(), said.raft_id))
-        .ok_or_else(|| format!("no sentinel that answers has the cluster's metadata. {WAY_OUT}"))
+    best.map(|(addr, said)| (addr.clone(), said.raft_id)).ok_or_else(|| {
+        // One that is silent may have the only copy of users and passwords.
+        let advice = match silent.first() {
+            Some(addr) => format!("Start {addr}. If its disk is gone for good: --lost {addr}"),
+            None => WAY_OUT.to_owned(),
+        };
+        format!("no sentinel that answers has the cluster's metadata. {advice}")
+    })
 }
 
 fn print_sentinels(asked: &Asked) {
