@@ -95,6 +95,7 @@ impl Replica {
 
     fn take_ready(&mut self) {
         let mut ready = self.raw.ready();
+        self.raw.store().note_sent();
         for state in ready.take_read_states() {
             self.rounds.confirmed(
                 &state.request_ctx,
@@ -382,9 +383,34 @@ impl Replica {
         self.observe();
     }
 
+    /// Raft repeats a probe at each answer to a heartbeat, forty times a second while reads come. Long ones would fill a
+    /// slow path, and what they are to prepare would find no room on it.
+    fn is_still_under_way(&mut self, append: &Message) -> bool {
+        const SHORT_BYTES: usize = 256 << 10;
+        const BYTES_PER_MS: usize = 4 << 10;
+        const WAIT_MAX: Duration = Duration::from_secs(5);
+        let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
+        if bytes <= SHORT_BYTES || bugs::active(Bug::ProbesFillThePath) {
+            return false;
+        }
+        let (now, which) = (self.last_tick, (append.to, append.index));
+        self.long_appends.retain(|(_, until)| now < *until);
+        // Behind a probe that has arrived, raft may have joined new entries to its repetition.
+        let arrived =
+            self.raw.raft.prs().get(append.to).is_some_and(|it| it.matched > append.index);
+        if !arrived && self.long_appends.iter().any(|(sent, _)| *sent == which) {
+            return true;
+        }
+        let wait = Duration::from_millis((bytes / BYTES_PER_MS) as u64).min(WAIT_MAX);
+        self.long_appends.retain(|((to, _), _)| *to != append.to);
+        self.long_appends.push((which, now + wait));
+        false
+    }
+
     fn send(&mut self, mut message: Message) {
         let kind = message.get_msg_type();
         match kind {
+            MessageType::MsgAppend if self.is_still_under_way(&message) => return,
             MessageType::MsgSnapshot => self.note_snapshot_sent(self.last_tick, message.to),
             MessageType::MsgTimeoutNow => message.index = self.order_leaves(RaftId(message.to)).0,
             _ => {}

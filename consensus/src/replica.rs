@@ -124,10 +124,14 @@ pub struct Replica {
     pub(crate) offered: u64,
     /// Followers being sent a snapshot, and since when.
     pub(crate) snapshots_sent: Vec<(u64, Duration)>,
+    /// The last long append to each follower: to whom, behind which index, and until when it is not sent again.
+    pub(crate) long_appends: Vec<((u64, u64), Duration)>,
     /// The end of what is archived of the log.
     pub(crate) archived: Option<LogIndex>,
     /// `cfg.log_tail_bytes`, or less where the disk has no room for that.
     pub(crate) tail_bytes: u64,
+    /// See [`Replica::allow_lag`].
+    pub(crate) lag_bytes: u64,
     stopped: bool,
 }
 
@@ -215,8 +219,10 @@ impl Replica {
             incoming: None,
             offered: 0,
             snapshots_sent: Vec::new(),
+            long_appends: Vec::new(),
             archived: None,
             tail_bytes: cfg.log_tail_bytes,
+            lag_bytes: 0,
             stopped: false,
             raw,
             cfg,
@@ -405,6 +411,9 @@ impl Replica {
                 if message.index > self.raw.raft.raft_log.last_index() =>
             {
                 return Err(StepError::Invalid("acknowledges what was never sent"));
+            }
+            MessageType::MsgAppendResponse if message.reject => {
+                self.long_appends.retain(|(sent, _)| *sent != (from, message.index));
             }
             MessageType::MsgHeartbeatResponse if drops_late_orders => {
                 self.drop_late_orders.insert(RaftId(from));
@@ -658,6 +667,11 @@ impl Replica {
     /// A message to `id` was dropped or its connection broke: stop sending ahead into a hole.
     pub fn report_unreachable(&mut self, id: RaftId) {
         self.raw.report_unreachable(id.0);
+        // Not at once: the queue that had no room for it has none yet.
+        let soon = self.last_tick + self.cfg.tick * self.cfg.heartbeat_ticks as u32;
+        for (_, until) in self.long_appends.iter_mut().filter(|((to, _), _)| *to == id.0) {
+            *until = soon.min(*until);
+        }
         self.after_step();
     }
 
@@ -816,6 +830,7 @@ impl Replica {
             self.rounds.clear(&mut self.out.reads_failed);
             self.transfer = None;
             self.snapshots_sent.clear();
+            self.long_appends.clear();
             self.term_start = u64::MAX;
         }
         if now.role == Role::Leader && (!was_leader || now.term != self.seen.term) {

@@ -193,6 +193,12 @@ impl Replica {
         self.tail_bytes = self.cfg.log_tail_bytes.min(bytes);
     }
 
+    /// A live follower may hold so much of the log back, if that is more than a few tails. Who needs a checkpoint must
+    /// find all that was written while it pulled and loaded that, or it needs the next one.
+    pub fn allow_lag(&mut self, bytes: u64) {
+        self.lag_bytes = bytes;
+    }
+
     /// For a disk that is short of room, on which no further checkpoint may come: of what the last one covers only a
     /// tail stays, and what live followers need. Nothing is kept for the archive.
     pub fn shorten_log(&mut self) {
@@ -220,14 +226,17 @@ impl Replica {
         let mut needed = u64::MAX;
         if self.raw.raft.state == StateRole::Leader {
             for (id, pr) in self.raw.raft.prs().iter() {
-                if pr.state == ProgressState::Snapshot {
+                let pulls = pr.state == ProgressState::Snapshot;
+                if pulls && bugs::active(Bug::PullerLeftBehind) {
                     needed = needed.min(pr.pending_snapshot);
-                } else if pr.recent_active && *id != self.cfg.raft_id.0 {
+                } else if pulls || pr.recent_active && *id != self.cfg.raft_id.0 {
+                    // What it pulls may be an earlier checkpoint than it was offered last.
                     needed = needed.min(pr.matched);
                 }
             }
         }
-        let for_followers = store.tail_start(self.tail_bytes.saturating_mul(LAG_FACTOR));
+        let for_followers =
+            store.tail_start(self.tail_bytes.saturating_mul(LAG_FACTOR).max(self.lag_bytes));
         store.checkpoint().index.0.min(needed.max(for_followers))
     }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use raft::eraftpb::{ConfState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -18,6 +19,10 @@ const MARK_BYTES: u64 = 256 << 10;
 
 /// What an entry costs besides its data: an estimate of its struct and allocation.
 const ENTRY_OVERHEAD: u64 = 64;
+
+/// Of stored entries that are read for followers between two `Ready`s; one entry more, however long. Raft joins all that
+/// it may send into one message, and counts only how many it has joined.
+const READ_TO_SEND_BYTES_MAX: u64 = 8 << 20;
 
 fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD
@@ -43,6 +48,8 @@ pub(crate) struct GroupStorage {
     snapshot_data: Bytes,
     /// Raft asked for a snapshot that the checkpoint cannot serve.
     snapshot_wanted: Cell<bool>,
+    /// See [`READ_TO_SEND_BYTES_MAX`].
+    read_to_send: Cell<u64>,
 }
 
 impl GroupStorage {
@@ -71,6 +78,7 @@ impl GroupStorage {
             checkpoint: stored.checkpoint.clone(),
             snapshot_data: Bytes::new(),
             snapshot_wanted: Cell::new(false),
+            read_to_send: Cell::new(0),
         }
     }
 
@@ -169,6 +177,11 @@ impl GroupStorage {
         }
     }
 
+    /// What was read for followers has left.
+    pub(crate) fn note_sent(&self) {
+        self.read_to_send.set(0);
+    }
+
     /// The last entry that an earlier process has appended. Their lengths are not known.
     pub(crate) fn inherited(&self) -> u64 {
         self.terms.first().map_or(self.last.0, |run| run.0 - 1)
@@ -229,7 +242,7 @@ impl Storage for GroupStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low <= self.truncated.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
@@ -240,7 +253,15 @@ impl Storage for GroupStorage {
         let cached = self.cache_first();
         if low < cached {
             let stored_high = high.min(cached);
+            // Only sending can wait: the follower's next answer has it go on.
+            let is_to_send = context.can_async() && !bugs::active(Bug::CatchUpInOneMessage);
+            if is_to_send && self.read_to_send.get() >= READ_TO_SEND_BYTES_MAX {
+                return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+            }
             self.read_stored(low, stored_high, max_bytes, &mut out)?;
+            if is_to_send {
+                self.read_to_send.update(|read| read + out.iter().map(entry_bytes).sum::<u64>());
+            }
             if (out.len() as u64) < stored_high - low {
                 return Ok(out);
             }

@@ -170,11 +170,17 @@ pub enum Bug {
     ParkedNeverLeave = 124,
     /// Each entry that is applied lets one more slow read that waits go first.
     SlowReadPerEntry = 125,
+    /// All that a follower lacks is read at once, for one message.
+    CatchUpInOneMessage = 126,
+    /// A probe is repeated at each answer to a heartbeat, however long it is.
+    ProbesFillThePath = 127,
+    /// The log is cut behind a checkpoint that a follower still pulls.
+    PullerLeftBehind = 128,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 26] = [
+    const OF_TESTS: [Self; 29] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -201,6 +207,9 @@ impl Bug {
         Self::ReadOvertakesExpiry,
         Self::ParkedNeverLeave,
         Self::SlowReadPerEntry,
+        Self::CatchUpInOneMessage,
+        Self::ProbesFillThePath,
+        Self::PullerLeftBehind,
     ];
 
     /// All others.

@@ -9,11 +9,14 @@ use holdfast_proto::frame::Response;
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The logs behind the checkpoints of all replicas take no more than this part of the disk. With what they keep for an
 /// archive that is away it is a quarter, which the log store needs once more to rewrite them.
 const LOG_TAILS_DISK_PART: u64 = 64;
+/// The same for what is kept for followers that catch up.
+const LAGS_DISK_PART: u64 = 8;
 /// Between two hand-overs for want of room.
 const FLEE_EVERY: Duration = Duration::from_secs(2);
 /// Replicas count as heard anew all the time, and a new primary has heard none: half a second of silence.
@@ -46,6 +49,10 @@ impl Group {
     /// Writes go before what is kept for others.
     pub(super) fn fit_log(&mut self, room: &Room) {
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
+        // A longer log would take longer to send than the next checkpoint.
+        let data_bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
+        let lag = room.share_of_a_log(data_bytes, LAGS_DISK_PART);
+        self.replica.allow_lag(if room.is_short() { 0 } else { lag });
         if room.is_short() {
             self.replica.shorten_log();
         }
