@@ -321,6 +321,58 @@ fn a_caller_writes_only_what_need_not_wait_for_the_disk() {
 }
 
 #[test]
+fn a_group_whose_record_was_cut_short_by_a_kill_notices_a_later_loss_of_power() {
+    let (dir, mut log) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+    let start_on = |boot_id, log: &mut MemoryStore| {
+        SideRecord::open(dir.path(), boot_id, SyncPolicy::Os, log).unwrap()
+    };
+    start_on("a", &mut log);
+    log.write(&[start(ShardId(1), 5)], true).unwrap();
+    start_on("a", &mut log);
+    let (side, stored) = (start_on("b", &mut log), log.load(ShardId(1)).unwrap());
+    assert_eq!(side.decide(ShardId(1), RaftId(5), stored.as_ref()), Decision::Cut(0));
+}
+
+#[test]
+fn damage_at_the_end_of_an_older_file_is_no_error_of_the_system() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    store.write(&[start(ShardId(1), 5)], true).unwrap();
+    (2..200).for_each(|number| store.write(&[small_write(number, false)], false).unwrap());
+    drop(store);
+    let first = dir.path().join("0000000000000001.raftlog");
+    let mut bytes = std::fs::read(&first).unwrap();
+    let in_last_entry = bytes.len() - 500;
+    bytes[in_last_entry] ^= 1;
+    std::fs::write(&first, bytes).unwrap();
+    let error = RaftEngineStore::open(dir.path(), &SMALL).err();
+    assert!(matches!(error, Some(LogError::Corrupt(_))), "{error:?}");
+}
+
+#[test]
+fn small_entries_of_a_quiet_shard_hold_no_large_dead_ones_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    store.write(&[start(ShardId(1), 5), start(ShardId(2), 5)], true).unwrap();
+    let entries = (2..5000).map(|index| entry(index, 1, vec![7])).collect();
+    let quiet = LogWrite { shard: ShardId(2), entries, ..small_write(2, false) };
+    store.write(&[quiet], false).unwrap();
+    for index in 2..1000 {
+        let mut write = small_write(index, false);
+        write.entries = vec![entry(index, 1, vec![7; 10_000])];
+        if index % 100 == 0 {
+            write.checkpoint = Some(meta(index - 1, 1));
+            write.truncate = Some((LogIndex(index - 1), Term(1)));
+        }
+        store.write(&[write], false).unwrap();
+        store.purger()().unwrap();
+    }
+    let files = std::fs::read_dir(dir.path()).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes < 5 << 20, "{bytes} bytes for a megabyte");
+}
+
+#[test]
 fn a_group_is_in_the_side_record_before_anything_of_it_counts() {
     let dir = tempfile::tempdir().unwrap();
     let policy = SyncPolicy::EverySecond;

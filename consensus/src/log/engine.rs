@@ -27,7 +27,7 @@ use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::power;
-use holdfast_platform::room::Room;
+use holdfast_platform::room::{self, Room};
 
 type Engine = raft_engine::Engine<LogFiles>;
 
@@ -141,6 +141,9 @@ pub struct RaftEngineStore {
     /// How far the newest file is full, and where another one is begun.
     end: Arc<AtomicU64>,
     file_bytes: u64,
+    purge_bytes: u64,
+    /// The least that the rewritten files have had since they were last rewritten by [`drop_dead_rewrites`].
+    rewritten_min: Arc<AtomicU64>,
     /// A log's last entry may be damaged then; it has the term 0.
     given_up: bool,
 }
@@ -175,11 +178,26 @@ impl RaftEngineStore {
         checked.into_iter().collect::<Result<(), _>>()?;
         let files = LogFiles::expecting(log_files(dir)?);
         let end = Arc::clone(&files.end);
-        let engine = noting_holes(dir, || Engine::open_with_file_system(config, Arc::new(files)));
+        let old_one_cut = Arc::clone(&files.old_one_cut);
+        let engine = noting_damage(dir, || Engine::open_with_file_system(config, Arc::new(files)));
+        if old_one_cut.load(Ordering::Relaxed) {
+            return Err(LogError::Corrupt("the end of an older file is damaged".to_owned()));
+        }
         let engine = Arc::new(engine.map_err(engine_error)?);
         let groups = load_groups(&engine)?;
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
-        Ok(Self { dir, engine, groups, end, file_bytes: options.file_bytes, given_up: false })
+        let RaftEngineOptions { file_bytes, purge_bytes } = *options;
+        let rewritten_min = Arc::default();
+        Ok(Self {
+            dir,
+            engine,
+            groups,
+            end,
+            file_bytes,
+            purge_bytes,
+            rewritten_min,
+            given_up: false,
+        })
     }
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
@@ -294,8 +312,9 @@ fn forget_damage(dir: &Path) -> std::io::Result<()> {
 }
 
 /// Opens a log. If its files do not follow on each other, as when an old copy was put over it, raft-engine panics on
-/// a thread of its own, which ends the process. The next one is told.
-fn noting_holes<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
+/// a thread of its own, which ends the process. The next one is told. Likewise when a rewrite that it is ordered meets a
+/// damaged entry.
+fn noting_damage<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
     static OPENING: Mutex<Option<PathBuf>> = Mutex::new(None);
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     static HOOK: Once = Once::new();
@@ -313,6 +332,10 @@ fn noting_holes<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
                 tracing::error!("the log is damaged, {damage}; the next start goes on from that");
                 // Or the next one finds it again.
                 let _ = std::fs::write(dir.join(DAMAGE), damage);
+            } else if let Some((_, damage)) = text.split_once("`Err` value: Corruption")
+                && let Some(dir) = opening().take()
+            {
+                let _ = std::fs::write(dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
             }
             former(panic);
         }));
@@ -446,10 +469,37 @@ impl LogStore for RaftEngineStore {
         let (engine, dir) = (Arc::clone(&self.engine), self.dir.clone());
         // The groups that hold old files back are not reported further: checkpoints are taken on a
         // schedule that bounds every log.
+        let (rewritten_min, slack) = (Arc::clone(&self.rewritten_min), self.purge_bytes);
         Box::new(move || {
-            engine.purge_expired_files().map(drop).map_err(|error| read_error(&dir, error))
+            engine.purge_expired_files().map_err(|error| read_error(&dir, error))?;
+            Ok(drop_dead_rewrites(&engine, &dir, &rewritten_min, slack)?)
         })
     }
+}
+
+/// raft-engine frees what it has rewritten when most of those entries are dead, by number: the small ones of a quiet
+/// shard would hold any amount of large ones back. So they are copied whenever their files have doubled.
+fn drop_dead_rewrites(
+    engine: &Engine,
+    dir: &Path,
+    least: &AtomicU64,
+    slack: u64,
+) -> std::io::Result<()> {
+    let bytes = rewritten_bytes(dir)?;
+    let before = least.fetch_min(bytes, Ordering::Relaxed).min(bytes);
+    // What has come since may be alive too, but to copy must not fill the disk.
+    let has_room = room::around(dir).is_none_or(|room| room.can_spare(bytes));
+    if bytes > 2 * before + slack && has_room {
+        noting_damage(dir, || engine.purge_manager().must_rewrite_rewrite_queue());
+        least.store(rewritten_bytes(dir)?, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+fn rewritten_bytes(dir: &Path) -> std::io::Result<u64> {
+    let mut paths = log_files(dir)?;
+    paths.retain(|path| path.extension().is_some_and(|end| end != APPENDED));
+    paths.iter().map(|path| Ok(std::fs::metadata(path)?.len())).sum()
 }
 
 struct Reader {

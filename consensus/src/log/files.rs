@@ -25,6 +25,8 @@ pub(super) struct LogFiles {
     pub(super) end: Arc<AtomicU64>,
     /// While it opens the log, raft-engine takes any error for a torn write, and would cut off all behind it.
     read_failed: Arc<AtomicBool>,
+    /// It has tried to cut a damaged end off a file that is not the newest, which is no error of the system.
+    pub(super) old_one_cut: Arc<AtomicBool>,
     /// It opens all files before it reads or makes any, but passes over one that it fails to look at.
     unopened: Mutex<BTreeSet<PathBuf>>,
 }
@@ -54,6 +56,8 @@ pub(super) struct LogHandle {
     file: Arc<File>,
     path: PathBuf,
     read_failed: Arc<AtomicBool>,
+    /// [`LogFiles::old_one_cut`], for such a file.
+    old_one_cut: Option<Arc<AtomicBool>>,
 }
 
 pub(super) struct LogFileReader {
@@ -96,6 +100,7 @@ impl FileSystem for LogFiles {
             file,
             path: path.as_ref().to_owned(),
             read_failed: Arc::clone(&self.read_failed),
+            old_one_cut: None,
         })
     }
 
@@ -106,6 +111,7 @@ impl FileSystem for LogFiles {
             file,
             path: path.as_ref().to_owned(),
             read_failed: Arc::clone(&self.read_failed),
+            old_one_cut: (perm == Permission::ReadOnly).then(|| Arc::clone(&self.old_one_cut)),
         })
     }
 
@@ -140,6 +146,9 @@ impl Handle for LogHandle {
                 "{} could not be read; it is left as it is",
                 self.path.display()
             )));
+        }
+        if let Some(tried) = &self.old_one_cut {
+            tried.store(true, Ordering::Relaxed);
         }
         Handle::truncate(&*self.file, offset)
     }

@@ -138,6 +138,15 @@ impl SideRecord {
                 group.cut_in = Some(stored.map_or(0, |stored| stored.recovery.number));
             }
         }
+        // The last process may have ended between a group's first write and its record. A loss of power must find it.
+        for shard in log.shards().into_iter().filter(|_| !self.missing) {
+            if !record.groups.contains_key(&shard.0)
+                && let Some(stored) = log.load(shard)?
+            {
+                let group = GroupRecord { raft_id: stored.raft_id.0, ..GroupRecord::default() };
+                record.groups.insert(shard.0, group);
+            }
+        }
         boot_id.clone_into(&mut record.boot_id);
         record.clean = false;
         record.unsynced_acks = policy != SyncPolicy::Always;
