@@ -393,3 +393,18 @@ fn the_ends_of_a_list_and_a_step_of_a_scan_are_cheap() {
         [false; 3]
     );
 }
+
+#[test]
+fn what_is_flushed_counts_until_it_is_freed() {
+    for in_checkpoint in [false, true] {
+        let mut client = Client::new();
+        client.run(&format!("SET k {}", "x".repeat(10_000)));
+        if in_checkpoint {
+            client.engine.checkpoint_begin();
+        }
+        client.run("FLUSHALL");
+        assert!(client.engine.garbage_memory() > 10_000);
+        client.engine.collect_garbage();
+        assert_eq!(client.engine.garbage_memory() > 0, in_checkpoint);
+    }
+}

@@ -60,7 +60,8 @@ impl Effects {
             return;
         }
         self.bytes += 2 * size_of::<Effect>() + len;
-        self.list.push(effect());
+        // A longer one might fit no frame, and would break its link.
+        self.list.extend((len <= BYTES_MAX).then(effect));
         if self.bytes >= BYTES_MAX {
             tracing::warn!("a command publishes or changes too much: the rest is not told");
             // Nobody may keep a key of whose change it does not hear.
@@ -127,5 +128,13 @@ mod tests {
         effects.list.clear();
         effects.changed(b"k");
         assert_eq!(effects.list.len(), 1);
+    }
+
+    #[test]
+    fn what_fits_no_frame_is_not_told() {
+        let watched = Watched { calls: true, ..Watched::default() };
+        let (mut effects, key) = (Effects { watched, ..Effects::default() }, vec![0; 32 << 20]);
+        effects.called(0, &[&key[..]; 17]);
+        assert!(effects.list.is_empty());
     }
 }

@@ -282,6 +282,11 @@ impl Engine {
         self.space.collect_garbage(GARBAGE_SLOTS);
     }
 
+    /// Bytes of flushed data that are still to be freed. [`Engine::memory_used`] does not count them.
+    pub fn garbage_memory(&self) -> usize {
+        self.space.garbage_memory()
+    }
+
     /// Whether flushed data still take memory.
     pub fn has_garbage(&self) -> bool {
         self.space.has_garbage()
@@ -306,6 +311,7 @@ impl Engine {
 
     /// From now on `overdue` may cut the reads of a transaction short.
     pub fn heed(&mut self, overdue: Arc<Overdue>) {
+        self.space.overdue = Some(Arc::clone(&overdue));
         self.overdue = overdue;
     }
 

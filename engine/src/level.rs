@@ -39,6 +39,9 @@
 //! | 11 | slow reads in a transaction delete no due keys, and may be left out (`overdue`); one whose writes look through the same large values too often is refused |
 //! | 11 | naming a key again and again counts the bytes of long elements |
 //! | 12 | a suspended wait that comes again within a backlog is served at once; a victim that has lost its time to live stays; `MAXSIZE` counts what a reply has no room for |
+//! | 13 | scripts pay for the patterns of their user, and for `tonumber` with a base; chains of tables are not joined; half a million arguments are too many |
+//! | 13 | `RESTORE` takes the longest string that `BITFIELD` makes, and lets no field live beyond the year 6429 |
+//! | 13 | naming a stream again and again has a bound |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -46,7 +49,7 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 12;
+pub const LEVEL: u16 = 13;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

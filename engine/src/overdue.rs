@@ -23,6 +23,7 @@ pub struct Overdue {
     /// All are, from their beginning.
     hurried: AtomicBool,
     read: AtomicBool,
+    unpacked_bytes: AtomicU64,
 }
 
 impl Overdue {
@@ -49,6 +50,15 @@ impl Overdue {
     /// Whether the engine is at a transaction in which it has begun a read that it would leave out in a hurry.
     pub fn has_read(&self) -> bool {
         self.read.load(Ordering::Relaxed)
+    }
+
+    /// Of all payloads that `RESTORE` has begun with, outside of transactions and scripts. Their time does not follow from the data that is there.
+    pub fn unpacked_bytes(&self) -> u64 {
+        self.unpacked_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_unpacking(&self, bytes: usize) {
+        self.unpacked_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn note_read(&self) {

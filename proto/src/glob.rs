@@ -18,17 +18,26 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 pub struct Matcher<'a> {
     text: &'a [u8],
     steps_left: usize,
+    steps: usize,
 }
 
 impl<'a> Matcher<'a> {
     pub fn new(text: &'a [u8]) -> Self {
-        Self { text, steps_left: STEPS_MAX + STEPS_PER_BYTE * text.len() }
+        Self { text, steps_left: STEPS_MAX + STEPS_PER_BYTE * text.len(), steps: 0 }
     }
 
     /// See [`matches`].
     pub fn matches(&mut self, pattern: &[u8]) -> bool {
-        self.steps_left = self.steps_left.max(STEPS_MIN);
-        search(pattern, self.text, &mut self.steps_left).0
+        let granted = self.steps_left.max(STEPS_MIN);
+        self.steps_left = granted;
+        let (found, unread) = search(pattern, self.text, &mut self.steps_left);
+        self.steps += granted - self.steps_left + pattern.len() - unread + 1;
+        found
+    }
+
+    /// What all patterns have taken so far.
+    pub fn steps(&self) -> usize {
+        self.steps
     }
 }
 

@@ -295,6 +295,11 @@ impl Checkpoint {
         }
     }
 
+    /// Databases that were flushed before it had written them.
+    pub(crate) fn detached(&self) -> impl Iterator<Item = &Db> {
+        self.detached.iter().map(|(_, data, _)| data)
+    }
+
     /// One bucket of a flushed database. Slots are freed as they are done.
     fn walk_detached(&mut self, origin: u16, data: &mut Db, mut position: Position) {
         let Some(slot) = data.next_occupied(position.slot) else { return };

@@ -8,9 +8,9 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hyperloglog;
 use crate::random::Rng;
-use crate::value::Value;
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
+use crate::value::{Aggregate, Value};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -416,14 +416,17 @@ fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Command
     let mut members = members_of(ctx, keys[0])?;
     // Much smaller sets are taken away together: a pass for each of thousands would take minutes.
     let mut small = Set::new();
+    let bytes_of = |members: &[Vec<u8>]| members.iter().map(Vec::len).sum::<usize>();
+    let mut bytes = bytes_of(&members);
     for key in &keys[1..] {
         let Some(set) = ctx.keys.set(key)? else { continue };
-        if set.len() < members.len() / 4 {
+        if set.len() < members.len() / 4 || set.memory() < bytes / 4 {
             for member in set.iter() {
                 small.add(member.bytes(&mut IntText::new()), ctx.limits);
             }
         } else {
             members.retain(|member| !set.contains(member));
+            bytes = bytes_of(&members);
         }
     }
     if !small.is_empty() {

@@ -8,6 +8,7 @@ use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
+use crate::value::ValueRef;
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::log::Log;
@@ -188,10 +189,35 @@ fn deadline(text: &[u8], now_ms: u64) -> Result<Option<u64>, CommandError> {
     }
 }
 
+/// To go through a long stream thousands of times would be taken for a command that never ends, which costs a process.
+fn admit_repeats(ctx: &mut Ctx<'_>, request: &Request<'_, '_>) -> CommandResult {
+    const FREE_REPEATS: usize = 4;
+    const REPEATED_BYTES_MAX: usize = 32 << 20;
+    if ctx.keys.level() < 13 || request.keys.len() <= FREE_REPEATS {
+        return Ok(());
+    }
+    let mut names = request.keys.to_vec();
+    names.sort_unstable();
+    let mut repeated = 0;
+    for same in names.chunk_by(|a, b| a == b).filter(|same| same.len() > FREE_REPEATS) {
+        let Some(stream) = ctx.keys.stream(same[0])? else { continue };
+        // Entries that were deleted stay pending.
+        let group = request.group.and_then(|(name, _)| stream.group(name));
+        let pending = group.map_or(0, |group| group.pending_len()) * size_of::<StreamId>();
+        let bytes = growth::content_len(ValueRef::Stream(stream)) + pending;
+        repeated += (same.len() - FREE_REPEATS) * bytes;
+    }
+    if repeated > REPEATED_BYTES_MAX {
+        return Err(CommandError::Text("ERR a long stream is named too often"));
+    }
+    Ok(())
+}
+
 // ---- XREAD ---------------------------------------------------------------------------------------
 
 fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut request = Request::parse(args, ctx, false)?;
+    admit_repeats(ctx, &request)?;
     let mut after = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
@@ -281,6 +307,7 @@ enum Wanted {
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let now_ms = ctx.keys.now_ms();
     let request = Request::parse(args, ctx, true)?;
+    admit_repeats(ctx, &request)?;
     let (mut allowance, level) = (request.allowance, ctx.keys.level());
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
     let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);

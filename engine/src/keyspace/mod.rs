@@ -64,6 +64,8 @@ pub(crate) struct Keyspace {
     pub(crate) for_valkey: bool,
     /// See [`Keys::charge`].
     pub(crate) charged: usize,
+    /// See [`Engine::heed`](crate::Engine::heed).
+    pub(crate) overdue: Option<std::sync::Arc<crate::Overdue>>,
     /// Steps that the patterns of the present record or read have taken outside of scripts.
     pub(crate) searched: usize,
     /// Decides which uses count where frequencies are kept; not replicated.
@@ -146,6 +148,7 @@ impl Keyspace {
             no_touch: false,
             for_valkey: false,
             charged: 0,
+            overdue: None,
             searched: 0,
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),
@@ -503,6 +506,12 @@ impl Keyspace {
 
     pub(crate) fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
+    }
+
+    /// Of flushed databases, until the last of each is freed.
+    pub(crate) fn garbage_memory(&self) -> usize {
+        let detached = self.checkpoint.iter().flat_map(|checkpoint| checkpoint.detached());
+        self.garbage.iter().chain(detached).map(|db| db.memory).sum()
     }
 
     /// Frees up to `slots` slots of flushed databases.

@@ -117,8 +117,8 @@ pub(crate) struct Decoder<S> {
     pub(crate) clock_ahead_ms: i64,
     /// What is read was written by an engine: a section, or a node around a long element, may be longer than any value.
     pub(crate) is_own: bool,
-    /// Of a node of a list or stream, which may hold several of the longest strings.
-    pub(crate) node_len_max: usize,
+    /// The behaviour level, which says what is taken.
+    pub(crate) level: u16,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
 }
@@ -129,7 +129,7 @@ impl<S: Source> Decoder<S> {
             source,
             clock_ahead_ms: 0,
             is_own: false,
-            node_len_max: 3 * STRING_LEN_MAX,
+            level: crate::LEVEL,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
         }
@@ -162,9 +162,14 @@ impl<S: Source> Decoder<S> {
         self.string_within(STRING_LEN_MAX)
     }
 
-    /// The same for a node of a list or stream.
+    /// The same for the value of a key, of which a field of `BITFIELD` may begin in the last byte allowed.
+    pub(crate) fn string_value(&mut self) -> Result<&[u8], Error> {
+        self.string_within(STRING_LEN_MAX + if self.level < 13 { 0 } else { 8 })
+    }
+
+    /// The same for a node of a list or stream, which may hold several of the longest strings.
     pub(crate) fn node(&mut self) -> Result<&[u8], Error> {
-        self.string_within(self.node_len_max)
+        self.string_within(STRING_LEN_MAX * if self.level < 5 { 1 } else { 3 })
     }
 
     fn string_within(&mut self, len_max: usize) -> Result<&[u8], Error> {

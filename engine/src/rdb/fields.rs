@@ -52,7 +52,10 @@ pub(super) fn read<S: Source>(
         kind::HASH_METADATA | kind::HASH_LISTPACK_EX => u64::from_le_bytes(input.source.array()?),
         _ => 0,
     };
-    let mut reading = Reading { hash: Hash::new(), limits, ahead_ms: input.clock_ahead_ms };
+    // Half-way there, in the year 6429, checkpoints keep it whatever is done to the clock.
+    let latest_ms = if input.is_own || input.level < 13 { LATEST_MS } else { LATEST_MS / 2 };
+    let ahead_ms = input.clock_ahead_ms;
+    let mut reading = Reading { hash: Hash::new(), limits, ahead_ms, latest_ms };
     match kind {
         kind::HASH_METADATA | kind::HASH_METADATA_PRE_GA => {
             let mut name = Vec::new();
@@ -100,6 +103,8 @@ struct Reading<'a> {
     hash: Hash,
     limits: &'a EncodingLimits,
     ahead_ms: i64,
+    /// Later moments are taken for this one.
+    latest_ms: u64,
 }
 
 impl Reading<'_> {
@@ -110,7 +115,8 @@ impl Reading<'_> {
         if !self.hash.set(field, value, self.limits) {
             return Err(super::value::TWICE);
         }
-        let deadline = moment.map(|moment| moment.saturating_add_signed(-self.ahead_ms));
+        let deadline =
+            moment.map(|moment| moment.min(self.latest_ms).saturating_add_signed(-self.ahead_ms));
         if deadline.is_some() {
             self.hash.set_deadline(field, deadline);
         }

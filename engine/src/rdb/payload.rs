@@ -62,9 +62,7 @@ pub(crate) fn read_at_level(
     // Bytes after the value are ignored, as Redis does.
     let mut input = Decoder::new(Slice(body));
     input.clock_ahead_ms = clock_ahead_ms;
-    if level < 5 {
-        input.node_len_max = super::STRING_LEN_MAX;
-    }
+    input.level = level;
     let kind = kind::of_version(input.byte()?, version);
     value::read(kind, &mut input, limits)
 }

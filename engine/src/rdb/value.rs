@@ -260,7 +260,7 @@ pub(crate) fn read<S: Source>(
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
     let value = match kind {
-        kind::STRING => return Ok(Value::from_bytes(input.string()?)),
+        kind::STRING => return Ok(Value::from_bytes(input.string_value()?)),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             Value::List(read_list(kind, input, limits)?)
         }
@@ -331,7 +331,7 @@ fn read_list<S: Source>(
 
 /// A node that no server makes is taken apart: each command would walk through all of it.
 fn append_node(list: &mut List, node: Packed, limits: &EncodingLimits) {
-    if node.len() < usize::from(u16::MAX) {
+    if node.len() < usize::from(u16::MAX) && (node.len() <= 64 || node.byte_len() <= 128 << 10) {
         return list.append_packed(node);
     }
     for element in node.iter() {

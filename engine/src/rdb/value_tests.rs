@@ -261,6 +261,37 @@ fn a_node_may_be_longer_than_a_string() {
 }
 
 #[test]
+fn the_longest_string_that_bitfield_makes_is_read() {
+    let mut body = vec![kind::STRING];
+    super::super::encode::length((512 << 20) + 8, &mut body);
+    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level);
+    assert!(matches!(read(12), Err(Error::Corrupt(_))));
+    assert!(matches!(read(13), Err(Error::Truncated)));
+}
+
+#[test]
+fn the_padding_of_a_score_is_not_kept() {
+    let (mut pairs, score) = (Packed::new(), format!("1.{}", "0".repeat(1000)));
+    pairs.extend([&b"member"[..], score.as_bytes()].into_iter());
+    let mut body = vec![kind::ZSET_LISTPACK];
+    string(pairs.as_listpack(), &mut body);
+    let value = read_body(&body).unwrap();
+    assert!(payload::write_with(reference(&value), &mut StringWriter::plain()).len() < 100);
+}
+
+#[test]
+fn the_latest_deadline_of_a_field_outlasts_a_step_of_the_clock() {
+    let mut body = vec![kind::HASH_METADATA_PRE_GA, 1];
+    super::super::encode::length((1 << 48) - 2, &mut body);
+    string(b"field", &mut body);
+    string(b"value", &mut body);
+    let value = read_body(&body).unwrap();
+    let written = payload::write(reference(&value), 5000, false);
+    let again = payload::read_at_level(&written, 5000, &REDIS, 12).unwrap();
+    assert_eq!(digest_of(&again), digest_of(&value));
+}
+
+#[test]
 fn a_huge_node_of_a_list_is_taken_apart() {
     let mut node = Packed::new();
     node.extend(std::iter::repeat_n(&b"element"[..], 70_000));

@@ -556,7 +556,7 @@ fn acl_check_cmd(shared: &Shared, args: &MultiValue) -> mlua::Result<bool> {
     };
     let slices: SmallVec<[&[u8]; 8]> = arguments.iter().map(Argument::bytes).collect();
     match table::resolve(slices[0], slices.get(1).copied()) {
-        Ok(spec) => Ok(shared.host().may_run(spec, &slices)),
+        Ok(spec) => Ok(shared.host().may_run(spec, &slices, &shared.meter)),
         Err(_) => Err(reply_error("Invalid command passed to redis.acl_check_cmd()")),
     }
 }

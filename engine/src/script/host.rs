@@ -225,7 +225,7 @@ impl Host {
     pub(super) fn call(&mut self, args: &[&[u8]], meter: &Meter) -> Result<(), Vec<u8>> {
         self.reply.clear();
         self.charged = 0;
-        let spec = self.admit(args).inspect_err(|_| self.note_denial(args))?;
+        let spec = self.admit(args, meter).inspect_err(|_| self.note_denial(args, meter))?;
         if let Some(space) = self.space.as_mut().filter(|_| self.clock.apply && spec.is_write())
             && !space.growth.allow_overdraft(space.level)
             // One with `allow-oom` may still make room.
@@ -302,11 +302,12 @@ impl Host {
     }
 
     /// A command was refused: if for want of rights, the log of such refusals is to know.
-    fn note_denial(&mut self, args: &[&[u8]]) {
+    fn note_denial(&mut self, args: &[&[u8]], meter: &Meter) {
         let spec = table::resolve(args[0], args.get(1).copied()).ok();
         let spec =
             spec.filter(|spec| spec.arity_fits(args.len()) && !spec.flags.has(flag::NOSCRIPT));
-        let denied = spec.zip(self.caller.as_ref()).and_then(|(spec, c)| c.denies(spec, args));
+        let denied =
+            spec.zip(self.caller.as_ref()).and_then(|(spec, c)| c.denies(spec, args, meter));
         if let Some(((object, name), space)) = denied.zip(self.space.as_mut()) {
             space.effects.denied(object, name);
         }
@@ -317,7 +318,7 @@ impl Host {
     }
 
     /// The checks of Redis's `scriptCall`, in its order.
-    fn admit(&self, args: &[&[u8]]) -> Result<&'static CommandSpec, Vec<u8>> {
+    fn admit(&self, args: &[&[u8]], meter: &Meter) -> Result<&'static CommandSpec, Vec<u8>> {
         let subcommand = args.get(1).copied();
         let spec = table::resolve(args[0], subcommand);
         let Some(spec) = spec.ok().filter(|spec| spec.level <= self.level()) else {
@@ -329,7 +330,9 @@ impl Host {
         if spec.flags.has(flag::NOSCRIPT) || self.registering.is_some() {
             return Err(refused("This Redis command is not allowed from script"));
         }
-        if let Some(text) = self.caller.as_ref().and_then(|caller| caller.refuses(spec, args)) {
+        if let Some(text) =
+            self.caller.as_ref().and_then(|caller| caller.refuses(spec, args, meter))
+        {
             return Err(text.into());
         }
         if self.read_only && may_change(spec) {
@@ -378,8 +381,8 @@ impl Host {
     }
 
     /// Whether the user for whom the script runs may run this command.
-    pub(super) fn may_run(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
-        self.caller.as_ref().is_none_or(|caller| caller.user.check(spec, args).is_ok())
+    pub(super) fn may_run(&self, spec: &CommandSpec, args: &[&[u8]], meter: &Meter) -> bool {
+        self.caller.as_ref().is_none_or(|caller| caller.check(spec, args, meter).is_ok())
     }
 
     /// Commands that the proxy answers outside of scripts. `None`: not one of them.

@@ -56,6 +56,7 @@ use std::sync::Arc;
 pub use busy::{BusyScript, Kill};
 pub(crate) use cache::Cache;
 pub(crate) use library::{Function, Libraries};
+use meter::Meter;
 use queue::Queue;
 pub use queue::{may_run_script, reads_by_script};
 use trial::{FIRST, Turns};
@@ -90,13 +91,21 @@ impl Caller {
         Self { name, permissions: caller.permissions.into(), user }
     }
 
+    /// Scripts pay for the patterns of their user.
+    fn check(&self, spec: &CommandSpec, args: &[&[u8]], meter: &Meter) -> Result<(), acl::Denied> {
+        const STEPS_PER_INSTRUCTION: u64 = 2;
+        let mut pay = |steps| meter.charge_from(13, steps as u64 / STEPS_PER_INSTRUCTION).is_ok();
+        self.user.check_paying(spec, args, &mut pay)
+    }
+
     /// What of a command the user may not use.
     fn denies<'a>(
         &self,
         spec: &'static CommandSpec,
         args: &[&'a [u8]],
+        meter: &Meter,
     ) -> Option<(Denied, &'a [u8])> {
-        Some(match self.user.check(spec, args).err()? {
+        Some(match self.check(spec, args, meter).err()? {
             acl::Denied::Command => (Denied::Command, spec.name.as_bytes()),
             acl::Denied::Key(at) => (Denied::Key, args[at as usize]),
             acl::Denied::Channel(at) => (Denied::Channel, args[at as usize]),
@@ -104,8 +113,8 @@ impl Caller {
     }
 
     /// The reason why the user may not run a command, if it may not.
-    fn refuses(&self, spec: &CommandSpec, args: &[&[u8]]) -> Option<String> {
-        if let Err(denied) = self.user.check(spec, args) {
+    fn refuses(&self, spec: &CommandSpec, args: &[&[u8]], meter: &Meter) -> Option<String> {
+        if let Err(denied) = self.check(spec, args, meter) {
             let reason = denied.text(&self.name, spec);
             return Some(format!("ERR ACL failure in script: {reason}"));
         }

@@ -179,21 +179,16 @@ impl List {
         match &mut self.0 {
             Repr::Packed(packed) => remove_equal(packed, item, limit, end),
             Repr::Nodes(nodes) => {
-                let mut removed = 0;
-                let mut rest = nodes.nodes.len();
-                let mut node = if end == End::Front { 0 } else { rest - 1 };
-                while rest > 0 && removed < limit {
+                let (mut removed, mut seen, all) = (0, 0, nodes.nodes.len());
+                while seen < all && removed < limit {
+                    let node = if end == End::Front { seen } else { all - 1 - seen };
                     let left = limit - removed;
-                    let emptied = nodes.change(node, |packed| {
+                    nodes.change_in_place(node, |packed| {
                         removed += remove_equal(packed, item, left, end);
                     });
-                    rest -= 1;
-                    match end {
-                        End::Front if !emptied => node += 1,
-                        End::Back => node = node.saturating_sub(1),
-                        End::Front => {}
-                    }
+                    seen += 1;
                 }
+                nodes.remove_empty(if end == End::Front { 0..seen } else { all - seen..all });
                 self.repack();
                 removed
             }
@@ -356,12 +351,21 @@ impl Nodes {
         let Some((mut node, mut at)) = self.locate(index) else { return };
         let mut left = count.min(self.len - index);
         while left > 0 {
-            let here = (self.nodes[node].count as usize - at).min(left);
-            left -= here;
-            if here == self.nodes[node].count as usize {
-                self.remove_node(node);
+            // All whole nodes at once: each by itself would shift the others.
+            let mut end = node;
+            while at == 0 && left > 0 && self.nodes[end].count as usize <= left {
+                left -= self.nodes[end].count as usize;
+                end += 1;
+            }
+            if end > node {
+                for gone in self.nodes.drain(node..end) {
+                    self.memory -= gone.packed.memory();
+                    self.len -= gone.count as usize;
+                }
                 continue;
             }
+            let here = (self.nodes[node].count as usize - at).min(left);
+            left -= here;
             self.change(node, |packed| {
                 let position = packed.seek(at as i64).expect("located above");
                 packed.remove_run(position, here);
@@ -387,6 +391,28 @@ impl Nodes {
 
     /// Changes one node and keeps the sums; a node that became empty is removed. Returns whether.
     fn change(&mut self, index: usize, change: impl FnOnce(&mut Packed)) -> bool {
+        let emptied = self.change_in_place(index, change);
+        if emptied {
+            self.remove_node(index);
+        }
+        emptied
+    }
+
+    /// Removes the empty ones of these nodes, in one pass.
+    fn remove_empty(&mut self, among: std::ops::Range<usize>) {
+        let mut kept = among.start;
+        for index in among.clone() {
+            if self.nodes[index].count > 0 {
+                self.nodes.swap(kept, index);
+                kept += 1;
+            }
+        }
+        self.memory -=
+            self.nodes.drain(kept..among.end).map(|it| it.packed.memory()).sum::<usize>();
+    }
+
+    /// The same as [`Nodes::change`], but the caller removes a node that became empty.
+    fn change_in_place(&mut self, index: usize, change: impl FnOnce(&mut Packed)) -> bool {
         let node = &mut self.nodes[index];
         self.memory -= node.packed.memory();
         self.len -= node.count as usize;
@@ -394,11 +420,7 @@ impl Nodes {
         node.count = node.packed.len() as u32;
         self.memory += node.packed.memory();
         self.len += node.count as usize;
-        let emptied = node.count == 0;
-        if emptied {
-            self.remove_node(index);
-        }
-        emptied
+        node.count == 0
     }
 
     fn insert_node(&mut self, index: usize, packed: Packed) {

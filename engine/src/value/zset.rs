@@ -83,6 +83,8 @@ impl ZSet {
     /// Takes over packed pairs: for loading. `None` if they are not pairs of members and scores in
     /// order, if a member comes twice, or if they are over the limits.
     pub(crate) fn from_packed(packed: Packed, limits: &EncodingLimits) -> Option<Self> {
+        /// Scores count nothing towards what a command may add.
+        const SCORE_LEN_MAX: usize = 64;
         if !packed.len().is_multiple_of(2) || packed.len() / 2 > limits.zset_max_listpack_entries {
             return None;
         }
@@ -91,6 +93,7 @@ impl ZSet {
         for (member, score) in packed.pairs() {
             let score = match score {
                 Item::Int(value) => value as f64,
+                Item::Bytes(text) if text.len() > SCORE_LEN_MAX => return None,
                 Item::Bytes(text) => num::parse_f64(text).filter(|score| !is_minus_zero(*score))?,
             };
             let element = (score, member.to_vec());

@@ -48,6 +48,8 @@ fn endless_scripts_are_stopped() {
         "table.sort({1, 2, 3, 4, 5}, function() while true do end end)",
         "string.gsub('x', 'x', function() while true do end end)",
         "load(function() while true do end end)",
+        "local f, a, b = table.foreach, {}, {} for i = 1, 60 do a, b = {[a] = f, [b] = f}, {[a] = f, [b] = f} end f(a, f)",
+        "local s = ('0'):rep(2e4) for i = 1, 100 do tonumber(s, 16) end",
         "tostring(setmetatable({}, {__tostring = function() while true do end end}))",
     ] {
         let text = engine.text(script);
@@ -181,6 +183,67 @@ fn functions_are_charged_by_the_length_of_what_they_read() {
             assert!(text.starts_with(expected), "level {level}: {work}: {text}");
         }
     }
+}
+
+#[test]
+fn the_patterns_of_the_user_are_charged() {
+    let rules = format!("+@all ~*{}b", "a".repeat(100));
+    for work in ["redis.pcall('get', s)", "redis.acl_check_cmd('get', s)"] {
+        for (level, expected) in [(12, "free"), (13, STOPPED)] {
+            let mut engine = small_budget();
+            (engine.level, engine.user) = (level, Some(("joe".to_owned(), rules.clone())));
+            let script =
+                format!("local s = ('a'):rep(1e3) for i = 1, 20 do {work} end return 'free'");
+            let text = engine.text(&script);
+            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
+        }
+    }
+}
+
+#[test]
+fn streams_are_not_gone_through_thousands_of_times() {
+    let mut engine = Logged::new();
+    engine.eval("for i = 1, 1e4 do redis.call('xadd', 's', i, 'f', 'v') end");
+    engine.run("XGROUP CREATE s 1 0");
+    for (command, times, is_refused) in
+        [("XREAD", 1000, true), ("XREAD COUNT 1", 20, false), ("XREADGROUP GROUP 1 c", 1000, true)]
+    {
+        let streams = [vec!["s"; times], vec!["0"; times]].concat().join(" ");
+        let reply = engine.run(&format!("{command} STREAMS {streams}"));
+        assert_eq!(reply.is_error(), is_refused, "{command}");
+    }
+}
+
+#[test]
+fn arguments_do_not_fill_the_stack_of_the_binding() {
+    let script = format!(
+        "local function many(n) if n > 0 then return {} many(n - 1) end end
+        return #{{cmsgpack.unpack(('\\161a'):rep(7900), many(4140))}}",
+        "'x', ".repeat(240)
+    );
+    let text = Logged::new().text(&script);
+    assert!(text.contains("stack overflow"), "{text}");
+}
+
+/// Keys are set and cleared in a table of constant size, so that many take over the nodes of others.
+#[test]
+fn no_key_is_lost_when_chains_are_parted() {
+    let script = "local t, keys = {}, {}
+        for i = 1, 20000 do
+            local place = math.random(200)
+            if keys[place] then t[keys[place]] = nil end
+            keys[place] = ({i + 0.5, 'k' .. i, {}})[i % 3 + 1]
+            t[keys[place]] = place
+            if i % 20 == 0 then for at, key in pairs(keys) do assert(t[key] == at) end end
+        end
+        local order = {} for _, place in pairs(t) do order[#order + 1] = place end
+        return table.concat(order, ' ')";
+    let [joined, parted] = [12, 13].map(|level| {
+        let mut engine = Logged::new();
+        engine.level = level;
+        engine.text(script)
+    });
+    assert_eq!((parted.split(' ').count(), &parted), (200, &joined));
 }
 
 #[test]

@@ -108,6 +108,31 @@ fn what_earlier_scripts_have_left_costs_a_later_one_nothing() {
     }
 }
 
+/// The words were keys of a table that only the interpreter's set-up needed.
+#[test]
+fn strings_of_the_set_up_cost_the_same_after_a_collection() {
+    let script = |names: &str| {
+        format!(
+            "redis.call('del', 'k') local {names} = ('x'):rep(1e6) for i = 1, 140 do local t = s .. i end
+            return string.format('%.8f', os.clock())"
+        )
+    };
+    let (costly, mut old) = (script("s, library, globals, strings"), Logged::new());
+    old.eval("redis.call('del', 'k') for i = 1, 4 do local s = ('x'):rep(1e6 + i) end");
+    assert_eq!(old.text(&costly), Logged::new().text(&costly));
+}
+
+#[test]
+fn an_overflow_that_is_caught_at_the_limit_gives_the_next_script_no_more_calls() {
+    let down = "local function f(n) if n == 0 then pcall(type, 1) else f(n - 1) end end";
+    for depth in 19_985..20_000 {
+        let mut engine = Logged::new();
+        engine.eval(&format!("redis.call('del', 'k') {down} f({depth})"));
+        let text = engine.text(&format!("{down} f(30000) return 'done'"));
+        assert!(text.contains("stack overflow"), "{depth}: {text}");
+    }
+}
+
 /// A comparison with nil makes the compiler use a table as a key.
 #[test]
 fn objects_have_the_same_numbers_whether_or_not_a_script_was_compiled_before() {

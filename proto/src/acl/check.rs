@@ -57,9 +57,19 @@ impl Denied {
 impl User {
     /// Checks a command whose name and number of arguments are right.
     pub fn check<A: AsRef<[u8]>>(&self, spec: &CommandSpec, args: &[A]) -> Result<(), Denied> {
+        self.check_paying(spec, args, &mut |_| true)
+    }
+
+    /// The same, but `pay` is told the steps that each key and channel has taken. What it does not pay for is denied.
+    pub fn check_paying<A: AsRef<[u8]>>(
+        &self,
+        spec: &CommandSpec,
+        args: &[A],
+        pay: &mut impl FnMut(usize) -> bool,
+    ) -> Result<(), Denied> {
         let mut denied = Denied::Command;
         for selector in std::iter::once(&self.root).chain(&self.selectors) {
-            match selector.check(spec, args) {
+            match selector.check(spec, args, pay) {
                 Ok(()) => return Ok(()),
                 Err(other) => denied = denied.max(other),
             }
@@ -109,14 +119,19 @@ impl User {
     pub fn may_listen(&self, channel: &[u8], literally: bool) -> bool {
         std::iter::once(&self.root)
             .chain(&self.selectors)
-            .any(|selector| selector.has_channel(channel, literally))
+            .any(|selector| selector.has_channel(channel, literally).0)
     }
 }
 
 impl Selector {
-    fn check<A: AsRef<[u8]>>(&self, spec: &CommandSpec, args: &[A]) -> Result<(), Denied> {
+    fn check<A: AsRef<[u8]>>(
+        &self,
+        spec: &CommandSpec,
+        args: &[A],
+        pay: &mut impl FnMut(usize) -> bool,
+    ) -> Result<(), Denied> {
         let first_arg = args.get(1).map(AsRef::as_ref);
-        if !spec.flags.has(flag::NO_AUTH) && !self.allows(spec, first_arg) {
+        if !pay(args.len()) || !spec.flags.has(flag::NO_AUTH) && !self.allows(spec, first_arg) {
             return Err(Denied::Command);
         }
         if !self.all_keys && spec.takes_keys() {
@@ -125,14 +140,16 @@ impl Selector {
                 let key = args[position.index as usize].as_ref();
                 let writes = key::INSERT | key::DELETE | key::UPDATE;
                 let reads = position.flags.has(key::ACCESS);
-                if !self.has_key(key, reads, position.flags.has_any(writes)) {
+                let (found, steps) = self.has_key(key, reads, position.flags.has_any(writes));
+                if !(pay(steps) && found) {
                     return Err(Denied::Key(position.index));
                 }
             }
         }
         if !self.all_channels {
             for (index, literally) in channels(spec, args.len()) {
-                if !self.has_channel(args[index].as_ref(), literally) {
+                let (found, steps) = self.has_channel(args[index].as_ref(), literally);
+                if !(pay(steps) && found) {
                     return Err(Denied::Channel(index as u32));
                 }
             }
@@ -140,20 +157,24 @@ impl Selector {
         Ok(())
     }
 
-    fn has_key(&self, key: &[u8], reads: bool, writes: bool) -> bool {
+    /// With the steps that it took.
+    fn has_key(&self, key: &[u8], reads: bool, writes: bool) -> (bool, usize) {
         let mut key = glob::Matcher::new(key);
-        self.keys.iter().any(|known| {
+        let place = self.keys.iter().position(|known| {
             (known.read || !reads) && (known.write || !writes) && key.matches(&known.pattern)
-        })
+        });
+        (place.is_some(), place.unwrap_or(self.keys.len()) + key.steps())
     }
 
-    fn has_channel(&self, channel: &[u8], literally: bool) -> bool {
+    /// With the steps that it took.
+    fn has_channel(&self, channel: &[u8], literally: bool) -> (bool, usize) {
         let mut matcher = glob::Matcher::new(channel);
-        self.all_channels
+        let found = self.all_channels
             || self
                 .channels
                 .iter()
-                .any(|known| if literally { known == channel } else { matcher.matches(known) })
+                .any(|known| if literally { known == channel } else { matcher.matches(known) });
+        (found, matcher.steps())
     }
 }
 
