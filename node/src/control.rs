@@ -75,7 +75,9 @@ impl NodeControl for Handlers {
         let order = request.order.ok_or_else(|| Status::unimplemented("an unknown order"))?;
         let (asker, answer) = oneshot::channel();
         let shard = ShardId(request.shard);
+        let mut patience = ORDER_TIMEOUT;
         if let v1::order_request::Order::MoveSlots(step) = &order {
+            patience = patience.max(Duration::from_secs(step.patience_s.into()));
             let topologies = (&self.topology, &self.kept_topology);
             let is_open = || {
                 self.node
@@ -89,7 +91,7 @@ impl NodeControl for Handlers {
             }
         }
         self.node.consensus.send(ToConsensus::Order { shard, order, asker });
-        match tokio::time::timeout(ORDER_TIMEOUT, answer).await {
+        match tokio::time::timeout(patience, answer).await {
             Ok(Ok(Some(reply))) => Ok(Response::new(reply)),
             Ok(Ok(None)) => Err(Status::not_found("no such replica here")),
             Ok(Err(_)) => Err(Status::unavailable("the replica was closed")),

@@ -38,6 +38,25 @@ const AGAIN: u32 = 8;
 #[derive(Debug, Default)]
 struct Watchdog(BTreeMap<ShardId, (Doing, Duration)>);
 
+/// What `RESTORE` had unpacked at the last look, and at the last one before the present thing.
+#[derive(Debug, Default)]
+struct Unpacked {
+    doing: Doing,
+    last: u64,
+    before: u64,
+}
+
+impl Unpacked {
+    /// Time for payloads: like a move, a restore brings large values into an empty shard.
+    fn allowed(&mut self, doing: Doing, bytes: u64) -> Duration {
+        if std::mem::replace(&mut self.doing, doing) != doing {
+            self.before = self.last;
+        }
+        self.last = bytes;
+        Duration::from_secs(bytes.saturating_sub(self.before) / STAGED_BYTES_PER_S)
+    }
+}
+
 /// A thread, and what the mark says.
 type Doing = (u32, u64);
 
@@ -53,7 +72,9 @@ impl Watchdog {
 }
 
 fn allowed(shared: &ShardShared) -> Duration {
-    let bytes = shared.used_memory.load(Ordering::Relaxed);
+    // One value is freed in one go, and nothing could be set aside for that: the flush is answered.
+    let garbage = shared.garbage_memory.load(Ordering::Relaxed);
+    let bytes = shared.used_memory.load(Ordering::Relaxed) + garbage;
     let is_script = shared.script.is_busy() || shared.script_on_trial.is_busy();
     let script = if is_script { SCRIPT } else { Duration::ZERO };
     script + allowed_with(bytes, shared.staged_bytes.load(Ordering::Relaxed))
@@ -72,6 +93,7 @@ fn patience(mark: &Mark, allowed: Duration, reads: bool) -> Duration {
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut watchdog = Watchdog::default();
+    let mut unpacked: BTreeMap<ShardId, Unpacked> = BTreeMap::new();
     loop {
         beats.next().await;
         for handle in node.shards.all() {
@@ -87,8 +109,11 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
             let reads = shared.overdue.has_read();
-            let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
-            let allowed = allowed(shared);
+            // Before the mark too: what it has of the next thing would count for this one only.
+            let (bytes, doing) = (shared.overdue.unpacked_bytes(), (thread, mark.doing()));
+            let spent = watchdog.spent(shared.shard, doing, used);
+            let for_payloads = unpacked.entry(shared.shard).or_default().allowed(doing, bytes);
+            let allowed = allowed(shared) + for_payloads;
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
@@ -150,6 +175,14 @@ mod tests {
         assert!(!look(1, 7, 105, 24), "a script may take longer");
         assert!(!look(1, 8, 106, 4));
         assert!(!look(2, 7, 9, 4), "it sleeps");
+    }
+
+    #[test]
+    fn a_payload_gives_time_to_its_own_record() {
+        let mut unpacked = Unpacked::default();
+        let looks = [(1, 0), (2, 180), (2, 180), (3, 180), (3, 190)];
+        let seconds = looks.map(|(doing, mib)| unpacked.allowed((1, doing), mib << 20).as_secs());
+        assert_eq!(seconds, [0, 180, 180, 0, 10]);
     }
 
     #[test]

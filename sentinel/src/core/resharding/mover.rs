@@ -107,7 +107,7 @@ impl Mover {
                 seen.1.is_none_or(|open| (open.id, open.transfer) != (copy.of.id, copy.of.transfer))
             });
             self.resume_at =
-                seen.1.is_none().then(|| now + PAUSE * self.orders.failures.min(PAUSES_MAX));
+                seen.1.is_none().then(|| now + PAUSE * self.orders.failures().min(PAUSES_MAX));
         }
         if seen.0.is_some() && seen.0 != self.seen.0 {
             (self.progress, self.meter) = (v1::ReshardingProgress::default(), (now, 0));
@@ -169,7 +169,7 @@ impl Mover {
             );
             return None;
         };
-        if self.orders.failures == 0 {
+        if self.orders.failures() == 0 {
             self.progress.trouble.clear();
         }
         self.worth_weighing = (part.last < next.last).then(|| 2 * part.slot_count());
@@ -241,7 +241,7 @@ impl Mover {
             self.progress.longest_freeze_us = self.progress.longest_freeze_us.max(frozen_us);
         }
         if decided.phase() == MovePhase::Committed {
-            self.orders.failures = 0;
+            self.orders.note_success();
         }
         Some(ReshardStep::EndMove(decided.id))
     }
@@ -300,10 +300,10 @@ impl Mover {
                 self.resume_at = Some(now + Duration::from_micros(reply.retry_after_us));
             }
             reply => {
+                self.orders.note_failure(&asked.1, reply.is_some());
                 let reason = reply
                     .map_or_else(|| "its primary does not answer".to_owned(), |reply| reply.reason);
                 tracing::info!(%shard, reason, "a step of a move of slots failed");
-                self.orders.failures = self.orders.failures.saturating_add(1);
                 self.copy.iter_mut().for_each(Copy::fail);
                 self.wait(now, format!("shard {shard:#}: {reason}"));
             }

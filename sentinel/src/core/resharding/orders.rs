@@ -15,6 +15,8 @@ use crate::core::view::ClusterView;
 const PATIENCE_S: u32 = 2;
 /// It doubles with each failure in a row: a very large value takes its time.
 const PATIENCE_DOUBLINGS_MAX: u32 = 4;
+/// Any outage makes failures. It doubles further only for pieces that were not staged even in that time.
+const FURTHER_DOUBLINGS_MAX: u32 = 4;
 
 /// A step of the last move, as the topology has it.
 pub(super) fn step(
@@ -40,7 +42,8 @@ pub(super) struct Orders {
     /// By shard: the node that was asked, and what.
     asked: BTreeMap<ShardId, (NodeId, v1::MoveStep)>,
     /// Since the last move that succeeded.
-    pub(super) failures: u32,
+    failures: u32,
+    further_doublings: u32,
 }
 
 impl Orders {
@@ -60,7 +63,7 @@ impl Orders {
         let Some(primary) = view.serving(shard).filter(|_| self.is_idle(shard)) else { return };
         let mut step = step(view, shard, slots, action);
         if !matches!(step.action, Some(Action::Settle(_))) {
-            step.patience_s <<= self.failures.min(PATIENCE_DOUBLINGS_MAX);
+            step.patience_s <<= self.failures.min(PATIENCE_DOUBLINGS_MAX) + self.further_doublings;
         }
         self.asked.insert(shard, (primary.node, step.clone()));
         out.push(Effect::Order(NodeOrder {
@@ -73,6 +76,22 @@ impl Orders {
     /// An answer has come; whether it is still waited for.
     pub(super) fn end(&mut self, shard: ShardId, asked: &(NodeId, v1::MoveStep)) -> bool {
         self.asked.get(&shard) == Some(asked) && self.asked.remove(&shard).is_some()
+    }
+
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    pub(super) fn note_failure(&mut self, step: &v1::MoveStep, was_answered: bool) {
+        self.failures = self.failures.saturating_add(1);
+        let had_time = step.patience_s >= PATIENCE_S << PATIENCE_DOUBLINGS_MAX;
+        if had_time && !was_answered && matches!(step.action, Some(Action::Stage(_))) {
+            self.further_doublings = FURTHER_DOUBLINGS_MAX.min(self.further_doublings + 1);
+        }
+    }
+
+    pub(super) fn note_success(&mut self) {
+        (self.failures, self.further_doublings) = (0, 0);
     }
 
     /// Does not wait for nodes that lead no more.
