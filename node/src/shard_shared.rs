@@ -59,6 +59,8 @@ pub(crate) struct ShardShared {
     /// Of the libraries of functions; `u64::MAX` likewise.
     pub(crate) libraries_checksum: AtomicU64,
     pub(crate) used_memory: AtomicU64,
+    /// See [`Engine::garbage_memory`].
+    pub(crate) garbage_memory: AtomicU64,
     /// Of slots that are on their way here.
     pub(crate) staged_bytes: AtomicU64,
     /// By the executor: it has frozen or staged slots.
@@ -186,6 +188,7 @@ impl ShardShared {
             databases_used: AtomicU64::new(u64::MAX),
             libraries_checksum: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
+            garbage_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
             in_move: AtomicBool::new(false),
             slots_epoch: AtomicU64::new(0),
@@ -364,6 +367,11 @@ impl ShardShared {
     pub(crate) fn archived(&self, now: Duration) -> Option<LogIndex> {
         let noted = *lock(&self.archived);
         noted.filter(|(_, at)| now < *at + ARCHIVE_SILENCE_MAX).map(|(index, _)| index)
+    }
+
+    /// Of its log, as of the last tick.
+    pub(crate) fn last_index(&self) -> LogIndex {
+        LogIndex(lock(&self.status).last_index)
     }
 
     /// As of the last tick, with the executor's figures as of now.

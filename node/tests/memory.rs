@@ -95,6 +95,30 @@ fn a_primary_keeps_within_the_limit_under_load() {
 }
 
 #[test]
+fn keys_are_not_given_up_again_for_each_second_that_nothing_is_committed() {
+    let mut cluster = Cluster::start(3, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    limit(&mut cluster, "allkeys-random");
+    assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");
+    assert_eq!(load(&mut client, 0, 10_000, false), [] as [&str; 0]);
+    let primary = client.primary();
+    let followers = || (1..=3).filter(|id| *id != primary);
+    followers().for_each(|id| cluster.faults(id, "frozen"));
+    let lower = cluster.metric(primary, "redis_memory_used_bytes") - 400_000;
+    cluster.change_topology(|topology| {
+        topology.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), lower.to_string());
+    });
+    // Nothing is to happen meanwhile.
+    std::thread::sleep(Duration::from_secs(6));
+    followers().for_each(|id| cluster.faults(id, ""));
+    assert_eq!(client.write(&[b"DEL", b"none"]), ":0\r\n");
+    let evicted = || cluster.metric(client.primary(), "redis_evicted_keys_total");
+    wait_until("keys to be given up", Duration::from_secs(10), || evicted() > 0);
+    assert!(evicted() < 1500, "{} keys for 400 kB", evicted());
+}
+
+#[test]
 fn without_eviction_what_needs_memory_is_refused() {
     let mut cluster = Cluster::start(3, 1, PersistenceMode::AofEverysec);
     let topology = cluster.topology.clone();

@@ -10,7 +10,7 @@ use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::glob::Allowance;
-use holdfast_proto::ids::WorkerId;
+use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::slot::Slot;
 use std::time::{Duration, Instant};
 
@@ -39,9 +39,23 @@ pub(crate) struct Duties {
     limits: Option<Instant>,
     /// Since when there are too few replicas.
     short_since: Option<Instant>,
+    /// What was applied at the last look, if the log had more, and since when that is so.
+    stuck_at: Option<(LogIndex, Instant)>,
 }
 
 impl Duties {
+    fn watch_log(&mut self, applied: LogIndex, last: LogIndex) {
+        let former = self.stuck_at.filter(|(index, _)| *index == applied);
+        self.stuck_at =
+            (last > applied).then(|| former.unwrap_or_else(|| (applied, clock::instant())));
+    }
+
+    /// Nothing gets committed. What was proposed is not lost then: it would be executed as often as it is proposed.
+    pub(super) fn is_stalled(&self, applied: LogIndex) -> bool {
+        self.stuck_at
+            .is_some_and(|(at, since)| at == applied && clock::since(since) > PROPOSAL_TIMEOUT / 2)
+    }
+
     /// A record of [`WorkerId::SHARD`] was applied.
     pub(crate) fn applied(&mut self, header: &RecordHeader) {
         match header.op {
@@ -81,6 +95,7 @@ impl Executor {
     pub(super) fn unblock_is_due(&self) -> bool {
         self.primary
             && may_propose(self.duties.unblock)
+            && !self.duties.is_stalled(self.applied)
             && self.engine.next_unblock_at().is_some_and(|at| at <= self.shared.now_ms())
     }
 
@@ -94,6 +109,10 @@ impl Executor {
         self.renew_code_room();
         self.matching = Allowance::default();
         if !self.shared.is_serving() {
+            return;
+        }
+        self.duties.watch_log(self.applied, self.shared.last_index());
+        if self.duties.is_stalled(self.applied) {
             return;
         }
         self.propose_audit();

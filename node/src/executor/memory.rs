@@ -57,6 +57,10 @@ pub(super) struct MemoryLimit {
 }
 
 impl MemoryLimit {
+    pub(super) fn is_evicting(&self) -> bool {
+        self.proposed.is_some()
+    }
+
     fn new(settings: &ClusterSettings, shards: u64) -> Self {
         let eviction = EvictionConfig {
             policy: settings.maxmemory_policy,
@@ -182,8 +186,8 @@ impl Executor {
         if excess == 0 {
             return;
         }
-        let paused = self.node.links.subscribers.is_paused();
-        if paused || !self.shared.is_serving() || !may_propose(self.memory.proposed) {
+        let waits = self.node.links.subscribers.is_paused() || self.duties.is_stalled(self.applied);
+        if waits || !self.shared.is_serving() || !may_propose(self.memory.proposed) {
             return;
         }
         let now_ms = self.shared.now_ms().max(self.engine.time_ms());

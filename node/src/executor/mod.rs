@@ -230,7 +230,8 @@ impl Executor {
     /// Nothing falls due with time alone.
     fn is_idle(&self) -> bool {
         let expires = self.shared.counters.expires.load(Ordering::Relaxed);
-        self.reads.parked() == 0 && self.trials.is_empty() && !(self.primary && expires > 0)
+        let has_duties = self.primary && (expires > 0 || self.memory.is_evicting());
+        self.reads.parked() == 0 && self.trials.is_empty() && !has_duties
     }
 
     /// When the next turn is due if nothing comes before.
@@ -590,6 +591,7 @@ impl Executor {
     fn publish(&mut self) {
         // Says how long a command may take.
         self.shared.staged_bytes.store(self.engine.staged_bytes() as u64, Ordering::Relaxed);
+        self.shared.garbage_memory.store(self.engine.garbage_memory() as u64, Ordering::Relaxed);
         self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
         if used / GROWTH_BYTES

@@ -391,11 +391,12 @@ impl Executor {
                 {
                     self.holds.note(clock::instant(), worker, question.trailer);
                 }
-                if read.flags & flags::TRACK != 0 {
-                    self.remember_reader(worker, body);
-                }
+                // First: whatever tells workers something may hand the output on, and `start` with it.
                 if self.engine.has_read_effects() {
                     self.deliver_read_effects(worker, read.tag, start);
+                }
+                if read.flags & flags::TRACK != 0 {
+                    self.remember_reader(worker, body);
                 }
             }
         }
