@@ -143,7 +143,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         clock_ahead_ms: node.clock.machine_ahead_ms(),
         short_of_room: node.room.is_short(),
         disk_left_bytes: node.room.left(),
-        links: Some(node.links.count() as u32),
+        links: Some(node.links.count_heard(clock::monotonic()) as u32),
         persistence: if goes_by_it { mode.into() } else { 0 },
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }

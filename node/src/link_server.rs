@@ -15,6 +15,7 @@ use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use holdfast_engine::may_run_script;
+use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::faults::{self, Point};
@@ -208,13 +209,20 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
 async fn write_link(link: Arc<Link>, write: WriteHalf) {
     let mut spare = Vec::new();
     let write = Arc::new(write);
-    while let Some(frames) = link.take(spare, &write).await {
-        if write.send(&frames).await.is_err() {
-            return;
+    let writing = async {
+        while let Some(frames) = link.take(spare, &write).await {
+            if write.send(&frames).await.is_err() {
+                return;
+            }
+            faults::reach(Point::AfterReply);
+            spare = frames;
+            links::empty(&mut spare);
         }
-        faults::reach(Point::AfterReply);
-        spare = frames;
-        links::empty(&mut spare);
+    };
+    tokio::select! {
+        biased;
+        () = writing => {}
+        () = link.end() => {}
     }
 }
 
@@ -255,6 +263,8 @@ impl<'a> Reader<'a> {
         loop {
             self.handle(&mut buffer)?;
             while self.must_pause() {
+                // Its silence is of this node's making.
+                self.link.hear(clock::monotonic());
                 tokio::time::sleep(PAUSE).await;
             }
             make_room(&mut buffer, READ_BYTES);
@@ -272,6 +282,9 @@ impl<'a> Reader<'a> {
 
     /// Takes all whole frames off the buffer and hands them on.
     pub(crate) fn handle(&mut self, buffer: &mut BytesMut) -> Result<(), FrameError> {
+        if !buffer.is_empty() {
+            self.link.hear(clock::monotonic());
+        }
         let whole = whole_frames_len(buffer)?;
         if whole == 0 {
             return Ok(());

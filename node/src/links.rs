@@ -13,6 +13,7 @@ use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// A link whose proxy reads so slowly that this much gathers is closed: the proxy connects again
@@ -21,6 +22,9 @@ const BACKLOG_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
 /// More than this is left to the writer: to copy it takes longer than to wake that.
 const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
+
+/// Workers ping four times a second.
+const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 /// What waits to be written.
 #[derive(Default)]
@@ -54,11 +58,14 @@ pub(crate) struct Link {
     out: Mutex<Output>,
     /// Bytes in `out`, to be read without the lock.
     backlog: AtomicUsize,
+    /// Until when it counts as heard, ms of the monotonic clock.
+    heard_until_ms: AtomicU64,
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
     wants_origins: AtomicBool,
     changed: Notify,
+    ended: Notify,
 }
 
 /// Empties a buffer that is used again. It does not keep what one long answer has taken.
@@ -76,11 +83,13 @@ impl Link {
             worker,
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
+            heard_until_ms: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
             wants_origins: AtomicBool::new(false),
             changed: Notify::new(),
+            ended: Notify::new(),
         })
     }
 
@@ -107,6 +116,9 @@ impl Link {
     }
 
     fn push_to(&self, mut output: MutexGuard<'_, Output>, frames: &mut Vec<u8>) {
+        if self.closed.load(Ordering::Acquire) {
+            return;
+        }
         let out = &mut output.frames;
         let was_empty = out.is_empty();
         if was_empty {
@@ -137,6 +149,11 @@ impl Link {
     /// Its worker understands [`Response::Origin`].
     pub(crate) fn want_origins(&self) {
         self.wants_origins.store(true, Ordering::Relaxed);
+    }
+
+    /// Something has come behind the hello, so the worker has had the answer to that.
+    pub(crate) fn hear(&self, now: Duration) {
+        self.heard_until_ms.store((now + HEARD_WITHIN).as_millis() as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -184,9 +201,15 @@ impl Link {
 
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // Whoever still knows the link must not hold the connection.
-        lock(&self.out).idle = None;
+        // Whoever still knows the link must hold neither the connection nor what was to go through it.
+        *lock(&self.out) = Output::default();
         self.changed.notify_one();
+        self.ended.notify_one();
+    }
+
+    /// Returns when it is closed. For its writer, which may be stuck in a write.
+    pub(crate) async fn end(&self) {
+        self.ended.notified().await;
     }
 }
 
@@ -241,6 +264,13 @@ impl LinkTable {
 
     pub(crate) fn count(&self) -> usize {
         lock(&self.links).len()
+    }
+
+    /// Without those that a relay keeps open while it passes nothing on.
+    pub(crate) fn count_heard(&self, now: Duration) -> usize {
+        let now_ms = now.as_millis() as u64;
+        let is_heard = |link: &&Arc<Link>| now_ms < link.heard_until_ms.load(Ordering::Relaxed);
+        lock(&self.links).values().filter(is_heard).count()
     }
 
     pub(crate) fn broadcast(&self, response: &Response) {
@@ -473,6 +503,25 @@ mod tests {
         assert!(waited.len() > 1 && waited.ends_with(b"d"), "{waited:?}");
         link.close();
         assert!(lock(&link.out).idle.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_closed_link_keeps_nothing_and_ends_its_writer() {
+        let link = LinkTable::default().open(WorkerId(1));
+        link.push(&mut vec![0; 10]);
+        link.close();
+        link.push(&mut vec![0; 10]);
+        assert_eq!(link.try_take(), (Vec::new(), true));
+        link.end().await;
+    }
+
+    #[test]
+    fn a_link_counts_only_while_it_is_heard() {
+        let (table, at) = (LinkTable::default(), Duration::from_secs);
+        let link = table.open(WorkerId(1));
+        assert_eq!(table.count_heard(at(10)), 0, "a relay may pass on one way only");
+        link.hear(at(10));
+        assert_eq!([11, 13].map(|second| table.count_heard(at(second))), [1, 0]);
     }
 
     #[test]

@@ -477,6 +477,7 @@ mod tests {
                 }
             }
             assert_eq!(away_from_trouble(&view).next().map(|it| it.to_node.0), to, "{links:?}");
+            assert_eq!(view.nodes[&NodeId(1)].is_unlinked(), links[0] == Some(0), "{links:?}");
         }
     }
 

@@ -58,8 +58,10 @@ pub struct NodeView {
     pub replicas: Vec<v1::ReplicaStatus>,
     /// A proxy has a link to it.
     linked: bool,
-    /// Since when none has, while other nodes have some.
+    /// Since when none has.
     unlinked_since: Option<Duration>,
+    /// Since when none has, while other nodes have some.
+    left_out_since: Option<Duration>,
     /// By shard and Raft id, of the replicas that have not applied all that they know to be committed.
     backlogs: BTreeMap<(u32, u64), Backlog>,
     /// By shard and Raft id: the terms in which it has reported that it serves, until its heartbeats are as new.
@@ -123,8 +125,16 @@ impl NodeView {
 
     /// Proxies reach other nodes and not this one: what it leads, nobody can use.
     pub fn is_unreached(&self) -> bool {
-        self.unlinked_since.is_some_and(|since| self.last_reply >= since + LINKED_WITHIN)
-            && !bugs::active(Bug::UnreachedLeads)
+        self.is_lasting(self.left_out_since) && !bugs::active(Bug::UnreachedLeads)
+    }
+
+    /// No proxy reaches it, whether or not they reach others.
+    pub fn is_unlinked(&self) -> bool {
+        self.is_lasting(self.unlinked_since)
+    }
+
+    fn is_lasting(&self, since: Option<Duration>) -> bool {
+        since.is_some_and(|since| self.last_reply >= since + LINKED_WITHIN)
     }
 
     /// Not heard of yet, and watched from `now` on.
@@ -144,6 +154,7 @@ impl NodeView {
             replicas: Vec::new(),
             linked: false,
             unlinked_since: None,
+            left_out_since: None,
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
@@ -234,12 +245,11 @@ impl ClusterView {
         let verdict = former.map_or(Verdict::Unknown, |n| n.verdict);
         reply.replicas.iter().for_each(|status| self.audits.hear(status));
         let has_links = |other: &NodeView| other.linked && now < other.last_reply + SILENT_AFTER;
-        let unlinked_since =
-            (reply.links == Some(0) && self.nodes.values().any(has_links)).then(|| {
-                let last =
-                    former.filter(|it| restarted.is_none() && now < it.last_reply + SILENT_AFTER);
-                last.and_then(|it| it.unlinked_since).unwrap_or(now)
-            });
+        let last = former.filter(|it| restarted.is_none() && now < it.last_reply + SILENT_AFTER);
+        let unlinked = reply.links == Some(0);
+        let unlinked_since = unlinked.then(|| last.and_then(|it| it.unlinked_since).unwrap_or(now));
+        let left_out_since = (unlinked && self.nodes.values().any(has_links))
+            .then(|| last.and_then(|it| it.left_out_since).unwrap_or(now));
         let mut view = NodeView {
             verdict,
             last_reply: now,
@@ -255,6 +265,7 @@ impl ClusterView {
             replicas: reply.replicas,
             linked: reply.links.is_some_and(|links| links > 0),
             unlinked_since,
+            left_out_since,
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
