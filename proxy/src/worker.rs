@@ -240,8 +240,11 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
                 shell.core.borrow_mut().new_session(worker, clock::now());
                 shell.settle(None);
             }
+            // Anybody may ask for the metrics, and leave.
+            ToWorker::Stats(reply) if reply.is_closed() => {}
             ToWorker::Stats(reply) => {
                 let _ = reply.send(shell.core.borrow_mut().stats().clone());
+                tokio::task::yield_now().await;
             }
             ToWorker::Ask { request, reply }
                 if reply.is_closed() && crate::core::only_reads(&request) => {}

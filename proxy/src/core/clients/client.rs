@@ -104,6 +104,9 @@ pub(crate) struct Client {
     pub(super) first_reply: u32,
     /// Bytes of replies that came ahead of an earlier one, and of what is to follow one.
     pub(super) early_bytes: usize,
+    /// Replies that wait until all nodes know of its subscriptions, and their bytes.
+    withheld: VecDeque<BytesMut>,
+    withheld_bytes: usize,
     pub(super) window: Window,
     /// What it held when it was weighed last.
     pub(super) weight: usize,
@@ -197,6 +200,8 @@ impl Client {
             first_reply: 0,
             last_ready: 0,
             early_bytes: 0,
+            withheld: VecDeque::new(),
+            withheld_bytes: 0,
             window: Window::FIRST,
             weight: 0,
             trailers: Vec::new(),
@@ -333,7 +338,28 @@ impl Client {
         // Those of one that is cut off are about to go: nobody else is to be cut off for them.
         let names = self.subscriptions.as_ref().filter(|_| !self.cut);
         let names = names.map_or(0, |all| all.held_bytes());
-        self.unread() + self.input.len() + parked + queued + names
+        let unfinished =
+            self.exec_rest.as_ref().filter(|_| !self.cut).map_or(0, |rest| rest.held_bytes());
+        self.unread()
+            + self.input.len()
+            + parked
+            + queued
+            + names
+            + unfinished
+            + self.withheld_bytes
+    }
+
+    /// Keeps a reply until [`Client::take_withheld`].
+    pub(crate) fn withhold(&mut self, reply: BytesMut) {
+        if !self.cut {
+            self.withheld_bytes += reply.len();
+            self.withheld.push_back(reply);
+        }
+    }
+
+    /// The oldest; `None` if it is cut off.
+    pub(crate) fn take_withheld(&mut self) -> Option<BytesMut> {
+        self.withheld.pop_front().inspect(|reply| self.withheld_bytes -= reply.len())
     }
 
     /// Of a client that is cut off.
@@ -343,8 +369,12 @@ impl Client {
         self.replies = VecDeque::new();
         self.trailers = Vec::new();
         self.early_bytes = 0;
+        (self.withheld, self.withheld_bytes) = (VecDeque::new(), 0);
         self.parked = None;
         self.transaction = None;
+        if let Some(rest) = &mut self.exec_rest {
+            rest.drop_buffers();
+        }
     }
 
     pub(crate) fn name(&self) -> &[u8] {

@@ -134,7 +134,8 @@ impl Clients {
         if client.quitting && client.outstanding() == 0 {
             client.closing = true;
         }
-        if client.closing || client.quitting || client.stall != Stall::None {
+        // One that is cut off has lost its transaction: the rest of that must not run by itself.
+        if client.cut || client.closing || client.quitting || client.stall != Stall::None {
             return Next::Nothing;
         }
         if client.outstanding() >= client.window.requests() {

@@ -185,7 +185,9 @@ impl WorkerCore {
         let parsed = Args::parse(&request.body)
             .ok()
             .map(|args| RawRequest { raw: request.body.clone(), args });
-        let parsed = parsed.filter(|_| request.kind != Kind::Read(ReadOp::WatchVersions));
+        // These are no commands, whatever they happen to look like.
+        let others = [Kind::Read(ReadOp::WatchVersions), Kind::Write(RecordOp::Exec)];
+        let parsed = parsed.filter(|_| !others.contains(&request.kind));
         let command = parsed.and_then(|raw| {
             let spec = command::resolve(raw.arg(0), (raw.len() > 1).then(|| raw.arg(1))).ok()?;
             Some((Resolved { spec, index: spec.index, handler: handler_of(spec) }, raw))

@@ -8,6 +8,7 @@ use super::Resolved;
 use super::local::Gather;
 use super::routing::Route;
 use super::scan::{self, ScanStep};
+use super::snapshot_read::{NO_ROOM, SHORT_BYTES};
 use super::turns::Turns;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Owner};
@@ -76,6 +77,12 @@ pub(crate) struct Scatter {
     answered: Option<Bytes>,
 }
 
+impl Scatter {
+    fn bytes(&self) -> usize {
+        self.parts.iter().map(Bytes::len).sum()
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum ReplyPlace {
     Reply(u32),
@@ -105,6 +112,8 @@ enum Merge {
 pub(crate) struct Scatters {
     pub(crate) slab: Slab<Scatter>,
     pub(super) turns: Turns,
+    /// Of the parts that have come.
+    bytes: usize,
 }
 
 fn needs_turn(resolved: Resolved, merge: &Merge, parts: &[Part]) -> bool {
@@ -370,12 +379,20 @@ impl WorkerCore {
     /// A part of a split command is answered; the last one answers the client.
     pub(crate) fn deliver_part(&mut self, index: u32, part: u32, payload: Bytes) {
         let Some(scatter) = self.scatters.slab.get_mut(index as usize) else { return };
-        scatter.parts[part as usize] = payload;
         scatter.waiting -= 1;
+        // What the others keep counts, so that one of any size can end.
+        let refused = scatter.waiting > 0
+            && !scatter.write
+            && payload.len() > SHORT_BYTES
+            && self.scatters.bytes - scatter.bytes() > self.clients.budget.bytes_max;
+        let payload = if refused { Bytes::from_static(NO_ROOM) } else { payload };
+        self.scatters.bytes += payload.len();
+        self.scatters.bytes -= std::mem::replace(&mut scatter.parts[part as usize], payload).len();
         if scatter.waiting > 0 {
             return;
         }
         let scatter = self.scatters.slab.remove(index as usize);
+        self.scatters.bytes -= scatter.bytes();
         let has_turn = scatter.has_turn;
         self.finish_scatter(scatter);
         if has_turn {
@@ -439,6 +456,9 @@ impl WorkerCore {
         };
         if let Some(answer) = scatter.answered.filter(|_| all_executed()) {
             return answer;
+        }
+        if let Some(refusal) = scatter.parts.iter().find(|part| *part == NO_ROOM) {
+            return refusal.clone();
         }
         if !matches!(scatter.merge, Merge::Gather(..) | Merge::Kill)
             && let Some(error) = scatter.parts.iter().find(|part| part.first() == Some(&b'-'))

@@ -105,6 +105,18 @@ pub(crate) struct ExecRest {
     subscriptions: u64,
 }
 
+impl ExecRest {
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.out.len() + self.elements.len()
+    }
+
+    /// Nobody will get the reply. That it is begun is still to be seen ([`WorkerCore::leave_exec`]).
+    pub(crate) fn drop_buffers(&mut self) {
+        self.out = BytesMut::from(&self.out[..self.out.len().min(1)]);
+        self.elements = Bytes::new();
+    }
+}
+
 /// Where an element of the reply to EXEC comes from.
 enum Part {
     /// It is the next element of the shard's answer.
@@ -619,6 +631,7 @@ impl WorkerCore {
         client.stall = Stall::Reply(rest.reply);
         client.exec_rest = Some(rest);
         self.charge_local_work(index, 0);
+        self.clients.pushed(index, 0);
     }
 
     /// A client leaves in the middle of its EXEC: a PAUSE is not to stay without its UNPAUSE.

@@ -170,3 +170,27 @@ fn a_greedy_subscriber_is_cut_off_alone() {
     assert_eq!(world.core.stats().clients_cut, 1);
     assert!(world.core.client_output(modest).is_some());
 }
+
+#[test]
+fn a_reply_that_waits_for_a_registration_counts() {
+    let mut world = world(&[]);
+    world.core.clients.budget.bytes_max = MIB;
+    let client = world.client();
+    world.send(client, &format!("MULTI\nSUBSCRIBE a\n{}EXEC", "COMMAND\n".repeat(100)));
+    assert!(is_gone(&mut world, client));
+    world.confirm();
+}
+
+#[test]
+fn the_rest_of_a_transaction_is_not_run_when_its_client_is_cut_off() {
+    let mut world = world(&[]);
+    let [monitor, client] = [(); 2].map(|()| world.client());
+    world.send(monitor, "MONITOR");
+    world.confirm();
+    world.told(monitor);
+    leave_unread(&mut world, client, 1000);
+    world.told(monitor);
+    world.core.clients.budget.bytes_max = 400;
+    world.send(client, "MULTI\nSET a 1\nDISCARD");
+    assert!(is_gone(&mut world, client) && world.received(0).is_empty());
+}

@@ -112,3 +112,20 @@ fn what_reads_keep_between_their_rounds_is_bounded() {
     assert!(world.told(second).starts_with("-TRYAGAIN Too many"));
     assert_eq!(world.core.snapshot_bytes, 2 * long.len());
 }
+
+#[test]
+fn what_split_reads_keep_for_a_slow_shard_is_bounded() {
+    let (mut world, first, _) = two_shards();
+    world.core.clients.budget.bytes_max = 50_000;
+    let (second, long) = (world.client(), format!("*1\r\n$60000\r\n{}\r\n", "x".repeat(60_000)));
+    for client in [first, second] {
+        world.send(client, "KEYS *");
+        let part = world.received_one(0);
+        world.reply(0, &part, &long);
+    }
+    for part in world.received(1) {
+        world.reply(1, &part, "*0\r\n");
+    }
+    assert_eq!(world.told(first), long);
+    assert!(world.told(second).starts_with("-TRYAGAIN Too many"));
+}

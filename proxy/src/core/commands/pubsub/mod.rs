@@ -131,11 +131,19 @@ struct Waiting {
     number: u64,
     client: ClientIndex,
     generation: u32,
+    /// Its client withholds the bytes.
     reply: u32,
-    /// The reply, and messages that came since.
-    bytes: BytesMut,
     /// Messages of what ends with the reply.
-    before: BytesMut,
+    before: Messages,
+    /// Messages of what begins with it.
+    behind: Messages,
+}
+
+/// They are shared with the other receivers: no budget counts them until they are a client's.
+#[derive(Default)]
+struct Messages {
+    list: Vec<Bytes>,
+    len: usize,
 }
 
 impl PubSub {
@@ -261,7 +269,7 @@ impl PubSub {
     }
 
     /// The buffer for a message that stands beside a reply.
-    fn beside(&mut self, place: Place, client: ClientIndex) -> Option<&mut BytesMut> {
+    fn beside(&mut self, place: Place, client: ClientIndex) -> Option<&mut Messages> {
         let (number, before) = match place {
             Place::Next => return None,
             Place::Behind(number) => (number, false),
@@ -275,7 +283,7 @@ impl PubSub {
         // What is announced together is answered together: behind the last of it.
         let number = first.number;
         let last = own.take_while(|waiting| waiting.number == number).last();
-        Some(&mut last.unwrap_or(first).bytes)
+        Some(&mut last.unwrap_or(first).behind)
     }
 
     /// Who published the message, if it was a client of this worker.
@@ -436,11 +444,13 @@ impl WorkerCore {
         if number <= self.pubsub.confirmed {
             return self.clients.answer(index, reply, &bytes);
         }
-        let Some(client) = self.clients.get(index) else { return };
+        let Some(client) = self.clients.get_mut(index) else { return };
+        client.withhold(bytes);
         let generation = client.generation;
-        let before = BytesMut::new();
-        let waiting = Waiting { number, client: index, generation, reply, bytes, before };
+        let (before, behind) = Default::default();
+        let waiting = Waiting { number, client: index, generation, reply, before, behind };
         self.pubsub.waiting.push_back(waiting);
+        self.clients.pushed(index, 0);
     }
 
     fn subscribe(
@@ -566,12 +576,15 @@ impl WorkerCore {
             self.pubsub.unconfirmed_since_us = None;
         }
         self.pubsub.forget_left();
-        while let Some(mut waiting) =
+        while let Some(waiting) =
             self.pubsub.waiting.pop_front_if(|waiting| waiting.number <= self.pubsub.confirmed)
         {
-            if self.clients.of_generation(waiting.client, waiting.generation).is_some() {
-                waiting.before.unsplit(waiting.bytes);
-                self.clients.answer(waiting.client, waiting.reply, &waiting.before);
+            let Waiting { client, generation, reply, before, behind, .. } = waiting;
+            let own = self.clients.of_generation(client, generation);
+            if let Some(bytes) = own.and_then(Client::take_withheld) {
+                let all = [before.list, vec![bytes.freeze()], behind.list].concat().concat();
+                self.clients.answer(client, reply, &all);
+                self.clients.pushed(client, before.len + behind.len);
             }
         }
     }
@@ -686,17 +699,18 @@ impl WorkerCore {
                 continue;
             }
             let resp3 = client.resp3;
-            let bytes: &BytesMut = encoded[usize::from(resp3)].get_or_insert_with(|| {
+            let bytes: &Bytes = encoded[usize::from(resp3)].get_or_insert_with(|| {
                 let mut out = BytesMut::new();
                 write(&mut out, resp3);
-                out
+                out.freeze()
             });
             let own = publisher.filter(|asker| asker.client == index);
             let backlog = match (own, self.pubsub.beside(place, index)) {
                 (Some(asker), _) => client.push_after(asker.reply, bytes),
-                (None, Some(buffer)) => {
-                    buffer.extend_from_slice(bytes);
-                    buffer.len()
+                (None, Some(messages)) => {
+                    messages.list.push(bytes.clone());
+                    messages.len += bytes.len();
+                    messages.len
                 }
                 (None, None) => client.push(bytes),
             };

@@ -22,8 +22,9 @@ const HOLDS_MS: [u8; 9] = [0, 0, 2, 4, 8, 16, 32, 64, 128];
 /// Those that a move of slots has spoilt count too.
 const ATTEMPTS_MAX: u32 = 32;
 /// A shard's answer that is kept even when the reads under way hold the clients' whole budget.
-const SHORT_BYTES: usize = 16 * 1024;
-const NO_ROOM: &[u8] = b"-TRYAGAIN Too many large reads over several shards are under way\r\n";
+pub(super) const SHORT_BYTES: usize = 16 * 1024;
+pub(super) const NO_ROOM: &[u8] =
+    b"-TRYAGAIN Too many large reads over several shards are under way\r\n";
 
 /// One such command.
 pub(crate) struct SnapshotRead {
