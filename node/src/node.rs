@@ -574,7 +574,7 @@ impl Starter {
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
         // The longest message is tonic's default.
         let limits = grpc::Limits { connections: internal_strangers_max(), message_bytes: 4 << 20 };
-        let service = grpc::serve(listener, mtls, limits, callers_of, services);
+        let service = grpc::serve(listener, mtls, limits, self.shared.secret, callers_of, services);
         let stop = self.shared.stop.clone();
         self.control.spawn(async move {
             if let Err(error) = service.await {

@@ -137,11 +137,12 @@ async fn serve(
         "sentinel listens"
     );
     holdfast_platform::systemd::notify_ready();
+    let secret = sentinel.secret[..].try_into()?;
     let service = SentinelServer::new(Service::new(sentinel))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
     let connections = part_of_files(API_CONNECTIONS_MAX, 4);
     let limits = grpc::Limits { connections, message_bytes: MESSAGE_LEN_BYTES_MAX };
-    let server = grpc::serve(api, mtls, limits, roles::callers_of, service);
+    let server = grpc::serve(api, mtls, limits, secret, roles::callers_of, service);
     tokio::select! {
         served = server => served.context("serve the api")?,
         _ = died => anyhow::bail!("the metadata thread has ended"),

@@ -41,11 +41,13 @@ pub fn connector(mtls: &Mtls, role: Role) -> impl Fn(Endpoint) -> Channel + Send
     move |endpoint| endpoint.max_frame_size(FRAME_BYTES).connect_with_connector_lazy(dialer.clone())
 }
 
-/// Serves until it is dropped. Handlers find the [`Caller`] among the extensions of their requests.
+/// Serves until it is dropped. Handlers find the [`Caller`] among the extensions of their requests. They check the
+/// cluster's `secret` themselves, but see no long message of a caller that has neither that nor a certificate.
 pub async fn serve<S>(
     listener: TcpListener,
     mtls: Mtls,
     limits: Limits,
+    secret: [u8; 32],
     policy: Policy,
     service: S,
 ) -> Result<(), tonic::transport::Error>
@@ -54,7 +56,8 @@ where
     S: Clone + Send + Sync + 'static,
 {
     let (admitted, incoming) = mpsc::channel(1);
-    let guard = Guard { policy, service, arrivals: Arc::new(Arrivals::new(limits.message_bytes)) };
+    let arrivals = Arc::new(Arrivals::new(limits.message_bytes, secret));
+    let guard = Guard { policy, service, arrivals };
     let server = Server::builder().max_frame_size(FRAME_BYTES).max_concurrent_streams(CALLS_MAX);
     tokio::select! {
         served = server.serve_with_incoming(guard, ReceiverStream::new(incoming)) => served,
