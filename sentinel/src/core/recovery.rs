@@ -205,8 +205,13 @@ impl<'a> Group<'a> {
         let floor = (self.last.floor_term, self.last.floor_index);
         // A learner's log had no say in the floor.
         let is_old = |status: &v1::ReplicaStatus| !votes(status) && status.last_term == floor.0;
+        // Nor had that of a voter which knew of its removal, whatever its term.
+        let is_removed = |status: &v1::ReplicaStatus| {
+            let is_out = !memberships(status).any(|members| is_member(members, status.raft_id));
+            is_out && status.recovering && !status.replays && !self.learns(status.raft_id())
+        };
         let begun = |status: &v1::ReplicaStatus| {
-            !self.is_late(status) && end(status) > floor && !is_old(status)
+            !self.is_late(status) && end(status) > floor && !is_old(status) && !is_removed(status)
         };
         self.last.number > 0 && self.present().any(begun)
     }
@@ -617,12 +622,27 @@ mod tests {
     #[test]
     fn the_longer_log_of_a_learner_is_not_the_beginning_of_a_recovery() {
         let mut view = recovering(&[13]);
+        topology_mut(&mut view).shards[0].replicas[0].role = v1::ReplicaRole::Learner.into();
         let learner = status_mut(&mut view, 1);
         (learner.membership, learner.last_index) = (Some(v1::Membership::default()), 49);
         let outdated = |view: &ClusterView| is_outdated(view, &view.topology.shards[0], RaftId(13));
         assert!(!outdated(&view));
         status_mut(&mut view, 1).last_term = 6;
         assert!(outdated(&view));
+    }
+
+    #[test]
+    fn the_later_term_of_a_removed_voter_is_not_the_beginning_of_a_recovery() {
+        let mut view = recovering(&[13]);
+        let removed = status_mut(&mut view, 1);
+        (removed.last_term, removed.last_index) = (6, 49);
+        removed.membership.as_mut().unwrap().voters = vec![12, 13];
+        let late = status_mut(&mut view, 3);
+        (late.held, late.last_term, late.last_index) = (true, 6, 50);
+        late.membership.as_mut().unwrap().voters = vec![12, 13];
+        let steps = Recoveries::default().plan(ms(0), &view);
+        let [Step::Recover(again)] = &steps[..] else { panic!("{steps:?}") };
+        assert_eq!((again.floor_term, again.floor_index, again.begun), (6, 50, false));
     }
 
     fn down(view: &mut ClusterView, node: u64) {
