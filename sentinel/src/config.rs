@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
 use holdfast_platform::mtls::MtlsConfig;
 use holdfast_platform::random;
-use holdfast_proto::v1;
+use holdfast_proto::{parameters, v1};
 use serde::{Deserialize, Serialize};
 
 use crate::core::cipher::Cipher;
@@ -196,13 +196,22 @@ impl Config {
             replicas: self.cluster.replicas,
             databases: self.cluster.databases,
             persistence: persistence.into(),
-            settings: self.cluster.settings.clone().into_iter().collect(),
+            settings: self.settings().unwrap_or_default().into_iter().collect(),
             password: self.cluster.password.0.clone(),
             users: std::collections::HashMap::new(),
             // Only that of the sentinel which founds the cluster is taken.
             hash_seed: random::number(),
             memory_shares: 0,
         }
+    }
+
+    /// In the only form that nodes and proxies read.
+    fn settings(&self) -> Result<BTreeMap<String, String>, String> {
+        let settings = parameters::check_all(&self.cluster.settings, |_| None)?;
+        if settings.contains_key(parameters::REQUIREPASS) {
+            return Err("'requirepass' is called `password` here, in [cluster]".to_owned());
+        }
+        Ok(settings)
     }
 
     fn check_members(&self) -> Result<(), Wrong> {
@@ -240,9 +249,7 @@ impl ConfigFile for Config {
         self.check_members()?;
         self.dashboard.as_ref().map_or(Ok(()), Dashboard::check)?;
         let cluster = &self.cluster;
-        if let Err(reason) = holdfast_proto::parameters::check_all(&cluster.settings, |_| None) {
-            return Err(("settings", reason));
-        }
+        self.settings().map_err(|reason| ("settings", reason))?;
         holdfast_proto::acl::check_login("password", &cluster.password.0)
             .map_err(|reason| ("password", reason))?;
         if !(1..=64).contains(&cluster.shards) {
@@ -294,6 +301,14 @@ mod tests {
         assert_eq!(again.to_toml(), config.to_toml());
         let printed = format!("{config:?}");
         assert!(!printed.contains("0b0b") && !printed.contains("s3cret"), "{printed}");
+    }
+
+    #[test]
+    fn a_cluster_is_founded_with_settings_as_nodes_read_them() {
+        let with = |line: &str| format!("{}[cluster.settings]\n{line}\n", sample());
+        let config = Config::from_text(Path::new("x"), &with("maxmemory = \"4gb\"")).unwrap();
+        assert_eq!(config.spec().settings["maxmemory"], "4294967296");
+        assert!(error(&with("requirepass = \"x\"")).contains("`password`"));
     }
 
     #[test]

@@ -115,6 +115,12 @@ impl Service {
         })
     }
 
+    fn check_passwords(&self, command: &Command) -> Result<(), Status> {
+        self.check_leader()?;
+        let metadata = self.sentinel.group.published().metadata;
+        metadata.check_passwords(command).map_err(|rejection| refusal(&rejection))
+    }
+
     fn topology(&self) -> v1::Topology {
         let mut topology = (*self.sentinel.group.published().topology).clone();
         let (observer, now) = (self.sentinel.observer(), now());
@@ -142,7 +148,7 @@ impl Service {
             last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
             replicas: node.replicas.clone(),
             short_of_room: node.short_of_room,
-            unreached: node.is_unreached(),
+            unreached: node.is_unlinked(),
             persistence: node.persistence.into(),
         });
         nodes.collect()
@@ -665,7 +671,9 @@ impl Api for Service {
                 return Err(Status::invalid_argument(text));
             }
         }
-        self.propose_for(request.author, Command::SetSettings(SetSettings { settings })).await?;
+        let change = Command::SetSettings(SetSettings { settings });
+        self.check_passwords(&change)?;
+        self.propose_for(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))
     }
@@ -681,6 +689,7 @@ impl Api for Service {
             return Err(Status::invalid_argument(text));
         }
         let change = Command::ChangeUsers(ChangeUsers { changes: request.changes });
+        self.check_passwords(&change)?;
         self.propose_for(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::ChangeUsersReply { version }))

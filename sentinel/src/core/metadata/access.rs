@@ -11,6 +11,8 @@ use super::state::date_and_time;
 use super::{Rejection, groups};
 
 const DEFAULT_USER: &str = "default";
+/// Of the credentials that a rotation makes of the former passwords.
+const OLD: &str = "old-";
 
 /// The record itself. Tags are part of the disk format.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -57,9 +59,30 @@ impl Access {
             .credentials
             .iter()
             .find(|known| known.user == rotation.user && known.password_sha256 == hash);
-        same.map_or(Ok(()), |v1::Credential { name, .. }| Err(invalid(format!(
-"this password would end with the credential '{name}': choose another, or delete that first"
-))))
+        same.map_or(Ok(()), |credential| Err(would_end(credential)))
+    }
+
+    /// Passwords from before rotations.
+    pub(super) fn former(&self) -> impl Iterator<Item = &v1::Credential> {
+        self.credentials.iter().filter(|it| it.expires_ms != 0 && it.name.starts_with(OLD))
+    }
+
+    /// Refuses a change that leaves a user nothing but passwords from before a rotation: it would be locked out later.
+    pub(super) fn check_users(
+        &self,
+        before: &v1::ClusterSpec,
+        after: &v1::ClusterSpec,
+    ) -> Result<(), Rejection> {
+        let has_no_other = |spec, user: &str| {
+            let is_former = |hash: &String| {
+                self.former().any(|it| it.user == user && it.password_sha256 == *hash)
+            };
+            user_of(spec, user).is_ok_and(|rules| rules.passwords().iter().all(is_former))
+        };
+        let last = self.former().find(|it| {
+            is_valid(after, it) && has_no_other(after, &it.user) && !has_no_other(before, &it.user)
+        });
+        last.map_or(Ok(()), |credential| Err(would_end(credential)))
     }
 
     /// Applies a change made at `time_ms`. An error may leave a part of it: the caller works on copies.
@@ -199,7 +222,7 @@ impl Access {
                 continue;
             }
             self.credentials.push(v1::Credential {
-                name: format!("old-{}-{number}", time_ms / 1000),
+                name: format!("{OLD}{}-{number}", time_ms / 1000),
                 user: user.clone(),
                 password_sha256: hash,
                 created_ms: time_ms,
@@ -341,6 +364,12 @@ fn user_of(spec: &v1::ClusterSpec, name: &str) -> Result<User, Rejection> {
         None if name == DEFAULT_USER => Ok(User::with_password(&spec.password)),
         None => Err(invalid(format!("there is no user '{name}'"))),
     }
+}
+
+fn would_end(v1::Credential { name, .. }: &v1::Credential) -> Rejection {
+    invalid(format!(
+        "this password would end with the credential '{name}': choose another, or delete that first"
+    ))
 }
 
 fn is_over(expires_ms: u64, now_ms: u64) -> bool {
@@ -533,5 +562,19 @@ mod tests {
         let text = format!("{:?}", state.events_after(0, 0).collect::<Vec<_>>());
         assert!(!text.contains("last\""), "no password in the history: {text}");
         assert!(change(&mut state, DAY_MS, rotation("", 0)).is_err());
+    }
+
+    #[test]
+    fn the_password_from_before_a_rotation_does_not_become_the_only_one() {
+        let mut spec = v1::ClusterSpec { password: "old".to_owned(), ..Default::default() };
+        let (user, password) = (DEFAULT_USER.to_owned(), "new".to_owned());
+        let rotation = Step::Rotate(v1::PasswordRotation { user, password, keep_until_ms: 2000 });
+        let mut access = Access::default();
+        access.apply(1000, &mut spec, &rotation).unwrap();
+        for (password, is_refused) in [("old", true), ("third", false), ("", false)] {
+            let mut after = spec.clone();
+            after.users.insert(DEFAULT_USER.to_owned(), User::with_password(password).describe());
+            assert_eq!(access.check_users(&spec, &after).is_err(), is_refused, "{password}");
+        }
     }
 }

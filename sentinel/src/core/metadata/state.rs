@@ -226,6 +226,19 @@ impl Metadata {
         self.last_event_id
     }
 
+    /// As [`Access::check`], for the other ways to change passwords.
+    pub fn check_passwords(&self, command: &Command) -> Result<(), Rejection> {
+        if self.access.former().next().is_none() {
+            return Ok(());
+        }
+        let mut after = self.clone();
+        // If it is refused, the log will say so.
+        let _ = after.apply(&LogRecord { command: Some(command.clone()), ..LogRecord::default() });
+        let specs = [self, &after].map(|it| it.topology()?.spec.as_ref());
+        let [Some(before), Some(after)] = specs else { return Ok(()) };
+        self.access.check_users(before, after)
+    }
+
     /// Applies one entry of the log. A rejected command changes nothing but the clock.
     pub fn apply(&mut self, record: &LogRecord) -> Applied {
         // The proposer's clock, also when it was set back: the order of events is that of their ids.
