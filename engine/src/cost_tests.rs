@@ -403,8 +403,8 @@ fn what_is_flushed_counts_until_it_is_freed() {
             client.engine.checkpoint_begin();
         }
         client.run("FLUSHALL");
-        assert!(client.engine.garbage_memory() > 10_000);
+        assert!(client.engine.uncounted_memory() > 10_000);
         client.engine.collect_garbage();
-        assert_eq!(client.engine.garbage_memory() > 0, in_checkpoint);
+        assert_eq!(client.engine.uncounted_memory() > 0, in_checkpoint);
     }
 }

@@ -282,9 +282,10 @@ impl Engine {
         self.space.collect_garbage(GARBAGE_SLOTS);
     }
 
-    /// Bytes of flushed data that are still to be freed. [`Engine::memory_used`] does not count them.
-    pub fn garbage_memory(&self) -> usize {
-        self.space.garbage_memory()
+    /// Bytes that [`Engine::memory_used`] does not count, and that are still to be gone through: flushed data, and the
+    /// waiters of frozen slots.
+    pub fn uncounted_memory(&self) -> usize {
+        self.space.garbage_memory() + self.frozen_memory()
     }
 
     /// Whether flushed data still take memory.

@@ -219,6 +219,18 @@ impl Lanes {
     /// Drops every lane of these workers and refuses them from now on.
     pub(crate) fn retire(&mut self, workers: RangeInclusive<WorkerId>) {
         self.retired.insert(workers.start().0, workers.end().0);
+        self.drop_lanes(&workers);
+    }
+
+    /// The same for all that have lanes, in one pass: there may be hundreds, with a lane in each slot.
+    pub(crate) fn retire_all(&mut self) {
+        for worker in self.workers() {
+            self.retired.insert(worker.0, worker.0);
+        }
+        self.drop_lanes(&(WorkerId(0)..=WorkerId(u64::MAX)));
+    }
+
+    fn drop_lanes(&mut self, workers: &RangeInclusive<WorkerId>) {
         for (slot, lanes) in self.slots.iter_mut().enumerate() {
             let from = lanes.partition_point(|lane| lane.worker < *workers.start());
             let to = lanes.partition_point(|lane| lane.worker <= *workers.end());

@@ -59,8 +59,8 @@ pub(crate) struct ShardShared {
     /// Of the libraries of functions; `u64::MAX` likewise.
     pub(crate) libraries_checksum: AtomicU64,
     pub(crate) used_memory: AtomicU64,
-    /// See [`Engine::garbage_memory`].
-    pub(crate) garbage_memory: AtomicU64,
+    /// See [`Engine::uncounted_memory`].
+    pub(crate) uncounted_memory: AtomicU64,
     /// Of slots that are on their way here.
     pub(crate) staged_bytes: AtomicU64,
     /// By the executor: it has frozen or staged slots.
@@ -188,7 +188,7 @@ impl ShardShared {
             databases_used: AtomicU64::new(u64::MAX),
             libraries_checksum: AtomicU64::new(u64::MAX),
             used_memory: AtomicU64::new(0),
-            garbage_memory: AtomicU64::new(0),
+            uncounted_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
             in_move: AtomicBool::new(false),
             slots_epoch: AtomicU64::new(0),

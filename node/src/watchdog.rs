@@ -73,8 +73,8 @@ impl Watchdog {
 
 fn allowed(shared: &ShardShared) -> Duration {
     // One value is freed in one go, and nothing could be set aside for that: the flush is answered.
-    let garbage = shared.garbage_memory.load(Ordering::Relaxed);
-    let bytes = shared.used_memory.load(Ordering::Relaxed) + garbage;
+    let uncounted = shared.uncounted_memory.load(Ordering::Relaxed);
+    let bytes = shared.used_memory.load(Ordering::Relaxed) + uncounted;
     let is_script = shared.script.is_busy() || shared.script_on_trial.is_busy();
     let script = if is_script { SCRIPT } else { Duration::ZERO };
     script + allowed_with(bytes, shared.staged_bytes.load(Ordering::Relaxed))

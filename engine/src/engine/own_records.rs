@@ -57,8 +57,9 @@ impl Engine {
             RecordOp::Recover => {
                 // Workers and watching clients may go by answers to what is lost.
                 for worker in self.lanes.workers() {
-                    self.retire(worker..=worker, out);
+                    self.end_waits_of(worker, out);
                 }
+                self.lanes.retire_all();
                 self.space.change_all_versions();
             }
             RecordOp::Command | RecordOp::Exec => {
@@ -87,14 +88,18 @@ impl Engine {
         }
         // Who waits has a lane.
         for worker in self.lanes.workers().range(workers.clone()) {
-            for waiter in self.space.waiters.remove_worker(*worker) {
-                // A proxy that was only cut off still has the client, and asks again under another id;
-                // without an answer it would wait for ever.
-                let end = out.buf.len();
-                out.finish(*worker, waiter.tag, AnswerStatus::SessionExpired, end);
-            }
+            self.end_waits_of(*worker, out);
         }
         self.lanes.retire(workers);
+    }
+
+    fn end_waits_of(&mut self, worker: WorkerId, out: &mut Outcomes) {
+        for waiter in self.space.waiters.remove_worker(worker) {
+            // A proxy that was only cut off still has the client, and asks again under another id;
+            // without an answer it would wait for ever.
+            let end = out.buf.len();
+            out.finish(worker, waiter.tag, AnswerStatus::SessionExpired, end);
+        }
     }
 
     /// Expire deletes what is due by the batch's time, Evict whatever is named: with [`EVICT_VOLATILE`] only what

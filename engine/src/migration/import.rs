@@ -83,6 +83,11 @@ impl Engine {
         self.migration.import.as_ref().map_or(0, |import| import.stream.len())
     }
 
+    /// Of the waiters of frozen slots.
+    pub(crate) fn frozen_memory(&self) -> usize {
+        self.migration.frozen.as_ref().map_or(0, |frozen| frozen.waiters_memory)
+    }
+
     /// Whether slots are staged or frozen.
     pub fn is_in_move(&self) -> bool {
         self.migration.import.is_some() || self.migration.frozen.is_some()

@@ -100,6 +100,15 @@ struct Frozen {
     at_ms: u64,
     /// Kept apart from the others, so that nothing ends their waits.
     waiters: Vec<Waiter>,
+    /// What they took before.
+    waiters_memory: usize,
+}
+
+impl Frozen {
+    fn new(of: Move, at_ms: u64, waiters: Vec<Waiter>) -> Self {
+        let waiters_memory = waiters.iter().map(Waiter::memory).sum();
+        Self { of, at_ms, waiters, waiters_memory }
+    }
 }
 
 /// The keys that live in some slots. Tables go by a key's own slot, whatever a co-location rule says.

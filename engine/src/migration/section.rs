@@ -78,7 +78,7 @@ impl Migration {
             let at_ms = input.number()?;
             let waiters =
                 (0..input.0.count(8)?).map(|_| input.waiter()).collect::<Result<_, _>>()?;
-            state.frozen = Some(Frozen { of, at_ms, waiters });
+            state.frozen = Some(Frozen::new(of, at_ms, waiters));
         }
         if let Some(of) = read_move(&mut input)? {
             let import = state.import.insert(Import::new(of, input.number()? as i64));

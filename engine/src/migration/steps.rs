@@ -55,7 +55,7 @@ impl Engine {
         // The target does not know who tracks these keys.
         self.space.effects.all_changed();
         self.migration.note_rules(self.space.level, &selection);
-        self.migration.frozen = Some(Frozen { of, at_ms: self.time_ms, waiters });
+        self.migration.frozen = Some(Frozen::new(of, self.time_ms, waiters));
         Ok(())
     }
 

@@ -546,6 +546,8 @@ impl Executor {
         self.checkpoint.abort(&mut self.engine);
         let config = self.engine.config().clone();
         self.shared.loads.store(true, Ordering::Relaxed);
+        // First: the node may have no memory for both.
+        self.engine = Engine::new(config.clone());
         let (folder, shard) = (self.checkpoint.folder(), self.shared.shard);
         let loaded = match index {
             StoredState::GENESIS => Ok(Engine::new(config)),
@@ -591,7 +593,9 @@ impl Executor {
     fn publish(&mut self) {
         // Says how long a command may take.
         self.shared.staged_bytes.store(self.engine.staged_bytes() as u64, Ordering::Relaxed);
-        self.shared.garbage_memory.store(self.engine.garbage_memory() as u64, Ordering::Relaxed);
+        self.shared
+            .uncounted_memory
+            .store(self.engine.uncounted_memory() as u64, Ordering::Relaxed);
         self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
         if used / GROWTH_BYTES
