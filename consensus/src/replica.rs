@@ -130,6 +130,8 @@ pub struct Replica {
     pub(crate) archived: Option<LogIndex>,
     /// `cfg.log_tail_bytes`, or less where the disk has no room for that.
     pub(crate) tail_bytes: u64,
+    /// When a hand-over timed out last.
+    transfer_failed_at: Option<Duration>,
     /// See [`Replica::allow_lag`].
     pub(crate) lag_bytes: u64,
     stopped: bool,
@@ -222,6 +224,7 @@ impl Replica {
             long_appends: Vec::new(),
             archived: None,
             tail_bytes: cfg.log_tail_bytes,
+            transfer_failed_at: None,
             lag_bytes: 0,
             stopped: false,
             raw,
@@ -326,7 +329,7 @@ impl Replica {
         {
             tracing::info!(shard = %self.cfg.shard, to = %transfer.to, "hand-over timed out");
             self.raw.raft.abort_leader_transfer();
-            self.transfer = None;
+            (self.transfer, self.transfer_failed_at) = (None, Some(now));
         }
         self.regain_lease();
         self.retry_snapshots(now);

@@ -193,7 +193,7 @@ impl Replica {
         self.tail_bytes = self.cfg.log_tail_bytes.min(bytes);
     }
 
-    /// A live follower may hold so much of the log back, if that is more than a few tails. Who needs a checkpoint must
+    /// A follower may hold so much of the log back, a live one a few tails at least. Who needs a checkpoint must
     /// find all that was written while it pulled and loaded that, or it needs the next one.
     pub fn allow_lag(&mut self, bytes: u64) {
         self.lag_bytes = bytes;
@@ -220,10 +220,10 @@ impl Replica {
         }
     }
 
-    /// Up to here neither a restart nor a live follower needs the log.
+    /// Up to here neither a restart nor a follower that is waited for needs the log.
     fn truncation_bound(&self) -> u64 {
         let store = self.raw.store();
-        let mut needed = u64::MAX;
+        let (mut needed, mut silent_need) = (u64::MAX, u64::MAX);
         if self.raw.raft.state == StateRole::Leader {
             for (id, pr) in self.raw.raft.prs().iter() {
                 let pulls = pr.state == ProgressState::Snapshot;
@@ -232,12 +232,20 @@ impl Replica {
                 } else if pulls || pr.recent_active && *id != self.cfg.raft_id.0 {
                     // What it pulls may be an earlier checkpoint than it was offered last.
                     needed = needed.min(pr.matched);
+                } else if *id != self.cfg.raft_id.0 {
+                    // It may be loading its data after a restart.
+                    silent_need = silent_need.min(pr.matched);
                 }
             }
         }
         let for_followers =
             store.tail_start(self.tail_bytes.saturating_mul(LAG_FACTOR).max(self.lag_bytes));
-        store.checkpoint().index.0.min(needed.max(for_followers))
+        let for_silent = if self.lag_bytes > self.tail_bytes {
+            store.tail_start(self.lag_bytes)
+        } else {
+            u64::MAX
+        };
+        store.checkpoint().index.0.min(needed.max(for_followers)).min(silent_need.max(for_silent))
     }
 
     /// What followers are told when they need a snapshot: where to pull the checkpoint from. Opaque

@@ -106,3 +106,18 @@ fn the_log_behind_a_checkpoint_stays_while_that_is_pulled() {
         scene.cluster.with(leader, |replica, _| replica.report_snapshot(behind, false));
     }
 }
+
+#[test]
+fn the_log_waits_for_a_silent_follower_as_far_as_is_allowed() {
+    let mut scene = Scene::new();
+    let leader = scene.leader;
+    scene.write(30);
+    let kept = [40, 10].map(|mib| {
+        scene.write(1);
+        scene.cluster.with(leader, |replica, _| replica.allow_lag(mib << 20));
+        scene.cluster.checkpoint(leader);
+        scene.cluster.run(ms(200));
+        scene.cluster.machines[&leader].store.entries(SHARD).len()
+    });
+    assert!(kept[0] >= 31 && kept[1] <= 11, "{kept:?}");
+}

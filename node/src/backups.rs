@@ -30,6 +30,8 @@ use tonic::Status;
 /// A follower is behind by a few milliseconds; one that catches up after a restart takes longer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
+/// And as long as the data takes at this rate.
+const CHECKPOINT_BYTES_PER_S: u64 = 2 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A leader without a majority has given up by then.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -277,7 +279,9 @@ impl Job {
         for _ in 0..2 {
             let (answer, taken) = oneshot::channel();
             self.handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
-            let taken = tokio::time::timeout(CHECKPOINT_TIMEOUT, taken).await;
+            let bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
+            let patience = CHECKPOINT_TIMEOUT + Duration::from_secs(bytes / CHECKPOINT_BYTES_PER_S);
+            let taken = tokio::time::timeout(patience, taken).await;
             let index =
                 taken.context("no checkpoint in time")?.context("the replica was closed")?;
             if index >= self.min_index {

@@ -97,10 +97,19 @@ impl Replica {
         if !bugs::active(Bug::LeaseKeptInHandOver) {
             self.rounds.bar(Term(self.raw.raft.term), LogIndex(self.log_end().1));
         }
-        self.transfer = Some(Transfer { to, abort_at: now + self.cfg.transfer_timeout });
+        self.transfer = Some(Transfer { to, abort_at: now + self.transfer_timeout(now) });
         self.raw.transfer_leader(to.0);
         self.after_step();
         Ok(())
+    }
+
+    /// On slow disks the target's vote takes longer, and comes to depose a leader that has gone on. So after a hand-over
+    /// that timed out, the next has nearly all the time that raft gives it.
+    fn transfer_timeout(&self, now: Duration) -> Duration {
+        const REMEMBERED: Duration = Duration::from_secs(60);
+        let longest = self.cfg.tick * self.cfg.election_ticks.saturating_sub(1) as u32;
+        let failed = self.transfer_failed_at.is_some_and(|at| now < at + REMEMBERED);
+        if failed { self.cfg.transfer_timeout.max(longest) } else { self.cfg.transfer_timeout }
     }
 
     /// What an order to take over says of the log's end; the lease is barred for as long as it could be obeyed.
