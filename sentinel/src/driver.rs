@@ -317,8 +317,9 @@ impl Driver {
 
     fn keep_house(&mut self, now: Duration) {
         if now >= self.note_at {
-            self.note_at = now + NOTE_EVERY;
             must(self.disk.note_synced(), "note how far the metadata log goes");
+            // From its end: on a slow disk one would be due with each change, whose answer waits for it.
+            self.note_at = clock::monotonic() + NOTE_EVERY;
         }
         if now >= self.purge_at {
             self.purge_at = now + PURGE_EVERY;

@@ -23,6 +23,8 @@ use tonic::transport::{Channel, Endpoint};
 use crate::core::observer::NodeOrder;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// No call is given up so soon after its connection was begun: where machines are far apart, none would ever stand.
+const FIRST_ANSWER: Duration = Duration::from_millis(600);
 /// While a call waits, its connection must answer a ping this often, and as quickly.
 const PING: Duration = Duration::from_millis(500);
 /// Of an opinion, which is repeated.
@@ -38,7 +40,7 @@ const QUESTION: Duration = Duration::from_secs(3);
 const STORE: Duration = Duration::from_secs(90);
 
 /// Of reading a whole backup.
-const VERIFY: Duration = Duration::from_secs(6 * 3600);
+const VERIFY: Duration = Duration::from_secs(48 * 3600);
 
 fn node(channel: Channel) -> NodeControlClient<Channel> {
     NodeControlClient::new(channel).max_decoding_message_size(MESSAGE_LEN_BYTES_MAX)
@@ -48,7 +50,8 @@ fn node(channel: Channel) -> NodeControlClient<Channel> {
 pub(crate) struct Orders {
     secret: Bytes,
     pub(crate) mtls: Mtls,
-    channels: Mutex<BTreeMap<(Role, String), Channel>>,
+    /// With when each was begun.
+    channels: Mutex<BTreeMap<(Role, String), (Channel, Instant)>>,
 }
 
 impl Orders {
@@ -208,8 +211,9 @@ impl Orders {
         let mut attempts = 2;
         loop {
             attempts -= 1;
-            let call = send(self.channel(role, addr)?, request.clone());
-            let Ok(result) = timeout_at(deadline, call).await else {
+            let (channel, begun) = self.channel(role, addr)?;
+            let call = send(channel, request.clone());
+            let Ok(result) = timeout_at(deadline.max(begun + FIRST_ANSWER), call).await else {
                 self.forget(role, addr);
                 return Err(Status::deadline_exceeded("no answer in time"));
             };
@@ -233,7 +237,7 @@ impl Orders {
             .remove(&(role, addr.to_owned()));
     }
 
-    fn channel(&self, role: Role, addr: &str) -> Result<Channel, Status> {
+    fn channel(&self, role: Role, addr: &str) -> Result<(Channel, Instant), Status> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&(role, addr.to_owned())) {
             return Ok(channel.clone());
@@ -244,7 +248,7 @@ impl Orders {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING);
-        let channel = grpc::connector(&self.mtls, role)(endpoint);
+        let channel = (grpc::connector(&self.mtls, role)(endpoint), Instant::now());
         channels.insert((role, addr.to_owned()), channel.clone());
         Ok(channel)
     }
@@ -274,10 +278,11 @@ mod tests {
         const LIMIT: Duration = Duration::from_secs(10);
         let mut silent = Vec::new();
         for _ in 0..2 {
-            let campaign = campaign();
+            let (campaign, begun) = (campaign(), Instant::now());
             let order = orders.order(&addr, &campaign);
             let (result, accepted) = tokio::join!(order, timeout(LIMIT, listener.accept()));
             assert_eq!(result.unwrap_err().code(), tonic::Code::DeadlineExceeded);
+            assert!(begun.elapsed() >= FIRST_ANSWER, "a new one has its time");
             silent.push(accepted.expect("a new connection").unwrap());
         }
     }

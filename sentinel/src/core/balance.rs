@@ -99,6 +99,8 @@ pub struct Balancer {
     last_move: Option<Duration>,
     quiet_since: Option<Duration>,
     paused_until: Duration,
+    /// Transfers for the sake of balance since there was one.
+    tries: usize,
 }
 
 impl Balancer {
@@ -136,8 +138,22 @@ impl Balancer {
         };
         let next = away_from_trouble(view)
             .find(|transfer| rested || waited_for(transfer))
-            .or_else(|| if settled && rested { towards_balance(view) } else { None })?;
+            .or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
         self.last_move = Some(now);
+        Some(next)
+    }
+
+    /// Ever more rarely if it leads nowhere: a hand-over that fails may leave its shard without a primary for seconds.
+    fn balance(&mut self, now: Duration, view: &ClusterView) -> Option<Transfer> {
+        const DOUBLINGS_MAX: usize = 10;
+        let Some(next) = towards_balance(view) else {
+            self.tries = 0;
+            return None;
+        };
+        self.tries += 1;
+        if let Some(in_vain) = self.tries.checked_sub(2 * view.topology.shards.len()) {
+            self.paused_until = now + MOVE_INTERVAL * (2 << in_vain.min(DOUBLINGS_MAX));
+        }
         Some(next)
     }
 }
@@ -457,6 +473,13 @@ mod tests {
         view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
+    }
+
+    #[test]
+    fn a_balance_that_does_not_come_is_tried_ever_more_rarely() {
+        let (mut balancer, view) = (Balancer::default(), unbalanced());
+        let tries = (0..3600).filter_map(|second| balancer.next(ms(second * 1000), &view, false));
+        assert!((10..20).contains(&tries.count()));
     }
 
     #[test]

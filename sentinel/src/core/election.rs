@@ -37,6 +37,8 @@ const FOUNDING_TRIES: u32 = 4;
 /// Pre-vote, vote, and an own entry take three round trips and three fsyncs, some 10 ms; much more
 /// than that and another candidate may try.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(300);
+/// It doubles with every second campaign in vain: on slow disks each would end the one before.
+const CAMPAIGN_DOUBLINGS_MAX: u32 = 3;
 
 /// Why a shard needs another primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -348,7 +350,10 @@ impl Election {
         };
         if let Some((node, term)) = chosen {
             out.push(Effect::Campaign { node, term });
-            self.phase = Phase::Campaigning { node, until: now + CAMPAIGN_TIMEOUT };
+            let in_vain: u32 = self.candidates.values().map(|candidate| candidate.tried).sum();
+            let doublings = (in_vain / 2).min(CAMPAIGN_DOUBLINGS_MAX);
+            self.phase =
+                Phase::Campaigning { node, until: now + CAMPAIGN_TIMEOUT * (1 << doublings) };
         }
     }
 

@@ -97,6 +97,23 @@ fn one_of_three_never_campaigns() {
 }
 
 #[test]
+fn campaigns_in_vain_give_the_next_ones_longer() {
+    let mut view = primary_dead();
+    (2..=3).for_each(|node| status_mut(&mut view, node).leader_raft_id = 0);
+    let (mut election, _) = started(&view);
+    let mut at = 1030;
+    let lengths = [(); 9].map(|()| {
+        let until = election.next_wake().unwrap().as_millis() as u64;
+        assert!(matches!(
+            step(&mut election, until, &view, Input::Wake)[..],
+            [Effect::Campaign { .. }]
+        ));
+        until - std::mem::replace(&mut at, until)
+    });
+    assert_eq!(lengths, [300, 300, 600, 600, 1200, 1200, 2400, 2400, 2400]);
+}
+
+#[test]
 fn a_candidate_that_does_not_win_makes_room_for_the_next() {
     let view = primary_dead();
     let (mut election, _) = started(&view);
