@@ -232,8 +232,8 @@ impl Replica {
                 } else if pulls || pr.recent_active && *id != self.cfg.raft_id.0 {
                     // What it pulls may be an earlier checkpoint than it was offered last.
                     needed = needed.min(pr.matched);
-                } else if *id != self.cfg.raft_id.0 {
-                    // It may be loading its data after a restart.
+                } else if *id != self.cfg.raft_id.0 && pr.matched >= store.truncated().0.0 {
+                    // It may be loading its data after a restart. Once it is left behind, nothing more is kept for it.
                     silent_need = silent_need.min(pr.matched);
                 }
             }

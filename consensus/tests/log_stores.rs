@@ -350,6 +350,29 @@ fn damage_at_the_end_of_an_older_file_is_no_error_of_the_system() {
 }
 
 #[test]
+fn a_few_files_with_large_dead_entries_are_freed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    store.write(&[start(ShardId(1), 5), start(ShardId(2), 5)], true).unwrap();
+    store.write(&[LogWrite { shard: ShardId(2), ..small_write(2, false) }], false).unwrap();
+    for index in 2..6 {
+        let mut write = small_write(index, false);
+        write.entries = vec![entry(index, 1, vec![7; 1 << 20])];
+        write.checkpoint = Some(meta(index - 1, 1));
+        write.truncate = Some((LogIndex(index - 1), Term(1)));
+        store.write(&[write], false).unwrap();
+    }
+    store.purger()().unwrap();
+    drop(store);
+    let files = std::fs::read_dir(dir.path()).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes < 2 << 20, "{bytes} bytes for a megabyte");
+    let reader = LogStore::reader(&open(dir.path()));
+    assert_eq!(read(&*reader, ShardId(1), 5, 6, u64::MAX)[0].data.len(), 1 << 20);
+    assert_eq!(read(&*reader, ShardId(2), 2, 3, u64::MAX)[0].data.len(), 1000);
+}
+
+#[test]
 fn small_entries_of_a_quiet_shard_hold_no_large_dead_ones_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());

@@ -186,6 +186,11 @@ impl Room {
         self.left() >= 2 * self.short_below + self.earmarked.load(Ordering::Relaxed) + bytes
     }
 
+    /// How much that is.
+    pub fn spare(&self) -> u64 {
+        self.left().saturating_sub(2 * self.short_below + self.earmarked.load(Ordering::Relaxed))
+    }
+
     /// What a checkpoint may take: it leaves a half of what the log has when the folder is short.
     pub fn left_for_checkpoints(&self) -> u64 {
         self.left().saturating_sub(self.short_below / 2)

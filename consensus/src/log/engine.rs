@@ -472,9 +472,63 @@ impl LogStore for RaftEngineStore {
         let (rewritten_min, slack) = (Arc::clone(&self.rewritten_min), self.purge_bytes);
         Box::new(move || {
             engine.purge_expired_files().map_err(|error| read_error(&dir, error))?;
+            drop_long_dead_files(&engine, &dir, slack)?;
             Ok(drop_dead_rewrites(&engine, &dir, &rewritten_min, slack)?)
         })
     }
+}
+
+/// raft-engine takes each file to be as long as it should be, but one with a large value is as long as that: a few can
+/// fill a disk before it frees any. Those go before which nothing can be alive, if the newest entries are.
+///
+/// It holds no write off meanwhile. There is one writer, whose write is in the newest file until raft-engine knows of it.
+fn drop_long_dead_files(engine: &Engine, dir: &Path, slack: u64) -> Result<(), LogError> {
+    let mut files = BTreeMap::new();
+    for path in
+        log_files(dir)?.iter().filter(|path| path.extension().is_some_and(|end| end == APPENDED))
+    {
+        if let Some(number) = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()) {
+            files.insert(number, std::fs::metadata(path)?.len());
+        }
+    }
+    let bytes: u64 = files.values().sum();
+    if bytes <= slack || room::around(dir).is_some_and(|room| room.can_spare(bytes)) {
+        return Ok(());
+    }
+    // Of ordinary length, they are raft-engine's business.
+    if files.values().all(|len| *len <= slack / 2) {
+        return Ok(());
+    }
+    let Some(alive) = live_bytes(engine, bytes - slack / 2) else { return Ok(()) };
+    let mut newer = 0;
+    let last_dead = files.iter().rev().find(|(_, len)| {
+        let is_dead = newer > alive;
+        newer += **len;
+        is_dead
+    });
+    if let Some((number, _)) = last_dead {
+        noting_damage(dir, || {
+            engine.purge_manager().must_rewrite_append_queue(Some(*number), None)
+        });
+    }
+    Ok(())
+}
+
+/// Of all groups' entries, which are read for that. `None`: they have more than `most`, or have changed meanwhile.
+fn live_bytes(engine: &Engine, most: u64) -> Option<u64> {
+    let mut bytes = 0;
+    for group in engine.raft_groups() {
+        let Some((first, last)) = engine.first_index(group).zip(engine.last_index(group)) else {
+            continue;
+        };
+        for index in first..=last {
+            bytes += engine.get_entry::<Entries>(group, index).ok()??.data.len() as u64;
+            if bytes > most {
+                return None;
+            }
+        }
+    }
+    Some(bytes)
 }
 
 /// raft-engine frees what it has rewritten when most of those entries are dead, by number: the small ones of a quiet

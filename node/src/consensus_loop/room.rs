@@ -49,10 +49,10 @@ impl Group {
     /// Writes go before what is kept for others.
     pub(super) fn fit_log(&mut self, room: &Room) {
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
-        // A longer log would take longer to send than the next checkpoint.
+        // A longer log would take longer to send than the next checkpoint. Room must stay to copy it: only so is it freed.
         let data_bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
         let lag = room.share_of_a_log(data_bytes, LAGS_DISK_PART);
-        self.replica.allow_lag(if room.is_short() { 0 } else { lag });
+        self.replica.allow_lag(lag.min(room.spare() / 2));
         if room.is_short() {
             self.replica.shorten_log();
         }
