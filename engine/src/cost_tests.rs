@@ -408,3 +408,15 @@ fn what_is_flushed_counts_until_it_is_freed() {
         assert_eq!(client.engine.uncounted_memory() > 0, in_checkpoint);
     }
 }
+
+#[test]
+fn what_is_flushed_is_freed_as_fast_as_is_asked() {
+    let mut client = Client::new();
+    (0..20_000).for_each(|key| drop(client.run(&format!("SET {key} {}", "x".repeat(100)))));
+    client.run("FLUSHALL");
+    let bytes = client.engine.uncounted_memory();
+    for (part, is_left) in [(4, true), (1, false)] {
+        client.engine.collect_garbage_for(bytes / part);
+        assert_eq!(client.engine.has_garbage(), is_left);
+    }
+}

@@ -282,6 +282,11 @@ impl Engine {
         self.space.collect_garbage(GARBAGE_SLOTS);
     }
 
+    /// Frees about so many bytes of what was flushed, if there is that much.
+    pub fn collect_garbage_for(&mut self, bytes: usize) {
+        self.space.collect_garbage_for(bytes);
+    }
+
     /// Bytes that [`Engine::memory_used`] does not count, and that are still to be gone through: flushed data, and the
     /// waiters of frozen slots.
     pub fn uncounted_memory(&self) -> usize {

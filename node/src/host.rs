@@ -3,7 +3,7 @@
 
 use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
-use crate::executor::{EXECUTOR_STACK_BYTES, Executor};
+use crate::executor::Executor;
 use crate::identity::DataDir;
 use crate::lock::lock;
 use crate::mark::{self};
@@ -11,6 +11,7 @@ use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
 use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
 use crate::records::InternalRecord;
+use crate::replica_thread::ReplicaThread;
 use crate::salvage;
 use crate::shared::NodeShared;
 use crate::topology_cache;
@@ -40,6 +41,8 @@ pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
 /// An error of the system may pass.
 const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+type Loaded = Result<(Opened, ReplicaThread), OpenError>;
+
 pub(crate) struct Host {
     pub(crate) node: Arc<NodeShared>,
     pub(crate) transport: TransportHandle,
@@ -53,7 +56,7 @@ pub(crate) struct Host {
     pub(crate) events: mpsc::UnboundedSender<HostEvent>,
     pub(crate) executors: BTreeMap<ShardId, JoinHandle<()>>,
     /// Replicas that are being read from the disk.
-    pub(crate) loading: JoinSet<(ShardId, Result<Opened, OpenError>)>,
+    pub(crate) loading: JoinSet<(ShardId, Loaded)>,
     pub(crate) restarts: Vec<(ShardId, RestartAsker)>,
     /// The topology on disk, unless that has failed.
     pub(crate) kept: watch::Sender<Arc<v1::Topology>>,
@@ -223,29 +226,27 @@ impl Host {
     fn load(&mut self, what: Opening) {
         let shard = what.shard();
         let (node, disk) = (Arc::clone(&self.node), Arc::clone(&self.disk));
-        let loading = tokio::task::spawn_blocking(move || {
-            open::open(&node, &*disk, &what, random::number(), |_| {})
-        });
+        let open = move || open::open(&node, &*disk, &what, random::number(), |_| {});
         self.loading.spawn(async move {
-            let result = loading.await.context("load a replica");
-            (shard, result.unwrap_or_else(|error| Err(error.into())))
+            let loading = ReplicaThread::load(shard, open).await.map_err(OpenError::from);
+            (shard, loading.and_then(|(opened, thread)| Ok((opened?, thread))))
         });
     }
 
-    fn loaded(&mut self, shard: ShardId, result: Result<Opened, OpenError>) {
-        let result = result.and_then(|opened| Ok(self.run_replica(opened)?));
+    fn loaded(&mut self, shard: ShardId, result: Loaded) {
+        let result = result.map(|(opened, thread)| self.run_replica(opened, thread));
         if let Err(error) = &result {
             tracing::error!(%shard, %error, "replica does not open");
         }
         self.step(hosting::Input::Opened { shard, result });
     }
 
-    /// Gives a replica its thread and makes it known.
-    fn run_replica(&mut self, opened: Opened) -> anyhow::Result<()> {
+    /// Has a replica's thread go on as its executor, and makes it known.
+    fn run_replica(&mut self, opened: Opened, thread: ReplicaThread) {
         let Opened { handle, executor, parts } = opened;
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
-        let thread = start_executor(&self.node, shard, executor, Arc::clone(&handle.turns))?;
-        self.executors.insert(shard, thread);
+        let execute = guarded(&self.node, shard, executor, Arc::clone(&handle.turns));
+        self.executors.insert(shard, thread.go_on(execute));
         let status = parts.replica.status();
         if status.put_back {
             let text = format!(
@@ -265,7 +266,6 @@ impl Host {
         // It was loaded with what was known when that began.
         let topology = self.topology.borrow().clone();
         spread(&self.node, &topology);
-        Ok(())
     }
 
     fn close(&mut self, shard: ShardId, hand_over: bool) {
@@ -395,22 +395,19 @@ pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
     node.links.follow(topology.version);
 }
 
-fn start_executor(
+fn guarded(
     node: &NodeShared,
     shard: ShardId,
     executor: Executor,
     turns: Arc<Turns<ToExecutor>>,
-) -> anyhow::Result<JoinHandle<()>> {
-    let thread =
-        std::thread::Builder::new().name(format!("exec-{shard}")).stack_size(EXECUTOR_STACK_BYTES);
+) -> impl FnOnce() + use<> {
     let stop = node.stop.clone();
-    let guarded = move || {
+    move || {
         let result =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| executor.run(&turns)));
         if result.is_err() {
             // Half a command may be applied: nothing may be served from this state.
             stop.fatal(format!("the executor of {shard} panicked"));
         }
-    };
-    thread.spawn(guarded).context("start an executor")
+    }
 }

@@ -69,6 +69,7 @@ mod page;
 mod pull;
 mod readiness;
 mod records;
+mod replica_thread;
 mod restore;
 mod salvage;
 mod script_kill;

@@ -514,6 +514,14 @@ impl Keyspace {
         self.garbage.iter().chain(detached).map(|db| db.memory).sum()
     }
 
+    /// Frees about so many bytes of flushed databases, taking all slots of each to be alike.
+    pub(crate) fn collect_garbage_for(&mut self, mut bytes: usize) {
+        while let Some(db) = self.garbage.last().filter(|_| bytes > 0) {
+            bytes = bytes.saturating_sub(db.memory.div_ceil(db.slots.len().max(1)));
+            self.collect_garbage(1);
+        }
+    }
+
     /// Frees up to `slots` slots of flushed databases.
     pub(crate) fn collect_garbage(&mut self, slots: usize) {
         for _ in 0..slots {

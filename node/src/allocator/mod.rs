@@ -82,6 +82,8 @@ pub fn tune_allocator(allocator: &'static Allocator) -> std::io::Result<()> {
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
         libc::mallopt(libc::M_TRIM_THRESHOLD, 2 << 20);
+        // Small blocks are merged when they are freed. Otherwise the next thread to need a large one merges millions.
+        libc::mallopt(libc::M_MXFAST, 0);
     }
     let release = || loop {
         std::thread::sleep(holdfast_platform::clock::until_next(PERIOD));

@@ -342,6 +342,7 @@ impl Executor {
             if entry.index <= self.applied {
                 continue;
             }
+            let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
             match self.aside.treatment_of(&entry) {
                 Treatment::Plain => self.apply_entry(&entry, Treatment::Plain),
                 Treatment::Not(place) => {
@@ -354,6 +355,10 @@ impl Executor {
                 return;
             }
             self.applied = entry.index;
+            // A replay has few turns: it would hold what was flushed, and all that has taken its place.
+            if let Some(before) = used_before {
+                self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
+            }
         }
         self.checkpoint.replay += clock::since(begun);
         self.publish();

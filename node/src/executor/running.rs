@@ -43,6 +43,7 @@ impl Executor {
             && !is_watched
             && !is_busy
             && self.trials.is_empty()
+            && !self.engine.has_garbage()
             && self.reads.parked() == 0
     }
 
@@ -58,6 +59,12 @@ impl Executor {
         (count <= CHEAP_COMMANDS_MAX && commands.all(is_cheap)).then_some(count)
     }
 
+    /// It has a quarter of the memory that it may have.
+    fn may_fill_up(&self) -> bool {
+        let used = self.shared.used_memory.load(Ordering::Relaxed);
+        (1..4 * used).contains(&self.memory.max_bytes())
+    }
+
     fn count_cheap_records(&self, entry: &Committed) -> Option<usize> {
         let is_plain = entry.kind == EntryKind::Normal
             && matches!(self.aside.treatment_of(entry), Treatment::Plain);
@@ -66,6 +73,8 @@ impl Executor {
 
     fn count_cheap_commands(&self, input: &ToExecutor) -> Option<usize> {
         match input {
+            // What another thread allocates is of no use to this one when it is freed (`replica_thread`).
+            ToExecutor::Committed(_) if self.may_fill_up() => None,
             ToExecutor::Committed(entries) if entries.len() <= CHEAP_COMMANDS_MAX => {
                 entries.iter().map(|entry| self.count_cheap_records(entry)).sum()
             }
