@@ -383,8 +383,9 @@ impl Leader {
         self.retire_proxies(now, config.proxy_silence_max, topology, out);
         self.forget_gone(now, topology, out);
         self.forget_closed(now, view);
-        for restore in
-            topology.shards.iter().filter_map(|shard| super::refounding::restore(view, shard))
+        // One at a time: all of one round would choose the same node.
+        if let Some(restore) =
+            topology.shards.iter().find_map(|shard| super::refounding::restore(view, shard))
         {
             self.propose(now, Command::RefoundShard(restore), out);
         }
