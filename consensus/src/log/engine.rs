@@ -19,9 +19,10 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use prost::Message as _;
+use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
-use super::files::{APPENDED, LogFiles};
+use super::files::{APPENDED, LAST_READ, LogFiles, number_of};
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
@@ -479,56 +480,49 @@ impl LogStore for RaftEngineStore {
 }
 
 /// raft-engine takes each file to be as long as it should be, but one with a large value is as long as that: a few can
-/// fill a disk before it frees any. Those go before which nothing can be alive, if the newest entries are.
+/// fill a disk before it frees any. On one that is getting full they go as far as they are mostly dead, and the rest fits.
 ///
-/// It holds no write off meanwhile. There is one writer, whose write is in the newest file until raft-engine knows of it.
-fn drop_long_dead_files(engine: &Engine, dir: &Path, slack: u64) -> Result<(), LogError> {
+/// That holds no write off. There is one writer, whose write is in the newest file until raft-engine knows of it.
+fn drop_long_dead_files(engine: &Engine, dir: &Path, slack: u64) -> std::io::Result<()> {
     let mut files = BTreeMap::new();
-    for path in
-        log_files(dir)?.iter().filter(|path| path.extension().is_some_and(|end| end == APPENDED))
-    {
-        if let Some(number) = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()) {
+    for path in log_files(dir)? {
+        if let Some(number) = number_of(&path) {
             files.insert(number, std::fs::metadata(path)?.len());
         }
     }
-    let bytes: u64 = files.values().sum();
-    if bytes <= slack || room::around(dir).is_some_and(|room| room.can_spare(bytes)) {
+    let (bytes, room) = (files.values().sum(), room::around(dir));
+    let are_long = bytes > slack && files.values().any(|len| *len > slack / 2);
+    if !are_long || room.as_ref().is_some_and(|room| room.can_spare(bytes)) {
         return Ok(());
     }
-    // Of ordinary length, they are raft-engine's business.
-    if files.values().all(|len| *len <= slack / 2) {
-        return Ok(());
+    let Some(alive) = live_bytes(engine, 2 * bytes) else { return Ok(()) };
+    let left = room.map_or(u64::MAX, |room| room.left());
+    let (mut freed, mut copied, mut last) = (0, 0, None);
+    for (number, len) in files.range(..engine.file_span(LogQueue::Append).1) {
+        (freed, copied) = (freed + len, copied + alive.get(&Some(*number)).unwrap_or(&0));
+        if copied <= left / 2 && copied < freed / 4 {
+            last = Some(*number);
+        }
     }
-    let Some(alive) = live_bytes(engine, bytes - slack / 2) else { return Ok(()) };
-    let mut newer = 0;
-    let last_dead = files.iter().rev().find(|(_, len)| {
-        let is_dead = newer > alive;
-        newer += **len;
-        is_dead
-    });
-    if let Some((number, _)) = last_dead {
-        noting_damage(dir, || {
-            engine.purge_manager().must_rewrite_append_queue(Some(*number), None)
-        });
+    if last.is_some() {
+        noting_damage(dir, || engine.purge_manager().must_rewrite_append_queue(last, None));
     }
     Ok(())
 }
 
-/// Of all groups' entries, which are read for that. `None`: they have more than `most`, or have changed meanwhile.
-fn live_bytes(engine: &Engine, most: u64) -> Option<u64> {
-    let mut bytes = 0;
+/// Of all groups' entries, by [`number_of`] their files. They are read for that. `None`: they have more than `most`, or
+/// have changed meanwhile.
+fn live_bytes(engine: &Engine, mut most: u64) -> Option<BTreeMap<Option<u64>, u64>> {
+    let mut by_file = BTreeMap::new();
     for group in engine.raft_groups() {
-        let Some((first, last)) = engine.first_index(group).zip(engine.last_index(group)) else {
-            continue;
-        };
-        for index in first..=last {
-            bytes += engine.get_entry::<Entries>(group, index).ok()??.data.len() as u64;
-            if bytes > most {
-                return None;
-            }
+        let span = engine.first_index(group).zip(engine.last_index(group));
+        for index in span.into_iter().flat_map(|(first, last)| first..=last) {
+            let bytes = engine.get_entry::<Entries>(group, index).ok()??.data.len() as u64;
+            most = most.checked_sub(bytes)?;
+            *by_file.entry(LAST_READ.get()).or_default() += bytes;
         }
     }
-    Some(bytes)
+    Some(by_file)
 }
 
 /// raft-engine frees what it has rewritten when most of those entries are dead, by number: the small ones of a quiet

@@ -1,6 +1,7 @@
 //! The files of raft-engine: its own, but a failed write or sync ends the process with one line
 //! instead of a panic, a full disk is waited for, and tests can make both happen.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::{Error, Read, Result, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,17 @@ type File = <DefaultFileSystem as FileSystem>::Handle;
 /// The extension of files that entries are appended to.
 pub(super) const APPENDED: &str = "raftlog";
 
+thread_local! {
+    /// The [`number_of`] the file that this thread has read from last: raft-engine does not tell where an entry is.
+    pub(super) static LAST_READ: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Of a file that entries are appended to.
+pub(super) fn number_of(path: &Path) -> Option<u64> {
+    path.extension().filter(|end| *end == APPENDED)?;
+    path.file_stem()?.to_str()?.parse().ok()
+}
+
 #[derive(Default)]
 pub(super) struct LogFiles {
     /// Where the next entries go in the file that they are appended to.
@@ -27,6 +39,8 @@ pub(super) struct LogFiles {
     read_failed: Arc<AtomicBool>,
     /// It has tried to cut a damaged end off a file that is not the newest, which is no error of the system.
     pub(super) old_one_cut: Arc<AtomicBool>,
+    /// The file that entries are appended to.
+    newest: Mutex<Option<Arc<LogHandle>>>,
     /// It opens all files before it reads or makes any, but passes over one that it fails to look at.
     unopened: Mutex<BTreeSet<PathBuf>>,
 }
@@ -117,6 +131,9 @@ impl FileSystem for LogFiles {
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
         room::guard(path.as_ref());
+        // A term and vote in that file are not copied if they were written again since, synced or not.
+        let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        newest.map_or(Ok(()), |newest| newest.sync())?;
         DefaultFileSystem.delete(path)
     }
 
@@ -126,6 +143,7 @@ impl FileSystem for LogFiles {
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> Result<LogFileReader> {
         self.check_all_open()?;
+        LAST_READ.set(number_of(&handle.path));
         let reader = DefaultFileSystem.new_reader(Arc::clone(&handle.file))?;
         Ok(LogFileReader { reader, failed: Arc::clone(&self.read_failed) })
     }
@@ -135,6 +153,9 @@ impl FileSystem for LogFiles {
         let path = handle.path.clone();
         let appended = path.extension().is_some_and(|end| end == APPENDED);
         let end = appended.then(|| Arc::clone(&self.end));
+        if appended {
+            *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
+        }
         Ok(LogFileWriter { writer, path, end })
     }
 }
