@@ -259,6 +259,12 @@ impl Replica {
         );
         while self.in_flight.front().is_some_and(|w| w.number <= number) {
             let write = self.in_flight.pop_front().expect("checked to be there");
+            if (self.durable.term, self.durable.vote)
+                != (write.hard_state.term, write.hard_state.vote)
+            {
+                let took = self.last_tick.saturating_sub(write.since(self.last_tick));
+                self.vote_written = (self.last_tick, took.min(self.cfg.disk_stall));
+            }
             self.durable = write.hard_state;
             if write.sync {
                 self.synced_commit = write.hard_state.commit;

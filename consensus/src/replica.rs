@@ -130,6 +130,9 @@ pub struct Replica {
     pub(crate) archived: Option<LogIndex>,
     /// `cfg.log_tail_bytes`, or less where the disk has no room for that.
     pub(crate) tail_bytes: u64,
+    /// When a term or vote was last stored, and how long that took, in whole ticks: on most disks none. The others'
+    /// disks are taken to be as slow.
+    pub(crate) vote_written: (Duration, Duration),
     /// When a hand-over timed out last.
     transfer_failed_at: Option<Duration>,
     /// See [`Replica::allow_lag`].
@@ -224,6 +227,7 @@ impl Replica {
             long_appends: Vec::new(),
             archived: None,
             tail_bytes: cfg.log_tail_bytes,
+            vote_written: Default::default(),
             transfer_failed_at: None,
             lag_bytes: 0,
             stopped: false,
@@ -334,7 +338,10 @@ impl Replica {
         self.regain_lease();
         self.retry_snapshots(now);
         self.leave_joint();
-        if self.waits_for_disk(self.cfg.disk_stall) && self.transfer.is_none() {
+        // Its first writes may be behind the votes of other groups.
+        let (voted_at, took) = self.vote_written;
+        let behind_votes = if now < voted_at + 8 * took { 2 * took } else { Duration::ZERO };
+        if self.waits_for_disk(self.cfg.disk_stall + behind_votes) && self.transfer.is_none() {
             self.flee_stalled_disk(now);
         }
     }
@@ -542,6 +549,11 @@ impl Replica {
         }
         // Raft asserts that a winner's log is persisted, and a disk that stalls should not lead.
         if !self.in_flight.is_empty() {
+            return Err(CampaignError::WritesOutstanding);
+        }
+        // Those of the voters are: to begin anew would throw their votes away.
+        let (at, took) = self.vote_written;
+        if self.raw.raft.state == StateRole::Candidate && now < at + 3 * took {
             return Err(CampaignError::WritesOutstanding);
         }
         Ok(())

@@ -108,3 +108,20 @@ fn a_rest_ends_with_a_write_and_long_before_an_election() {
     assert_eq!(rest(&mut cluster), [true, false]);
     assert_eq!(cluster.with(follower, |r, _| r.role().leader), leader);
 }
+
+#[test]
+fn a_campaign_is_not_begun_anew_while_slow_disks_store_its_votes() {
+    let mut cluster = Cluster::new(3, World::calm(21));
+    let leader = cluster.elect();
+    converge(&mut cluster);
+    let candidate = others(&cluster, leader)[0];
+    cluster.world.write = (ms(600), ms(600));
+    cluster.kill(leader);
+    // As a sentinel orders it that knows nothing of the disks.
+    let has_won = (0..40).any(|_| {
+        let _ = cluster.with(candidate, |replica, now| replica.campaign(now));
+        cluster.run(ms(300));
+        cluster.leader().is_some()
+    });
+    assert!(has_won);
+}

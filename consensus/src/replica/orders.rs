@@ -103,13 +103,17 @@ impl Replica {
         Ok(())
     }
 
-    /// On slow disks the target's vote takes longer, and comes to depose a leader that has gone on. So after a hand-over
-    /// that timed out, the next has nearly all the time that raft gives it.
+    /// On slow disks the target's vote takes longer, and comes to depose a leader that has gone on. So where its own
+    /// was slow, or a hand-over has timed out, the next has nearly all the time that raft gives it.
     fn transfer_timeout(&self, now: Duration) -> Duration {
         const REMEMBERED: Duration = Duration::from_secs(60);
         let longest = self.cfg.tick * self.cfg.election_ticks.saturating_sub(1) as u32;
         let failed = self.transfer_failed_at.is_some_and(|at| now < at + REMEMBERED);
-        if failed { self.cfg.transfer_timeout.max(longest) } else { self.cfg.transfer_timeout }
+        if failed || 2 * self.vote_written.1 >= self.cfg.transfer_timeout {
+            self.cfg.transfer_timeout.max(longest)
+        } else {
+            self.cfg.transfer_timeout
+        }
     }
 
     /// What an order to take over says of the log's end; the lease is barred for as long as it could be obeyed.
