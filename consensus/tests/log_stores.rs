@@ -373,6 +373,23 @@ fn a_few_files_with_large_dead_entries_are_freed() {
 }
 
 #[test]
+fn a_quiet_shard_holds_no_dead_files_back_where_room_may_be_scarce() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    store.write(&[start(ShardId(1), 5), start(ShardId(2), 5)], true).unwrap();
+    let entries = (2..300).map(|index| entry(index, 1, vec![7])).collect();
+    store
+        .write(&[LogWrite { shard: ShardId(2), entries, ..small_write(2, false) }], false)
+        .unwrap();
+    (2..2000).for_each(|number| store.write(&[small_write(number, false)], false).unwrap());
+    let (checkpoint, truncate) = (Some(meta(1999, 1)), Some((LogIndex(1999), Term(1))));
+    store.write(&[LogWrite { checkpoint, truncate, ..small_write(2000, true) }], true).unwrap();
+    store.purger()().unwrap();
+    assert!(std::fs::read_dir(dir.path()).unwrap().count() < 6);
+    assert_eq!(read(&*LogStore::reader(&store), ShardId(2), 2, 300, u64::MAX).len(), 298);
+}
+
+#[test]
 fn small_entries_of_a_quiet_shard_hold_no_large_dead_ones_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());

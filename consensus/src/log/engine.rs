@@ -8,6 +8,8 @@
 //! Each installed snapshot moves a group to a new *generation*, a group of its own for raft-engine.
 //! So no entry of a longer, divergent log can survive behind the snapshot.
 
+mod purge;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
@@ -19,16 +21,16 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use prost::Message as _;
-use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
-use super::files::{APPENDED, LAST_READ, LogFiles, number_of};
+use self::purge::Purge;
+use super::files::{APPENDED, LogFiles};
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::power;
-use holdfast_platform::room::{self, Room};
+use holdfast_platform::room::Room;
 
 type Engine = raft_engine::Engine<LogFiles>;
 
@@ -142,9 +144,7 @@ pub struct RaftEngineStore {
     /// How far the newest file is full, and where another one is begun.
     end: Arc<AtomicU64>,
     file_bytes: u64,
-    purge_bytes: u64,
-    /// The least that the rewritten files have had since they were last rewritten by [`drop_dead_rewrites`].
-    rewritten_min: Arc<AtomicU64>,
+    purge: Arc<Purge>,
     /// A log's last entry may be damaged then; it has the term 0.
     given_up: bool,
 }
@@ -188,17 +188,8 @@ impl RaftEngineStore {
         let groups = load_groups(&engine)?;
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
         let RaftEngineOptions { file_bytes, purge_bytes } = *options;
-        let rewritten_min = Arc::default();
-        Ok(Self {
-            dir,
-            engine,
-            groups,
-            end,
-            file_bytes,
-            purge_bytes,
-            rewritten_min,
-            given_up: false,
-        })
+        let purge = Arc::new(Purge::new(Arc::clone(&engine), dir.clone(), purge_bytes));
+        Ok(Self { dir, engine, groups, end, file_bytes, purge, given_up: false })
     }
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
@@ -467,87 +458,9 @@ impl LogStore for RaftEngineStore {
     }
 
     fn purger(&self) -> Purger {
-        let (engine, dir) = (Arc::clone(&self.engine), self.dir.clone());
-        // The groups that hold old files back are not reported further: checkpoints are taken on a
-        // schedule that bounds every log.
-        let (rewritten_min, slack) = (Arc::clone(&self.rewritten_min), self.purge_bytes);
-        Box::new(move || {
-            engine.purge_expired_files().map_err(|error| read_error(&dir, error))?;
-            drop_long_dead_files(&engine, &dir, slack)?;
-            Ok(drop_dead_rewrites(&engine, &dir, &rewritten_min, slack)?)
-        })
+        let purge = Arc::clone(&self.purge);
+        Box::new(move || purge.run())
     }
-}
-
-/// raft-engine takes each file to be as long as it should be, but one with a large value is as long as that: a few can
-/// fill a disk before it frees any. On one that is getting full they go as far as they are mostly dead, and the rest fits.
-///
-/// That holds no write off. There is one writer, whose write is in the newest file until raft-engine knows of it.
-fn drop_long_dead_files(engine: &Engine, dir: &Path, slack: u64) -> std::io::Result<()> {
-    let mut files = BTreeMap::new();
-    for path in log_files(dir)? {
-        if let Some(number) = number_of(&path) {
-            files.insert(number, std::fs::metadata(path)?.len());
-        }
-    }
-    let (bytes, room) = (files.values().sum(), room::around(dir));
-    let are_long = bytes > slack && files.values().any(|len| *len > slack / 2);
-    if !are_long || room.as_ref().is_some_and(|room| room.can_spare(bytes)) {
-        return Ok(());
-    }
-    let Some(alive) = live_bytes(engine, 2 * bytes) else { return Ok(()) };
-    let left = room.map_or(u64::MAX, |room| room.left());
-    let (mut freed, mut copied, mut last) = (0, 0, None);
-    for (number, len) in files.range(..engine.file_span(LogQueue::Append).1) {
-        (freed, copied) = (freed + len, copied + alive.get(&Some(*number)).unwrap_or(&0));
-        if copied <= left / 2 && copied < freed / 4 {
-            last = Some(*number);
-        }
-    }
-    if last.is_some() {
-        noting_damage(dir, || engine.purge_manager().must_rewrite_append_queue(last, None));
-    }
-    Ok(())
-}
-
-/// Of all groups' entries, by [`number_of`] their files. They are read for that. `None`: they have more than `most`, or
-/// have changed meanwhile.
-fn live_bytes(engine: &Engine, mut most: u64) -> Option<BTreeMap<Option<u64>, u64>> {
-    let mut by_file = BTreeMap::new();
-    for group in engine.raft_groups() {
-        let span = engine.first_index(group).zip(engine.last_index(group));
-        for index in span.into_iter().flat_map(|(first, last)| first..=last) {
-            let bytes = engine.get_entry::<Entries>(group, index).ok()??.data.len() as u64;
-            most = most.checked_sub(bytes)?;
-            *by_file.entry(LAST_READ.get()).or_default() += bytes;
-        }
-    }
-    Some(by_file)
-}
-
-/// raft-engine frees what it has rewritten when most of those entries are dead, by number: the small ones of a quiet
-/// shard would hold any amount of large ones back. So they are copied whenever their files have doubled.
-fn drop_dead_rewrites(
-    engine: &Engine,
-    dir: &Path,
-    least: &AtomicU64,
-    slack: u64,
-) -> std::io::Result<()> {
-    let bytes = rewritten_bytes(dir)?;
-    let before = least.fetch_min(bytes, Ordering::Relaxed).min(bytes);
-    // What has come since may be alive too, but to copy must not fill the disk.
-    let has_room = room::around(dir).is_none_or(|room| room.can_spare(bytes));
-    if bytes > 2 * before + slack && has_room {
-        noting_damage(dir, || engine.purge_manager().must_rewrite_rewrite_queue());
-        least.store(rewritten_bytes(dir)?, Ordering::Relaxed);
-    }
-    Ok(())
-}
-
-fn rewritten_bytes(dir: &Path) -> std::io::Result<u64> {
-    let mut paths = log_files(dir)?;
-    paths.retain(|path| path.extension().is_some_and(|end| end != APPENDED));
-    paths.iter().map(|path| Ok(std::fs::metadata(path)?.len())).sum()
 }
 
 struct Reader {
