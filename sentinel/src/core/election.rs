@@ -351,7 +351,9 @@ impl Election {
         if let Some((node, term)) = chosen {
             out.push(Effect::Campaign { node, term });
             let in_vain: u32 = self.candidates.values().map(|candidate| candidate.tried).sum();
-            let doublings = (in_vain / 2).min(CAMPAIGN_DOUBLINGS_MAX);
+            let expected =
+                if matches!(self.cause, Cause::Founding { .. }) { FOUNDING_TRIES } else { 0 };
+            let doublings = (in_vain.saturating_sub(expected) / 2).min(CAMPAIGN_DOUBLINGS_MAX);
             self.phase =
                 Phase::Campaigning { node, until: now + CAMPAIGN_TIMEOUT * (1 << doublings) };
         }
