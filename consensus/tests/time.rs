@@ -115,6 +115,7 @@ fn a_campaign_is_not_begun_anew_while_slow_disks_store_its_votes() {
     let leader = cluster.elect();
     converge(&mut cluster);
     let candidate = others(&cluster, leader)[0];
+    let term = cluster.status(leader).term;
     cluster.world.write = (ms(600), ms(600));
     cluster.kill(leader);
     // As a sentinel orders it that knows nothing of the disks.
@@ -124,4 +125,5 @@ fn a_campaign_is_not_begun_anew_while_slow_disks_store_its_votes() {
         cluster.leader().is_some()
     });
     assert!(has_won);
+    assert_eq!(cluster.status(candidate).term, term + 1, "at the first try");
 }

@@ -218,11 +218,14 @@ fn streams_are_not_gone_through_thousands_of_times() {
 fn arguments_do_not_fill_the_stack_of_the_binding() {
     let script = format!(
         "local function many(n) if n > 0 then return {} many(n - 1) end end
-        return #{{cmsgpack.unpack(('\\161a'):rep(7900), many(4140))}}",
+        return select('#', many(2100))",
         "'x', ".repeat(240)
     );
-    let text = Logged::new().text(&script);
-    assert!(text.contains("stack overflow"), "{text}");
+    for level in [12, 13] {
+        let mut engine = Logged::new();
+        engine.level = level;
+        assert_eq!(engine.eval(&script).is_error(), level == 13);
+    }
 }
 
 /// Keys are set and cleared in a table of constant size, so that many take over the nodes of others.

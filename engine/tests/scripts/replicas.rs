@@ -118,7 +118,7 @@ fn strings_of_the_set_up_cost_the_same_after_a_collection() {
         )
     };
     let (costly, mut old) = (script("s, library, globals, strings"), Logged::new());
-    old.eval("redis.call('del', 'k') for i = 1, 4 do local s = ('x'):rep(1e6 + i) end");
+    old.eval(&script("s"));
     assert_eq!(old.text(&costly), Logged::new().text(&costly));
 }
 
