@@ -39,7 +39,7 @@
 //! | 11 | slow reads in a transaction delete no due keys, and may be left out (`overdue`); one whose writes look through the same large values too often is refused |
 //! | 11 | naming a key again and again counts the bytes of long elements |
 //! | 12 | a suspended wait that comes again within a backlog is served at once; a victim that has lost its time to live stays; `MAXSIZE` counts what a reply has no room for |
-//! | 13 | scripts pay for the patterns of their user, and for `tonumber` with a base; chains of tables are not joined; half a million arguments are too many |
+//! | 13 | scripts pay for the patterns of their user, and for `tonumber` with a base; chains of tables are not joined; ten thousand arguments are too many for a function of ours |
 //! | 13 | `RESTORE` takes the longest string that `BITFIELD` makes, and lets no field live beyond the year 6429 |
 //! | 13 | naming a stream again and again has a bound |
 //!

@@ -215,17 +215,19 @@ fn streams_are_not_gone_through_thousands_of_times() {
 }
 
 #[test]
-fn arguments_do_not_fill_the_stack_of_the_binding() {
-    let script = format!(
-        "local function many(n) if n > 0 then return {} many(n - 1) end end
-        return select('#', many(2100))",
-        "'x', ".repeat(240)
+fn no_argument_is_taken_for_the_registry() {
+    let many =
+        "local function many(n, ...) if n == 0 then return ... end return many(n - 1, 1, ...) end";
+    let mut engine = Logged::new();
+    let mut packed = |more| {
+        engine.eval(&format!(
+            "{many} return #cmsgpack.pack(many({more}, ('x'):rep(7990):byte(1, -1)))"
+        ))
+    };
+    assert_eq!(packed(1990), Value::Integer(9980));
+    assert!(
+        packed(2010).as_bytes().is_some_and(|text| text.windows(8).any(|it| it == b"overflow"))
     );
-    for level in [12, 13] {
-        let mut engine = Logged::new();
-        engine.level = level;
-        assert_eq!(engine.eval(&script).is_error(), level == 13);
-    }
 }
 
 /// Keys are set and cleared in a table of constant size, so that many take over the nodes of others.
