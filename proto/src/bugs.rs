@@ -176,11 +176,19 @@ pub enum Bug {
     ProbesFillThePath = 127,
     /// The log is cut behind a checkpoint that a follower still pulls.
     PullerLeftBehind = 128,
+    /// Entries that a restart has brought back into an emptied log stay there.
+    DeadEntriesBack = 129,
+    /// Any number of waiters run their commands again in one entry.
+    AllLookAgain = 130,
+    /// A shard is taken to be as large as a dead copy said last.
+    SizeOfDeadCopy = 131,
+    /// A follower takes entries until its disk is full.
+    FollowerFillsDisk = 132,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 29] = [
+    const OF_TESTS: [Self; 33] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -210,6 +218,10 @@ impl Bug {
         Self::CatchUpInOneMessage,
         Self::ProbesFillThePath,
         Self::PullerLeftBehind,
+        Self::DeadEntriesBack,
+        Self::AllLookAgain,
+        Self::SizeOfDeadCopy,
+        Self::FollowerFillsDisk,
     ];
 
     /// All others.
