@@ -46,7 +46,8 @@
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
 //! and for what lay in free registers. Clearing those is charged only after eight million returns to one huge function, or more
-//! to a large one (`METERCLEARED`): such a script gets further with builds from before that.
+//! to a large one (`METERCLEARED`): such a script gets further with builds from before that. Likewise for all levels:
+//! a script may return ten thousand values, and an error of ours in the last places of the stack has no traceback.
 
 /// The highest level that this build knows.
 pub const LEVEL: u16 = 13;

@@ -18,6 +18,41 @@ fn answer(cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn no_result_is_taken_from_beyond_the_stack() {
+    let many =
+        "local function many(n, ...) if n == 0 then return ... end return many(n - 1, n, ...) end";
+    for more in [1990, 2000, 2008, 2009, 2010, 2011, 2100] {
+        let script = format!("{many} return many({more}, ('x'):rep(7990):byte(1, -1))");
+        answer(&[(&script, "Integer(1)")]);
+    }
+}
+
+/// An overflow within its traceback would take its place, and nobody would free it.
+#[test]
+fn an_error_of_ours_at_the_end_of_the_stack_is_not_lost() {
+    let script = "
+        local function has_room(n) return pcall(function() (function(...) end)(unpack({}, 1, n)) end) end
+        local function fail(...) return (select(2, pcall(cjson.encode_keep_buffer, 'x'))) end
+        local function down(...)
+            if has_room(7900) then return (down(unpack({}, 1, 7000))) end
+            local room = 7900
+            while not has_room(room) do room = room - 1 end
+            local _, text = pcall(function() return (fail(unpack({}, 1, room - ARGV[1]))) end)
+            return text
+        end
+        return down()";
+    let mut engine = Logged::new();
+    let mut text =
+        |left: u32| format!("{:?}", engine.eval(&script.replace("ARGV[1]", &left.to_string())));
+    let texts: Vec<_> = (0..80).step_by(4).map(&mut text).collect();
+    assert!(
+        !texts[0].contains("invalid option") && texts[19].contains("invalid option"),
+        "{texts:?}"
+    );
+    assert!(!texts.iter().any(|text| text.contains("(not enough stack)")), "{texts:?}");
+}
+
+#[test]
 fn ranges_that_overflow_are_too_many_results() {
     // CVE-2025-46817.
     answer(&[
