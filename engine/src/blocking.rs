@@ -6,6 +6,7 @@
 //!
 //! While its worker has no link to the primary a waiter is *suspended*: if the proxy is dead, what it took would be lost.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -286,12 +287,20 @@ impl Waiters {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
-    /// Waiters that have to be woken by `now_ms`.
+    /// The first waiters that have to be woken by `now_ms`. Few of them run their commands again: that may take long,
+    /// and nothing that a shard proposes itself can be put off, nor overtaken by the news that a client has left.
     pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = WaiterName> {
+        const RUN_AGAIN_MAX: usize = 4;
+        let mut run_again = 0;
         self.deadlines
             .iter()
             .take_while(move |&&(deadline, _)| deadline <= now_ms)
-            .filter_map(|(_, order)| self.waiters.get(order).map(|waiter| waiter.name))
+            .filter_map(|(_, order)| self.waiters.get(order))
+            .take_while(move |waiter| {
+                run_again += usize::from(waiter.request.deadline_ms.is_none_or(|at| at > now_ms));
+                run_again <= RUN_AGAIN_MAX || bugs::active(Bug::AllLookAgain)
+            })
+            .map(|waiter| waiter.name)
     }
 
     /// Approximate bytes.

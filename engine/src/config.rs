@@ -44,6 +44,8 @@ pub const SCRIPT_BUDGET_DEFAULT: u64 = 500_000_000;
 
 /// No limit of a list node's elements.
 pub(crate) const LIST_ENTRIES_MAX: usize = u32::MAX as usize;
+/// Each look-up goes through a node from its front, and one of 65,535 elements is counted anew at each change.
+const STREAM_NODE_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of encoded limits.
 pub(crate) const LIMITS_LEN: usize = 12 * 4;
 
@@ -78,7 +80,10 @@ impl EncodingLimits {
             set_max_listpack_value: settings.set_max_listpack_value,
             zset_max_listpack_entries: settings.zset_max_listpack_entries,
             zset_max_listpack_value: settings.zset_max_listpack_value,
-            stream_node_max_bytes: settings.stream_node_max_bytes,
+            stream_node_max_bytes: match settings.stream_node_max_bytes {
+                0 => STREAM_NODE_BYTES_MAX,
+                bytes => bytes.min(STREAM_NODE_BYTES_MAX),
+            },
             stream_node_max_entries: settings.stream_node_max_entries,
             hll_sparse_max_bytes: settings.hll_sparse_max_bytes,
         };
@@ -165,6 +170,12 @@ mod tests {
         let mut settings = ClusterSettings::default();
         change(&mut settings);
         EncodingLimits::of_settings(&settings)
+    }
+
+    #[test]
+    fn no_setting_makes_the_nodes_of_streams_long() {
+        let taken = |bytes| of(|it| it.stream_node_max_bytes = bytes).stream_node_max_bytes;
+        assert_eq!([0, 100, 1 << 20].map(taken), [32 << 10, 100, 32 << 10]);
     }
 
     #[test]

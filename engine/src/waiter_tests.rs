@@ -85,6 +85,23 @@ fn waits_end_by_time_out() {
 }
 
 #[test]
+fn few_waiters_run_their_commands_again_in_one_entry() {
+    let mut client = Client::new();
+    for key in 0..20 {
+        client.run(&format!("XADD {key} * f v"));
+        client.run(&format!("XGROUP CREATE {key} g 0"));
+        client.run(&format!("XREADGROUP GROUP g c STREAMS {key} >"));
+        client.all(&format!("XREADGROUP GROUP g d BLOCK 9000 CLAIM 5000 STREAMS {key} >"));
+    }
+    let due_after = |ms| {
+        let mut due = Vec::new();
+        client.engine.due_unblocks(client.time_ms + ms, 100, &mut due);
+        due.len()
+    };
+    assert_eq!([0, 6000, 10_000].map(due_after), [0, 4, 20]);
+}
+
+#[test]
 fn waits_end_for_clients_that_left() {
     let mut client = Client::new();
     assert_eq!(client.all("BLPOP k 0"), blocked(1));
