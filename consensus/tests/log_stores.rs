@@ -77,7 +77,7 @@ fn next_write(rng: &mut Rng, raft_id: u64, state: &StoredState) -> LogWrite {
             let span = commit - state.truncated.0.0;
             let to = state.truncated.0.0 + rng.below(span + 1);
             if to > state.truncated.0.0 {
-                write.truncate = Some((LogIndex(to), Term(term)));
+                write.truncate = Some((LogIndex(to), state.last.1));
             }
         }
         2 if rng.chance(30) => {
@@ -387,6 +387,45 @@ fn a_quiet_shard_holds_no_dead_files_back_where_room_may_be_scarce() {
     store.purger()().unwrap();
     assert!(std::fs::read_dir(dir.path()).unwrap().count() < 6);
     assert_eq!(read(&*LogStore::reader(&store), ShardId(2), 2, 300, u64::MAX).len(), 298);
+}
+
+/// Its first entries are in rewritten files; those that follow or overwrite them go with their truncation.
+#[test]
+fn a_log_that_was_truncated_to_its_end_stays_empty() {
+    for (from, to) in [(300, 310), (100, 110)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path());
+        store.write(&[start(ShardId(1), 5), start(ShardId(2), 5)], true).unwrap();
+        let quiet = |indexes: std::ops::Range<u64>, term| LogWrite {
+            shard: ShardId(2),
+            entries: indexes.map(|index| entry(index, term, vec![7])).collect(),
+            ..small_write(2, false)
+        };
+        let write_over = |store: &mut RaftEngineStore, from: u64| {
+            let last = from + 999;
+            (from..last)
+                .for_each(|index| store.write(&[small_write(index, false)], false).unwrap());
+            let checkpoint = Some(meta(last - 1, 1));
+            let truncate = Some((LogIndex(last - 1), Term(1)));
+            let write = LogWrite { checkpoint, truncate, ..small_write(last, true) };
+            store.write(&[write], true).unwrap();
+            store.purger()().unwrap();
+        };
+        store.write(&[quiet(2..300, 1)], false).unwrap();
+        write_over(&mut store, 2);
+        let end = (LogIndex(to - 1), Term(2));
+        let checkpoint = Some(meta(to - 1, 2));
+        store.write(&[quiet(from..to, 2)], false).unwrap();
+        let emptied = LogWrite { checkpoint, truncate: Some(end), ..quiet(0..0, 2) };
+        store.write(&[emptied], true).unwrap();
+        write_over(&mut store, 1002);
+        for last in [to - 1, to, to + 1] {
+            drop(store);
+            store = open(dir.path());
+            assert_eq!(store.load(ShardId(2)).unwrap().unwrap().last, (LogIndex(last), Term(2)));
+            store.write(&[quiet(last + 1..last + 2, 2)], true).unwrap();
+        }
+    }
 }
 
 #[test]

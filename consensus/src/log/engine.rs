@@ -263,7 +263,13 @@ impl RaftEngineStore {
             )));
         }
         let id = group_id(write.shard, group.generation);
-        if !write.entries.is_empty() {
+        if let Some(first) = write.entries.first() {
+            // raft-engine forgets a truncation with the file that holds it. If that left no entry, a restart brings
+            // rewritten ones back, and this one would not follow on them.
+            if first.index == group.base.truncated_index + 1 && !bugs::active(Bug::DeadEntriesBack)
+            {
+                batch.add_command(id, Command::Compact { index: first.index });
+            }
             batch.add_entries::<Entries>(id, &write.entries).map_err(engine_error)?;
         }
         if let Some(hs) = write.hard_state {
@@ -356,15 +362,16 @@ impl LogStore for RaftEngineStore {
         let last = match self.engine.last_index(id) {
             Some(last) if last > truncated.0.0 => {
                 let term = match despite_purge(|| self.engine.get_entry::<Entries>(id, last)) {
-                    Ok(Some(entry)) => entry.term,
+                    Ok(Some(entry)) => Some(entry.term).filter(|term| *term >= truncated.1.0),
                     Ok(None) => return Err(LogError::Corrupt(format!("last entry of {shard}"))),
-                    Err(raft_engine::Error::Corruption(_)) if self.given_up => 0,
+                    Err(raft_engine::Error::Corruption(_)) if self.given_up => Some(0),
                     Err(raft_engine::Error::Corruption(damage)) => {
                         return Err(LogError::Corrupt(format!("{DAMAGED_ENTRY}{damage}")));
                     }
                     Err(error) => return Err(engine_error(error)),
                 };
-                (LogIndex(last), Term(term))
+                // An earlier term: it was overwritten, and came back when the truncation was forgotten (see `add`).
+                term.map_or(truncated, |term| (LogIndex(last), Term(term)))
             }
             _ => truncated,
         };
