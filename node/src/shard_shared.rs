@@ -48,6 +48,10 @@ pub(crate) struct ShardShared {
     pub(crate) loads: AtomicBool,
     /// By the executor: it needs a checkpoint, and the last attempt has failed.
     pub(crate) fails_checkpoints: AtomicBool,
+    /// By the executor: the disk is short of room, its log is long, and a checkpoint has to wait.
+    pub(crate) is_clogged: AtomicBool,
+    /// By the executor: see [`v1::ReplicaStatus::room_if_remade`].
+    pub(crate) room_if_remade: AtomicU64,
     cluster_time_ms: AtomicU64,
     clock_ahead_ms: AtomicI64,
     level: AtomicU16,
@@ -180,6 +184,8 @@ impl ShardShared {
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
             fails_checkpoints: AtomicBool::new(false),
+            is_clogged: AtomicBool::new(false),
+            room_if_remade: AtomicU64::new(0),
             cluster_time_ms: AtomicU64::new(0),
             clock_ahead_ms: AtomicI64::new(0),
             level: AtomicU16::new(0),
@@ -388,6 +394,7 @@ impl ShardShared {
         status.undecided_index = self.undecided.load(Ordering::Relaxed);
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
+        status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);
         status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();

@@ -198,6 +198,41 @@ fn a_checkpoint_of_data_that_are_gone_does_not_keep_a_disk_full() {
     drop(cluster);
 }
 
+/// With a full disk it would hold up the node's other replicas, and could not even be removed.
+#[test]
+fn a_follower_whose_checkpoints_do_not_fit_stays_behind_until_it_is_needed() {
+    let Some((disks, mut cluster)) = start() else { return };
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let value = vec![b'v'; 8 * VALUE_BYTES];
+    assert_eq!(client.write(&[b"SET", b"key", &value]), "+OK\r\n");
+    let (small, other) = (client.primary() % 3 + 1, (client.primary() + 1) % 3 + 1);
+    [client.primary(), other].into_iter().for_each(|id| disks.empty(id as usize - 1));
+    let left = || holdfast_platform::room::on_disk_of(&disks.0[small as usize - 1]).unwrap().0;
+    disks.put_ballast(small as usize - 1, BALLAST_MIB + left() as usize / MIB - 30);
+    for number in 0..25 {
+        assert_eq!(client.write(&[b"COPY", b"key", number.to_string().as_bytes()]), ":1\r\n");
+    }
+    let mut write = |mib| {
+        for _ in 0..mib {
+            wait_until("the write to be taken", Duration::from_secs(60), || {
+                client.write(&[b"SET", b"key", &value]) == "+OK\r\n"
+            });
+        }
+    };
+    write(12);
+    wait_until("its checkpoint to fail", Duration::from_secs(30), || {
+        cluster.log(small).contains("a checkpoint was given up")
+    });
+    write(40);
+    assert!(left() > 8 * MIB as u64, "{} bytes are left", left());
+    assert!(!cluster.log(small).contains("the reserve is used"));
+    cluster.kill(other);
+    disks.empty(small as usize - 1);
+    write(1);
+    drop(cluster);
+}
+
 #[test]
 fn a_primary_goes_where_there_is_room() {
     let Some((disks, cluster)) = start() else { return };

@@ -191,6 +191,11 @@ impl Room {
         self.left().saturating_sub(2 * self.short_below + self.earmarked.load(Ordering::Relaxed))
     }
 
+    /// What could be spared if so much were freed and nothing were earmarked.
+    pub fn spare_after(&self, freed: u64) -> u64 {
+        self.left().saturating_add(freed).saturating_sub(2 * self.short_below)
+    }
+
     /// What a checkpoint may take: it leaves a half of what the log has when the folder is short.
     pub fn left_for_checkpoints(&self) -> u64 {
         self.left().saturating_sub(self.short_below / 2)

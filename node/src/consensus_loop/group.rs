@@ -68,7 +68,7 @@ const RETIRE_AT_ONCE: usize = 16;
 
 /// Of messages, as the raft crate numbers them.
 const VOTE_RESPONSE: u32 = 6;
-const HEARTBEAT: u32 = 8;
+pub(super) const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESPONSE: u32 = 9;
 
 /// Between two events about backlogs.
@@ -277,7 +277,8 @@ impl Group {
         let shared = &self.handle.shared;
         if !message.entries.is_empty()
             && message.term == self.term.0
-            && self.arrears.are_too_large(shared.applied_index(), 2 * APPLY_LAG_MAX)
+            && (self.arrears.are_too_large(shared.applied_index(), 2 * APPLY_LAG_MAX)
+                || self.stays_behind(&message, &shell.node.room))
             && shared.standstill().is_none()
         {
             // As if it were lost: the leader sends it again.
@@ -683,7 +684,8 @@ impl Group {
                 HEARTBEAT
                     if self.serves || self.handle.shared.backlog.inherited(self.term).is_some() =>
                 {
-                    message.settled = self.handle.shared.backlog.settled().0
+                    message.settled = self.handle.shared.backlog.settled().0;
+                    message.takes_writes = self.serves && !self.handle.shared.is_out_of_room();
                 }
                 HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
                 VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),

@@ -1,10 +1,12 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
-//! keeps less of its log.
+//! keeps less of its log, and a follower stays behind rather than fill its disk.
 
+use super::group::HEARTBEAT;
 use super::{Group, Shell};
 use crate::messages::HostEvent;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::Room;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
@@ -24,7 +26,7 @@ const LACKING_TICKS: u32 = 10;
 /// An entry more or less does not matter: the replica that takes over gets the rest first.
 const LAG_ENTRIES_MAX: u64 = 128;
 
-/// The disks of a shard's replicas, as its primary knows them.
+/// The disks of a shard's replicas, as their messages tell.
 #[derive(Default)]
 pub(super) struct Disks {
     /// Replicas whose disks are nearly full.
@@ -32,6 +34,8 @@ pub(super) struct Disks {
     fled_at: Option<Duration>,
     /// Ticks for which too few replicas with room were heard.
     lacking: u32,
+    /// The term whose leader said last that it takes writes.
+    spared_in: Option<u64>,
 }
 
 impl Disks {
@@ -42,10 +46,26 @@ impl Disks {
         } else if !self.short.is_empty() {
             self.short.remove(&RaftId(message.from));
         }
+        if message.kind == HEARTBEAT {
+            self.spared_in = message.takes_writes.then_some(message.term);
+        }
     }
 }
 
 impl Group {
+    /// Whether to leave these entries: they would take the room of the checkpoint that alone can free any. A leader that
+    /// needs this replica gets it, unless that would only fill the disk, which stops the node's other replicas too.
+    pub(super) fn stays_behind(&self, append: &v1::RaftMessage, room: &Room) -> bool {
+        let is_hopeless = || {
+            room.left_for_checkpoints() == 0
+                && append.commit.saturating_sub(append.index) > LAG_ENTRIES_MAX
+        };
+        self.handle.shared.is_clogged.load(Ordering::Relaxed)
+            && room.is_short()
+            && (self.disks.spared_in == Some(append.term) || is_hopeless())
+            && !bugs::active(Bug::FollowerFillsDisk)
+    }
+
     /// Writes go before what is kept for others.
     pub(super) fn fit_log(&mut self, room: &Room) {
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));

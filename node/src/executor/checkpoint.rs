@@ -49,6 +49,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// After a checkpoint that ended the process; four times as long after each further one in a row, four times.
 /// The first may have been a kill from outside, and new copies wait for it.
 const RETRY_AFTER_DEATH: Duration = Duration::from_secs(15);
+/// A replica that is clogged for so long asks to be made anew: after a death and after failures it has tried again by then.
+const CLOGGED_MAX: Duration = Duration::from_secs(20);
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -72,6 +74,8 @@ pub(super) struct CheckpointJob {
     last_end: Instant,
     last_unix_s: u64,
     retry_at: Option<Instant>,
+    /// Since when one has to wait while the log is long and the disk short of room.
+    clogged_since: Option<Instant>,
     changes: u64,
     log_bytes: u64,
     /// What applying the entries since the last one has taken.
@@ -106,6 +110,7 @@ impl CheckpointJob {
             last_end: clock::instant(),
             last_unix_s: clock::wall_ms() / 1000,
             retry_at: pause.map(|pause| clock::instant() + pause),
+            clogged_since: None,
             changes: 0,
             log_bytes: 0,
             replay: Duration::ZERO,
@@ -185,8 +190,25 @@ impl CheckpointJob {
 
     /// One has failed, or ended the process. If the log is long, writes must not take what becomes free, or the next one would not fit either.
     fn keep_room(&self, used_memory: u64, room: &Room) {
-        let is_long = self.unsaved_log_bytes + self.log_bytes >= log_bytes_max(used_memory, room);
+        let is_long = self.is_log_long(used_memory, room);
         self.earmark.set(if is_long { self.expected_len(used_memory) } else { 0 });
+    }
+
+    fn is_log_long(&self, used_memory: u64, room: &Room) -> bool {
+        self.unsaved_log_bytes + self.log_bytes >= log_bytes_max(used_memory, room)
+    }
+
+    /// Only a checkpoint would free room, and it has to wait.
+    fn is_clogged(&self, used_memory: u64, room: &Room) -> bool {
+        self.retry_at.is_some() && room.is_short() && self.is_log_long(used_memory, room)
+    }
+
+    /// What this one holds at least: a disk that several replicas clog has room only when all are made anew.
+    fn room_if_remade(&mut self, is_clogged: bool, room: &Room) -> u64 {
+        self.clogged_since = is_clogged.then(|| self.clogged_since.unwrap_or_else(clock::instant));
+        let held = self.last_bytes.1 + self.unsaved_log_bytes + self.log_bytes;
+        let has_lasted = self.clogged_since.is_some_and(|since| clock::since(since) >= CLOGGED_MAX);
+        if has_lasted { room.spare_after(held).max(held) } else { 0 }
     }
 
     fn count_anew(&mut self) {
@@ -265,6 +287,7 @@ impl Executor {
 
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
+        self.publish_want_of_room();
         let is_in_doubt = self.is_in_doubt();
         match &self.checkpoint.state {
             State::Idle if self.lost => {
@@ -282,6 +305,14 @@ impl Executor {
             State::Running { slices, .. } if slices.len() < SLICES_QUEUED_MAX => self.take_slice(),
             State::Running { .. } | State::Finishing => {}
         }
+    }
+
+    fn publish_want_of_room(&mut self) {
+        let (job, room) = (&mut self.checkpoint, &self.node.room);
+        let is_clogged =
+            !self.lost && job.is_clogged(self.shared.used_memory.load(Ordering::Relaxed), room);
+        self.shared.is_clogged.store(is_clogged, Ordering::Relaxed);
+        self.shared.room_if_remade.store(job.room_if_remade(is_clogged, room), Ordering::Relaxed);
     }
 
     /// With one slice for each turn of seconds a checkpoint would never end, and the log to replay would grow for ever.
@@ -420,6 +451,23 @@ mod tests {
         assert!(!job.look(3000, &room));
         room.note_left(3999);
         assert!(room.is_short());
+    }
+
+    #[test]
+    fn one_that_stays_clogged_says_what_a_new_copy_would_have() {
+        let room = Arc::new(Room::imagined(16_000, 1000));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 1, Arc::clone(&room));
+        job.last_bytes = (3000, 3000);
+        job.count(1, 1000);
+        assert!(!job.look(3000, &room) && !job.is_clogged(3000, &room));
+        room.note_left(2500);
+        assert!(job.is_clogged(3000, &room));
+        assert_eq!(job.room_if_remade(true, &room), 0);
+        job.clogged_since = clock::instant().checked_sub(CLOGGED_MAX);
+        assert_eq!(job.room_if_remade(true, &room), 4500);
+        room.note_left(0);
+        assert_eq!(job.room_if_remade(true, &room), 4000);
+        assert_eq!(job.room_if_remade(false, &room), 0);
     }
 
     #[test]
