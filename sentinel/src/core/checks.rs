@@ -415,7 +415,7 @@ mod tests {
         for (node, pool) in topology_mut(&mut view).nodes.iter_mut().zip(1..) {
             (node.memory_bytes, node.memory_pool) = (1000 << 20, pool);
         }
-        status_mut(&mut view, 2).used_memory = 100 << 20;
+        status_mut(&mut view, 1).used_memory = 100 << 20;
         let memory = |view: &ClusterView, mib: u64| {
             plan(view, &SetPlanRequest { memory_bytes: mib << 20, ..Default::default() })
         };

@@ -393,6 +393,12 @@ impl Leader {
             let reason = format!("node {} is gone", lost.node);
             self.replace(now, view, shard, RaftId(lost.raft_id), node, reason, out);
         }
+        for shard in &topology.shards {
+            if let Some(copy) = super::sites::clogged(view, shard) {
+                let reason = "its log leaves no room for a checkpoint".to_owned();
+                self.replace(now, view, shard, copy.raft_id(), copy.node(), reason, out);
+            }
+        }
         for command in self.copies.next(now, view) {
             self.propose(now, command, out);
         }

@@ -7,6 +7,7 @@
 use holdfast_proto::ids::{NodeId, RaftId};
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
@@ -139,10 +140,34 @@ fn load(view: &ClusterView, node: NodeId) -> usize {
     replicas.filter(|replica| replica.node() == node).count()
 }
 
-/// Bytes of a shard's data.
+/// Bytes of a shard's data. The primary knows: a copy that is dead or behind may never hear that they were deleted.
 pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
+    let primary = view.serving(shard.id()).filter(|_| !bugs::active(Bug::SizeOfDeadCopy));
+    let knows = |r: &&v1::ReplicaInfo| primary.is_none_or(|primary| primary.node == r.node());
     let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
-    shard.replicas.iter().filter_map(status).map(|status| status.used_memory).max().unwrap_or(0)
+    let statuses = shard.replicas.iter().filter(knows).filter_map(status);
+    statuses.map(|status| status.used_memory).max().unwrap_or(0)
+}
+
+/// A copy whose own log has taken the room of the checkpoint that would free it, if a new one fits in its place and
+/// the others are well.
+pub fn clogged<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v1::ReplicaInfo> {
+    let primary = view.serving(shard.id())?.node;
+    let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
+    let needed = (DISK_PER_DATA * size(view, shard)).max(1);
+    let clogged = shard.replicas.iter().find(|r| {
+        r.node() != primary
+            && view.is_live(r.node())
+            && status(r).is_some_and(|status| status.room_if_remade >= needed)
+    })?;
+    let is_well = |r: &&v1::ReplicaInfo| {
+        r.role() == ReplicaRole::Voter
+            && r.raft_id != clogged.raft_id
+            && view.verdict(r.node()) == Verdict::Up
+            && view.has_caught_up(shard, r)
+            && status(r).is_some_and(|status| !status.fails_checkpoints)
+    };
+    (places(shard).filter(is_well).count() > places(shard).count() / 2).then_some(clogged)
 }
 
 /// Whether a node that was chosen for a copy has lost the room for it since. A copy that is being made takes up to half of
@@ -235,6 +260,32 @@ mod tests {
         assert!(refused.contains("node 4 has not enough memory"), "{refused}");
         assert!(refused.contains("node 5 has not enough disk"), "{refused}");
         assert!(instead_of(&with_spares(&[]), 13).unwrap_err().contains("start one"));
+    }
+
+    #[test]
+    fn what_a_dead_copy_held_last_keeps_no_new_one_away() {
+        let mut view = with_spares(&["c"]);
+        verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
+        view.nodes.get_mut(&NodeId(4)).unwrap().disk_left_bytes = 150 * MIB;
+        assert!(instead_of(&view, 13).is_err());
+        (1..=2).for_each(|node| status_mut(&mut view, node).used_memory = MIB);
+        assert_eq!(instead_of(&view, 13), Ok(4));
+    }
+
+    #[test]
+    fn a_clogged_copy_is_made_anew_if_that_fits_and_the_others_are_well() {
+        let remade = |node, room, change: &dyn Fn(&mut ClusterView)| {
+            let mut view = with_spares(&[]);
+            status_mut(&mut view, node).room_if_remade = room * MIB;
+            change(&mut view);
+            clogged(&view, &view.topology.shards[0]).map(|replica| replica.raft_id)
+        };
+        assert_eq!(remade(3, 200, &|_| {}), Some(13));
+        assert_eq!(remade(3, 199, &|_| {}), None);
+        assert_eq!(remade(3, 0, &|view| status_mut(view, 1).used_memory = 0), None);
+        assert_eq!(remade(1, 200, &|_| {}), None, "it leads");
+        assert_eq!(remade(3, 200, &|view| status_mut(view, 2).fails_checkpoints = true), None);
+        assert_eq!(remade(3, 200, &|view| verdict(view, 2, Verdict::SubjectivelyDown)), None);
     }
 
     #[test]
