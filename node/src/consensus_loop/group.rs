@@ -11,6 +11,7 @@ use super::proposal::Pending;
 use super::room::Disks;
 use super::scrubs::Scrubs;
 use super::shard_clock::ShardClock;
+use super::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
 use crate::mark::Place;
@@ -65,11 +66,6 @@ const LEASE_TICKS: u32 = 20;
 const FOLLOWERS_EVERY_TICKS: u32 = 10;
 /// Workers retired with one tick. Each costs a look at every slot.
 const RETIRE_AT_ONCE: usize = 16;
-
-/// Of messages, as the raft crate numbers them.
-const VOTE_RESPONSE: u32 = 6;
-pub(super) const HEARTBEAT: u32 = 8;
-const HEARTBEAT_RESPONSE: u32 = 9;
 
 /// Between two events about backlogs.
 const BACKLOG_REPORT_PAUSE: Duration = Duration::from_secs(60);
@@ -685,7 +681,7 @@ impl Group {
                     if self.serves || self.handle.shared.backlog.inherited(self.term).is_some() =>
                 {
                     message.settled = self.handle.shared.backlog.settled().0;
-                    message.takes_writes = self.serves && !self.handle.shared.is_out_of_room();
+                    message.spares_short = self.spares_short();
                 }
                 HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
                 VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),

@@ -38,6 +38,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 
+/// Of messages, as the raft crate numbers them.
+const VOTE_RESPONSE: u32 = 6;
+const HEARTBEAT: u32 = 8;
+const HEARTBEAT_RESPONSE: u32 = 9;
+
 /// The length of a Raft tick.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 

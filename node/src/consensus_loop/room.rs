@@ -1,8 +1,7 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
-use super::group::HEARTBEAT;
-use super::{Group, Shell};
+use super::{Group, HEARTBEAT, Shell};
 use crate::messages::HostEvent;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::Room;
@@ -34,8 +33,28 @@ pub(super) struct Disks {
     fled_at: Option<Duration>,
     /// Ticks for which too few replicas with room were heard.
     lacking: u32,
-    /// The term whose leader said last that it takes writes.
+    /// The term whose leader said last that it does without replicas that are short of room.
     spared_in: Option<u64>,
+    pace: Pace,
+}
+
+/// Whether the voters with room keep up. One whose disk hangs still answers heartbeats.
+#[derive(Default)]
+struct Pace {
+    /// The end of the log at the last look, and the ticks until the next.
+    end: u64,
+    ticks: u32,
+    is_kept: bool,
+}
+
+impl Pace {
+    fn tick(&mut self, matched: impl Iterator<Item = u64>, majority: usize, end: u64) {
+        if self.ticks == 0 {
+            let is_kept = matched.filter(|matched| *matched >= self.end).count() >= majority;
+            *self = Self { end, ticks: LACKING_TICKS, is_kept };
+        }
+        self.ticks -= 1;
+    }
 }
 
 impl Disks {
@@ -47,7 +66,7 @@ impl Disks {
             self.short.remove(&RaftId(message.from));
         }
         if message.kind == HEARTBEAT {
-            self.spared_in = message.takes_writes.then_some(message.term);
+            self.spared_in = message.spares_short.then_some(message.term);
         }
     }
 }
@@ -66,6 +85,12 @@ impl Group {
             && !bugs::active(Bug::FollowerFillsDisk)
     }
 
+    /// What a leader's heartbeats say.
+    pub(super) fn spares_short(&self) -> bool {
+        let shared = &self.handle.shared;
+        self.disks.pace.is_kept && shared.is_serving() && !shared.is_out_of_room()
+    }
+
     /// Writes go before what is kept for others.
     pub(super) fn fit_log(&mut self, room: &Room) {
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
@@ -82,7 +107,7 @@ impl Group {
     pub(super) fn look_at_disks(&mut self, now: Duration, shell: &Shell) {
         let own_short = shell.node.room.is_short();
         if !own_short && self.disks.short.is_empty() {
-            self.disks.lacking = 0;
+            (self.disks.lacking, self.disks.pace) = Default::default();
             return self.refuse_writes(shell, false);
         }
         let own = self.handle.shared.raft_id;
@@ -94,9 +119,10 @@ impl Group {
         let is_short = |id| if id == own { own_short } else { short.contains(&id) };
         voters.retain(|peer| !is_short(peer.raft_id));
         let full = voters.len() < majority;
+        let last = self.replica.status().last_index;
+        self.disks.pace.tick(voters.iter().map(|peer| peer.matched.0), majority, last);
         voters.retain(|peer| peer.active);
         let enough = voters.len() >= majority;
-        let last = self.replica.status().last_index;
         let fit = |peer: &&PeerProgress| {
             peer.raft_id != own && !peer.snapshot && peer.matched.0 + LAG_ENTRIES_MAX >= last
         };
@@ -133,5 +159,22 @@ impl Group {
         };
         tracing::warn!(%shard, text);
         shell.event(HostEvent::Report { shard, kind, text: text.to_owned() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_stores_nothing_any_more_is_no_reason_to_spare_another() {
+        let mut pace = Pace::default();
+        let mut is_kept = |matched: [u64; 2], end| {
+            (0..LACKING_TICKS).for_each(|_| pace.tick(matched.into_iter(), 2, end));
+            pace.is_kept
+        };
+        assert!(is_kept([10, 9], 10) && is_kept([20, 15], 20));
+        assert!(!is_kept([30, 15], 30) && !is_kept([30, 15], 30));
+        assert!(is_kept([30, 30], 30));
     }
 }

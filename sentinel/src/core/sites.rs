@@ -165,7 +165,7 @@ pub fn clogged<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v
             && r.raft_id != clogged.raft_id
             && view.verdict(r.node()) == Verdict::Up
             && view.has_caught_up(shard, r)
-            && status(r).is_some_and(|status| !status.fails_checkpoints)
+            && status(r).is_some_and(|status| !(status.fails_checkpoints || status.disk_hangs))
     };
     (places(shard).filter(is_well).count() > places(shard).count() / 2).then_some(clogged)
 }
@@ -285,6 +285,7 @@ mod tests {
         assert_eq!(remade(3, 0, &|view| status_mut(view, 1).used_memory = 0), None);
         assert_eq!(remade(1, 200, &|_| {}), None, "it leads");
         assert_eq!(remade(3, 200, &|view| status_mut(view, 2).fails_checkpoints = true), None);
+        assert_eq!(remade(3, 200, &|view| status_mut(view, 2).disk_hangs = true), None);
         assert_eq!(remade(3, 200, &|view| verdict(view, 2, Verdict::SubjectivelyDown)), None);
     }
 
