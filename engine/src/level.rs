@@ -42,6 +42,7 @@
 //! | 13 | scripts pay for the patterns of their user, and for `tonumber` with a base; chains of tables are not joined; ten thousand arguments are too many for a function of ours |
 //! | 13 | `RESTORE` takes the longest string that `BITFIELD` makes, and lets no field live beyond the year 6429 |
 //! | 13 | naming a stream again and again has a bound |
+//! | 14 | scripts pay for going through values that may be packed (`cost::of_packed`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -50,7 +51,7 @@
 //! a script may return ten thousand values, and an error of ours in the last places of the stack has no traceback.
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 13;
+pub const LEVEL: u16 = 14;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -8,14 +8,15 @@
 
 use super::is_option;
 use super::stream::references_option;
+use crate::config::EncodingLimits;
 use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::parse_i64;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
-use crate::value::{Aggregate, ValueRef};
+use crate::value::{Aggregate, PACKED_MAX, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::command::{self as table, CommandSpec};
+use holdfast_proto::command::{self as table, CommandSpec, Group};
 use std::collections::BTreeMap;
 
 const SECOND: u64 = 100_000_000;
@@ -153,6 +154,56 @@ pub(crate) fn of_shape(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) 
         }
         _ => 0,
     }
+}
+
+/// What a call costs besides, from behaviour level 14 on: to go through a value that may be packed, once for each element that
+/// it names. Whether it is may differ between replicas.
+pub(crate) fn of_packed(
+    keys: &mut Keys<'_>,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+    limits: &EncodingLimits,
+) -> u64 {
+    /// So many elements are passed for the price of the call.
+    const FREE: usize = 16;
+    /// Of an element, moved for an instruction.
+    const BYTES: usize = 256;
+    let is_of_elements = matches!(
+        spec.group,
+        Group::Hash | Group::Set | Group::SortedSet | Group::Geo | Group::Stream
+    );
+    if !is_of_elements
+        || spec.first_key != 1
+        || matches!(spec.name, "hlen" | "scard" | "zcard" | "xlen")
+    {
+        return 0;
+    }
+    let (len, rate, bytes_max) = match value_of(keys, args[1]) {
+        Some(ValueRef::Hash(hash)) => (hash.len(), 2, limits.hash_max_listpack_value),
+        Some(ValueRef::Set(set)) => (set.len(), 1, limits.set_max_listpack_value),
+        Some(ValueRef::ZSet(zset)) => (zset.len(), 8, limits.zset_max_listpack_value),
+        // Nodes are the same everywhere; those at the ends stand for all.
+        Some(ValueRef::Stream(stream)) if spec.name != "xadd" => {
+            let nodes = stream.log.nodes();
+            let ends = nodes.front().into_iter().chain(nodes.back());
+            return ends.map(|node| node.packed().byte_len() as u64 / 4).max().unwrap_or(0);
+        }
+        _ => return 0,
+    };
+    if len > PACKED_MAX {
+        return 0;
+    }
+    let (rate, looks) = match spec.name {
+        "hrandfield" | "spop" | "srandmember" | "zrandmember" => (20, 1),
+        "hset" | "hmset" | "zadd" => (rate, (args.len() - 2).div_ceil(2)),
+        "hdel" | "hmget" | "sadd" | "smismember" | "srem" | "zmscore" | "zrem" => {
+            (rate, args.len() - 2)
+        }
+        // Several looks for each field behind `FIELDS n`.
+        _ if spec.group == Group::Hash => (rate, args.len().saturating_sub(3).max(1)),
+        _ => (rate, 1),
+    };
+    (len.saturating_sub(FREE) * (rate + bytes_max / BYTES) * looks) as u64
 }
 
 /// For its buckets; the keys in them are charged when they are found.

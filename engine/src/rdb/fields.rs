@@ -9,6 +9,7 @@ use super::{Error, kind};
 use crate::config::EncodingLimits;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
+use crate::value::seen::Seen;
 
 /// Redis's bound of such moments, in ms; its servers refuse a value with a later one.
 const LATEST_MS: u64 = (1 << 48) - 2;
@@ -55,7 +56,7 @@ pub(super) fn read<S: Source>(
     // Half-way there, in the year 6429, checkpoints keep it whatever is done to the clock.
     let latest_ms = if input.is_own || input.level < 13 { LATEST_MS } else { LATEST_MS / 2 };
     let ahead_ms = input.clock_ahead_ms;
-    let mut reading = Reading { hash: Hash::new(), limits, ahead_ms, latest_ms };
+    let mut reading = Reading { hash: Hash::new(), seen: Seen::new(), limits, ahead_ms, latest_ms };
     match kind {
         kind::HASH_METADATA | kind::HASH_METADATA_PRE_GA => {
             let mut name = Vec::new();
@@ -101,6 +102,7 @@ pub(super) fn read<S: Source>(
 
 struct Reading<'a> {
     hash: Hash,
+    seen: Seen,
     limits: &'a EncodingLimits,
     ahead_ms: i64,
     /// Later moments are taken for this one.
@@ -112,14 +114,9 @@ impl Reading<'_> {
         if moment.is_some_and(|moment| moment > LATEST_MS) {
             return Err(Error::Corrupt("a field expires too late"));
         }
-        if !self.hash.set(field, value, self.limits) {
-            return Err(super::value::TWICE);
-        }
         let deadline =
             moment.map(|moment| moment.min(self.latest_ms).saturating_add_signed(-self.ahead_ms));
-        if deadline.is_some() {
-            self.hash.set_deadline(field, deadline);
-        }
-        Ok(())
+        let is_new = self.hash.load((field, value, deadline), &mut self.seen, self.limits);
+        if is_new { Ok(()) } else { Err(super::value::TWICE) }
     }
 }

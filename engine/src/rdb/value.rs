@@ -13,6 +13,7 @@ use crate::config::EncodingLimits;
 use crate::value::hash::Hash;
 use crate::value::list::{End, List};
 use crate::value::packed::{Item, Packed};
+use crate::value::seen::Seen;
 use crate::value::set::Set;
 use crate::value::zset::{Inserted, ZSet};
 use crate::value::{Value, ValueRef};
@@ -351,30 +352,27 @@ fn read_set<S: Source>(
     input: &mut Decoder<S>,
     limits: &EncodingLimits,
 ) -> Result<Set, Error> {
-    let mut set = Set::new();
+    let (mut set, mut seen) = (Set::new(), Seen::new());
+    let mut add = |member: &[u8]| set.load(member, &mut seen, limits).then_some(()).ok_or(TWICE);
     let mut digits = itoa::Buffer::new();
     match kind {
         kind::SET => {
             for _ in 0..input.count(1)? {
-                add(&mut set, input.string()?, limits)?;
+                add(input.string()?)?;
             }
         }
         kind::SET_INTSET => {
             for value in Intset::parse(input.string()?)?.iter() {
-                add(&mut set, digits.format(value).as_bytes(), limits)?;
+                add(digits.format(value).as_bytes())?;
             }
         }
         _ => {
             for member in packed(input.string()?)?.iter() {
-                add(&mut set, member.bytes(&mut digits), limits)?;
+                add(member.bytes(&mut digits))?;
             }
         }
     }
     Ok(set)
-}
-
-fn add(set: &mut Set, member: &[u8], limits: &EncodingLimits) -> Result<(), Error> {
-    if set.add(member, limits) { Ok(()) } else { Err(TWICE) }
 }
 
 pub(super) const TWICE: Error = Error::Corrupt("an element stands twice");

@@ -252,6 +252,30 @@ fn what_is_refused() {
 }
 
 #[test]
+fn an_element_that_comes_again_is_refused_in_every_encoding() {
+    for count in [3, 100, 500, 600] {
+        let names: Vec<_> =
+            (0..count).map(|it| if it < 2 { format!("{it}") } else { format!("e{it}") }).collect();
+        for (last, is_valid) in [("new", true), ("0", false), ("e2", false)] {
+            let (mut set, mut hash) = (vec![kind::SET], vec![kind::HASH_METADATA_PRE_GA]);
+            for body in [&mut set, &mut hash] {
+                length(count + 1, body);
+            }
+            for (place, name) in names.iter().map(String::as_str).chain([last]).enumerate() {
+                string(name.as_bytes(), &mut set);
+                hash.push(place as u8 % 3);
+                (0..2).for_each(|_| string(name.as_bytes(), &mut hash));
+            }
+            assert_eq!(
+                [set, hash].map(|body| read_body(&body).is_ok()),
+                [is_valid; 2],
+                "{count}, {last}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_node_may_be_longer_than_a_string() {
     let mut body = vec![kind::STREAM_LISTPACKS_3, 1];
     string(&StreamId::MIN.to_bytes(), &mut body);

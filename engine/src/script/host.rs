@@ -282,7 +282,11 @@ impl Host {
             return Err(OUT_OF_MEMORY.into());
         }
         let mut keys = space.keys(self.db, clock);
-        let of_shape = if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
+        let mut of_shape =
+            if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
+        if meter.level() >= 14 {
+            of_shape += cost::of_packed(&mut keys, spec, args, &self.limits);
+        }
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }

@@ -8,6 +8,7 @@ use super::bounds::{Bounds, NEVER};
 use super::packed::{Item, Packed};
 use super::pick;
 use super::record::Field;
+use super::seen::Seen;
 use super::{Aggregate, PACKED_MAX};
 use crate::config::EncodingLimits;
 use crate::digest::Digest;
@@ -107,12 +108,38 @@ impl Hash {
         let mut fields: Vec<_> =
             self.iter_dated().map(|(f, v, at)| (f.to_vec(), v.to_vec(), at)).collect();
         fields.sort_unstable();
-        let mut hash = Self::new();
+        let (mut hash, mut seen) = (Self::new(), Seen::new());
         for (field, value, deadline) in &fields {
-            hash.set(field, value, limits);
-            hash.set_deadline(field, *deadline);
+            hash.load((field, value, *deadline), &mut seen, limits);
         }
         hash
+    }
+
+    /// Sets a field and its deadline in a hash all of whose fields came so; `true` if it is new.
+    pub(crate) fn load(
+        &mut self,
+        (field, value, deadline): (&[u8], &[u8], Option<u64>),
+        seen: &mut Seen,
+        limits: &EncodingLimits,
+    ) -> bool {
+        let fits = self.len() < limits.hash_max_listpack_entries
+            && field.len().max(value.len()) <= limits.hash_max_listpack_value;
+        if deadline.is_some() {
+            self.make_dated();
+        }
+        if let Some((packed, deadlines)) = self.small().filter(|_| fits && seen.is_new(field)) {
+            packed.push_back(field);
+            packed.push_back(value);
+            if let Some(deadlines) = deadlines {
+                deadlines.push(deadline.unwrap_or(NEVER));
+            }
+            return true;
+        }
+        let is_new = self.set(field, value, limits);
+        if deadline.is_some() {
+            self.set_deadline(field, deadline);
+        }
+        is_new
     }
 
     /// Number of fields.
@@ -303,10 +330,8 @@ impl Hash {
 impl Hash {
     /// Gives a field a deadline or takes it; nothing happens if there is no such field.
     pub(crate) fn set_deadline(&mut self, field: &[u8], deadline_ms: Option<u64>) {
-        if let (Repr::Packed(packed), Some(_)) = (&mut self.0, deadline_ms) {
-            let deadlines = vec![NEVER; packed.len() / 2];
-            let packed = std::mem::replace(packed, Packed::new());
-            self.0 = Repr::Dated(Box::new(Dated { packed, deadlines, indexed_ms: NEVER }));
+        if deadline_ms.is_some() {
+            self.make_dated();
         }
         match &mut self.0 {
             Repr::Packed(_) => {}
@@ -316,6 +341,14 @@ impl Hash {
                 }
             }
             Repr::Table(fields) => fields.set_deadline(field, deadline_ms),
+        }
+    }
+
+    fn make_dated(&mut self) {
+        if let Repr::Packed(packed) = &mut self.0 {
+            let deadlines = vec![NEVER; packed.len() / 2];
+            let packed = std::mem::replace(packed, Packed::new());
+            self.0 = Repr::Dated(Box::new(Dated { packed, deadlines, indexed_ms: NEVER }));
         }
     }
 

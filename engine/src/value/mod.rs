@@ -16,6 +16,7 @@ pub(crate) mod ordered;
 pub(crate) mod packed;
 pub(crate) mod pick;
 pub(crate) mod record;
+pub(crate) mod seen;
 pub mod set;
 pub mod stream;
 pub mod zset;

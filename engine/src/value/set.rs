@@ -5,6 +5,7 @@ use super::intset::IntSet;
 use super::packed::{Item, Packed};
 use super::pick::{self, Candidates};
 use super::record::Member;
+use super::seen::Seen;
 use super::{Aggregate, PACKED_MAX};
 use crate::config::EncodingLimits;
 use crate::digest::Digest;
@@ -53,11 +54,25 @@ impl Set {
     pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
         let mut members: Vec<_> = self.iter().map(Item::to_vec).collect();
         members.sort_unstable();
-        let mut set = Self::new();
+        let (mut set, mut seen) = (Self::new(), Seen::new());
         for member in &members {
-            set.add(member, limits);
+            set.load(member, &mut seen, limits);
         }
         set
+    }
+
+    /// As [`Set::add`], for a set all of whose members came so.
+    pub(crate) fn load(&mut self, member: &[u8], seen: &mut Seen, limits: &EncodingLimits) -> bool {
+        if !self.is_table()
+            && seen.is_new(member)
+            && let Repr::Packed(packed) = &mut self.0
+            && packed.len() < limits.set_max_listpack_entries
+            && member.len() <= limits.set_max_listpack_value
+        {
+            packed.push_back(member);
+            return true;
+        }
+        self.add(member, limits)
     }
 
     /// Number of members.

@@ -201,6 +201,28 @@ fn the_patterns_of_the_user_are_charged() {
 }
 
 #[test]
+fn going_through_packed_values_is_charged() {
+    for (fill, work) in [
+        ("'hset', 'k', i, 1", "'hrandfield', 'k'"),
+        ("'hset', 'k', i, 1", "'hexpire', 'k', 100, 'fields', 1, 1"),
+        ("'sadd', 'k', i", "'srandmember', 'k'"),
+        ("'zadd', 'k', i, i", "'zcount', 'k', 1, 1"),
+        ("'xadd', 'k', i, 'field', 'a value of some length'", "'xrange', 'k', 1, 1"),
+    ] {
+        let cost_at = |level| {
+            let mut engine = Logged::new();
+            engine.level = level;
+            engine.eval(&format!("for i = 1, 500 do redis.call({fill}) end"));
+            let script =
+                format!("for i = 1, 1e3 do redis.call({work}) end return tostring(os.clock())");
+            engine.text(&script).parse::<f64>().unwrap()
+        };
+        let (before, now) = (cost_at(13), cost_at(14));
+        assert!(now > 2.0 * before, "{work}: {before} s, and now {now} s");
+    }
+}
+
+#[test]
 fn streams_are_not_gone_through_thousands_of_times() {
     let mut engine = Logged::new();
     engine.eval("for i = 1, 1e4 do redis.call('xadd', 's', i, 'f', 'v') end");
