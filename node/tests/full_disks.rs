@@ -185,8 +185,8 @@ fn a_checkpoint_of_data_that_are_gone_does_not_keep_a_disk_full() {
     wait_until("a checkpoint", Duration::from_secs(30), || {
         cluster.metric(1, "holdfast_checkpoints_total") > 0
     });
-    assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");
     let (left, _) = holdfast_platform::room::on_disk_of(&disks.0[0]).unwrap();
+    assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");
     // Less stays than is kept for the log.
     disks.put_ballast(0, left as usize / MIB - 6);
     wait_until("its room to be free", Duration::from_secs(30), || {

@@ -42,6 +42,9 @@ const LOGS_DISK_PART: u64 = 8;
 /// On a disk that is short of room it is due when the data have lost a quarter, or the log is longer than two
 /// checkpoints; by this much at least.
 const SHRUNK_BYTES_MIN: u64 = 1 << 20;
+/// On any disk it is due when they have lost a half, and this much: a restart would load, and a follower that is behind
+/// would have to find room for, what is long gone.
+const HALVED_BYTES_MIN: u64 = 16 << 20;
 /// After a first failure: the one before may just not have been recorded yet, so that none could go to make room.
 const FIRST_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// After a further one.
@@ -255,6 +258,7 @@ impl CheckpointJob {
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
+            || self.last_bytes.0.saturating_sub(used_memory) >= HALVED_BYTES_MIN.max(used_memory)
             || (room.is_short()
                 && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
         {
@@ -471,12 +475,12 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_one_is_due_when_the_data_have_shrunk() {
+    fn one_is_due_when_the_data_have_shrunk_and_sooner_on_a_full_disk() {
         let room = Arc::new(Room::imagined(1 << 30, 1 << 20));
         let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
         job.last_bytes = (100 << 20, 20 << 20);
         assert_eq!(job.expected_len(25 << 20), 5 << 20);
-        assert!(!job.is_due(0, &room));
+        assert!(job.is_due(50 << 20, &room) && !job.is_due(51 << 20, &room));
         room.note_left(0);
         assert!(job.is_due(75 << 20, &room));
         assert!(!job.is_due(76 << 20, &room));

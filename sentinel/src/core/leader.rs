@@ -753,8 +753,14 @@ fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId)
     let Some(primary) = view.serving(shard.id()) else { return false };
     let leader = shard.replicas.iter().find(|replica| replica.node() == primary.node);
     let status = leader.and_then(|leader| view.status(primary.node, shard.id(), leader.raft_id()));
-    let is_left = |id| id != raft_id && runs(view, shard, id);
     status.is_some_and(|status| {
+        // Its disk may not take what it lacks, and then no successor could be added.
+        let is_stuck = |id| {
+            let replica = shard.replicas.iter().find(|replica| replica.raft_id() == id);
+            let own = replica.and_then(|replica| view.status(replica.node(), shard.id(), id));
+            own.is_some_and(|own| own.clogged && own.last_index < status.last_index)
+        };
+        let is_left = |id| id != raft_id && runs(view, shard, id) && !is_stuck(id);
         status.membership.is_some()
             && recovery::memberships(status).all(|members| recovery::is_majority(members, is_left))
     })

@@ -168,6 +168,19 @@ fn a_voter_is_replaced_only_while_the_others_serve() {
 }
 
 #[test]
+fn no_voter_is_given_up_while_another_cannot_follow() {
+    for (lacks, expected) in [(0, 1), (1, 0)] {
+        let (mut view, mut out) = (settled(), Vec::new());
+        let third = status_mut(&mut view, 3);
+        (third.clogged, third.last_index) = (true, third.last_index - lacks);
+        let report =
+            v1::ReportAmnesiaRequest { shard: SHARD, raft_id: 12, node: 2, ..Default::default() };
+        Leader::new(ms(1000)).amnesia(ms(1000), &view, report, &mut out);
+        assert_eq!(replaced(&out).len(), expected);
+    }
+}
+
+#[test]
 fn a_recovery_waits_for_a_copy_that_may_open() {
     let recovers_at_s = |may_open| {
         let (mut view, mut leader) = (settled(), Leader::new(ms(1000)));

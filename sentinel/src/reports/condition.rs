@@ -88,6 +88,12 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                 let text = format!("no proxy reaches node {name} at {}", node.link_addr);
                 report.add(if leads { Condition::Down } else { Condition::Degraded }, text);
             }
+            Some(seen) if seen.replicas.iter().any(|replica| replica.clogged) => {
+                let text = format!(
+                    "node {name} is short of disk space for a checkpoint: it takes no writes, and stays behind"
+                );
+                report.add(Condition::Degraded, text);
+            }
             Some(seen) if seen.short_of_room && hosts(topology, node.id) => {
                 let text =
                     format!("node {name} is short of disk space or inodes: it takes no writes");
