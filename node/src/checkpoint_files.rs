@@ -87,6 +87,16 @@ impl Writer {
         })
     }
 
+    /// Gives up at once what would be given up near its end: to try it again and again would keep the disk short of room.
+    pub(crate) fn expect(&self, len_bytes: u64) -> io::Result<()> {
+        let Some((room, wanted)) = self.room.as_ref().zip(len_bytes.checked_sub(LOOK_EVERY_BYTES))
+        else {
+            return Ok(());
+        };
+        room.look();
+        check_room(room, wanted, false)
+    }
+
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.len_bytes % SYNC_EVERY_BYTES + bytes.len() as u64 >= SYNC_EVERY_BYTES {
             self.file.sync();

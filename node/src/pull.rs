@@ -49,7 +49,9 @@ pub(crate) async fn pull(
         let Some(chunk) = chunk.context("the source sends nothing")?? else { break };
         anyhow::ensure!(chunk.offset == writer.len_bytes(), "a chunk is missing");
         anyhow::ensure!(crc32fast::hash(&chunk.data) == chunk.crc32, "a chunk is damaged");
-        total.get_or_insert(chunk.total_len);
+        if total.is_none() {
+            writer.expect(*total.insert(chunk.total_len))?;
+        }
         tokio::task::block_in_place(|| writer.write(&chunk.data))?;
     }
     anyhow::ensure!(total == Some(writer.len_bytes()), "the checkpoint is cut");

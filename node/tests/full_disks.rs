@@ -234,6 +234,42 @@ fn a_follower_whose_checkpoints_do_not_fit_stays_behind_until_it_is_needed() {
 }
 
 #[test]
+fn a_follower_without_room_for_a_checkpoint_gets_a_shorter_one_when_the_data_shrink() {
+    let Some((disks, mut cluster)) = start() else { return };
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let value = vec![b'v'; 8 * VALUE_BYTES];
+    assert_eq!(client.write(&[b"SET", b"key", &value]), "+OK\r\n");
+    let (primary, small) = (client.primary(), client.primary() % 3 + 1);
+    cluster.kill(small);
+    (0..3).for_each(|at| disks.empty(at));
+    // More log than is kept for it.
+    for number in 0..30 {
+        wait_until("the write to be taken", Duration::from_secs(60), || {
+            client.write(&[b"SET", number.to_string().as_bytes(), &value]) == "+OK\r\n"
+        });
+    }
+    wait_until("a checkpoint of all", Duration::from_secs(30), || {
+        let applied = cluster.metric(primary, "holdfast_applied_log_index");
+        cluster.checkpoint(primary, 1) >= applied
+    });
+    let left = holdfast_platform::room::on_disk_of(&disks.0[small as usize - 1]).unwrap().0;
+    disks.put_ballast(small as usize - 1, left as usize / MIB - 35);
+    cluster.start_node(small);
+    wait_until("its fetch to fail", Duration::from_secs(30), || {
+        cluster.log(small).contains("the disk has no room for it")
+    });
+    assert!(!cluster.log(small).contains("nearly full"), "it has tried it");
+    for number in 0..12 {
+        assert_eq!(client.write(&[b"DEL", number.to_string().as_bytes()]), ":1\r\n");
+    }
+    let applied = |id| cluster.metric(id, "holdfast_applied_log_index");
+    let wanted = applied(primary);
+    wait_until("it to catch up", Duration::from_secs(60), || applied(small) >= wanted);
+    drop(cluster);
+}
+
+#[test]
 fn a_primary_goes_where_there_is_room() {
     let Some((disks, cluster)) = start() else { return };
     let topology = cluster.topology.clone();

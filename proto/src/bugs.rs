@@ -184,11 +184,13 @@ pub enum Bug {
     SizeOfDeadCopy = 131,
     /// A follower takes entries until its disk is full.
     FollowerFillsDisk = 132,
+    /// A follower is offered a checkpoint that it has no room for, though the data have shrunk.
+    LongCheckpointOffered = 133,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 33] = [
+    const OF_TESTS: [Self; 34] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -222,6 +224,7 @@ impl Bug {
         Self::AllLookAgain,
         Self::SizeOfDeadCopy,
         Self::FollowerFillsDisk,
+        Self::LongCheckpointOffered,
     ];
 
     /// All others.

@@ -10,6 +10,7 @@ use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::SavePoints;
 use holdfast_proto::v1;
@@ -54,6 +55,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_DEATH: Duration = Duration::from_secs(15);
 /// A replica that is clogged for so long asks to be made anew: after a death and after failures it has tried again by then.
 const CLOGGED_MAX: Duration = Duration::from_secs(20);
+/// A follower that is behind, and has stored nothing for so long, gets no further.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -308,6 +311,18 @@ impl Executor {
             }
             State::Running { slices, .. } if slices.len() < SLICES_QUEUED_MAX => self.take_slice(),
             State::Running { .. } | State::Finishing => {}
+        }
+    }
+
+    /// For a primary. A follower that gets no further may lack room for the last checkpoint, and have it for a new one.
+    pub(super) fn shorten_checkpoint_for_followers(&mut self) {
+        let job = &mut self.checkpoint;
+        if !job.is_running()
+            && job.has_shrunk(self.shared.used_memory.load(Ordering::Relaxed))
+            && self.shared.followers().iter().any(|follower| follower.lag >= STUCK_AFTER)
+            && !bugs::active(Bug::LongCheckpointOffered)
+        {
+            job.want(None);
         }
     }
 

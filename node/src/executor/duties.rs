@@ -115,6 +115,7 @@ impl Executor {
         if self.duties.is_stalled(self.applied) {
             return;
         }
+        self.shorten_checkpoint_for_followers();
         self.propose_audit();
         if may_propose(self.duties.suspend) {
             self.suspend_waiters_of_absent();
