@@ -191,6 +191,10 @@ impl Host {
                 let mut data_bytes = 0;
                 if let Some(handle) = self.node.shards.get(shard) {
                     handle.shared.checkpoint_recorded.store(index.0, Ordering::Relaxed);
+                    if handle.shared.loads.load(Ordering::Relaxed) {
+                        // It may not have opened the one before yet, and would end the node without it.
+                        return;
+                    }
                     data_bytes = handle.shared.used_memory.load(Ordering::Relaxed);
                 }
                 // Only the next checkpoint removes the spare one, so the log must have room until that is due.
