@@ -43,6 +43,7 @@
 //! | 13 | `RESTORE` takes the longest string that `BITFIELD` makes, and lets no field live beyond the year 6429 |
 //! | 13 | naming a stream again and again has a bound |
 //! | 14 | scripts pay for going through values that may be packed (`cost::of_packed`) |
+//! | 15 | `PFMERGE` without a source names its destination: in scripts it is checked and paid for like any key |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -50,8 +51,24 @@
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that. Likewise for all levels:
 //! a script may return ten thousand values, and an error of ours in the last places of the stack has no traceback.
 
+use holdfast_proto::command::CommandSpec;
+use std::sync::OnceLock;
+
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 14;
+pub const LEVEL: u16 = 15;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;
+
+/// The description by which this level finds a command's keys.
+pub(crate) fn spec_for_keys<'a>(
+    level: u16,
+    spec: &'a CommandSpec,
+    args: &[&[u8]],
+) -> &'a CommandSpec {
+    static KEYLESS: OnceLock<CommandSpec> = OnceLock::new();
+    if level < 15 && args.len() == 2 && spec.name == "pfmerge" {
+        return KEYLESS.get_or_init(|| CommandSpec { key_specs: &[], ..*spec });
+    }
+    spec
+}

@@ -186,11 +186,53 @@ pub enum Bug {
     FollowerFillsDisk = 132,
     /// A follower is offered a checkpoint that it has no room for, though the data have shrunk.
     LongCheckpointOffered = 133,
+    /// Scripts do not pay for going through packed values.
+    PackedValuesFree = 134,
+    /// The nodes of streams may have any length.
+    StreamNodesUnbounded = 135,
+    /// No checkpoint is due when the data have halved.
+    HalvedDataKept = 136,
+    /// A voter is given up although another one stays behind for want of room.
+    CloggedVoterCounted = 137,
+    /// A spare checkpoint stays until its shard takes the next one.
+    SpareStays = 138,
+    /// A read that ends primaries is sent to one after the other.
+    DeadlyReadResent = 139,
+    /// Each write has a buffer of 4 KiB.
+    SmallWritesHoldPages = 140,
+    /// A proxy registers as a new one whenever a session has expired.
+    ProxyRegistersAnew = 141,
+    /// Any number of strangers may wait at the port for links.
+    LinkPortOpenToAll = 142,
+    /// Unfinished files of a process that has died stay.
+    LeftoversStay = 143,
+    /// Writes are taken until the disk is full, which ends the node.
+    FullDiskEndsNode = 144,
+    /// The processes of a node are told apart by its clock.
+    StartsByClock = 145,
+    /// A restart reads all of its log at once.
+    LogReplayedAtOnce = 146,
+    /// A pipeline is sent on whole, however long its replies are.
+    LongRepliesAllFetched = 147,
+    /// Scripts do not pay for matching patterns.
+    MatchingIsFree = 148,
+    /// The number of the results of `unpack` overflows.
+    UnpackOverflows = 149,
+    /// The Lua binding has room for 8,000 references.
+    BindingStackShort = 150,
+    /// A script is stopped by what its interpreter holds.
+    GarbageCounts = 151,
+    /// `PFMERGE` without a source names no key.
+    LoneDestinationUnseen = 152,
+    /// What a rate limit has booked for a client that has left stays booked.
+    DepartedKeepTurn = 153,
+    /// While the voters change, one without room is spared though the old ones need it.
+    OldVotersForgotten = 154,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 34] = [
+    const OF_TESTS: [Self; 55] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -225,6 +267,27 @@ impl Bug {
         Self::SizeOfDeadCopy,
         Self::FollowerFillsDisk,
         Self::LongCheckpointOffered,
+        Self::PackedValuesFree,
+        Self::StreamNodesUnbounded,
+        Self::HalvedDataKept,
+        Self::CloggedVoterCounted,
+        Self::SpareStays,
+        Self::DeadlyReadResent,
+        Self::SmallWritesHoldPages,
+        Self::ProxyRegistersAnew,
+        Self::LinkPortOpenToAll,
+        Self::LeftoversStay,
+        Self::FullDiskEndsNode,
+        Self::StartsByClock,
+        Self::LogReplayedAtOnce,
+        Self::LongRepliesAllFetched,
+        Self::MatchingIsFree,
+        Self::UnpackOverflows,
+        Self::BindingStackShort,
+        Self::GarbageCounts,
+        Self::LoneDestinationUnseen,
+        Self::DepartedKeepTurn,
+        Self::OldVotersForgotten,
     ];
 
     /// All others.

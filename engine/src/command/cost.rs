@@ -11,6 +11,7 @@ use super::stream::references_option;
 use crate::config::EncodingLimits;
 use crate::growth;
 use crate::keyspace::Keys;
+use crate::level::spec_for_keys;
 use crate::num::parse_i64;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
@@ -100,7 +101,7 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
         _ => {}
     }
     let Some(rate) = rate_of(spec.name) else { return 0 };
-    let Ok(found) = table::keys(spec, args) else { return 0 };
+    let Ok(found) = table::keys(spec_for_keys(keys.level(), spec, args), args) else { return 0 };
     let of_each = |key: &[u8]| of_key(keys, &rate, key) + of_long_elements(keys, &rate, key);
     found.iter().map(|position| args[position.index as usize]).map(of_each).sum()
 }
@@ -354,7 +355,8 @@ impl<'a> Repeats<'a> {
 
     /// For a command that [`Self::counts`].
     pub(crate) fn add(&mut self, keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&'a [u8]]) {
-        let (Some(rate), Ok(found)) = (rate_of(spec.name), table::keys(spec, args)) else { return };
+        let found = table::keys(spec_for_keys(keys.level(), spec, args), args);
+        let (Some(rate), Ok(found)) = (rate_of(spec.name), found) else { return };
         let db = keys.db();
         let named = found.iter().map(|position| args[position.index as usize]);
         let known = &mut self.looks;

@@ -352,7 +352,7 @@ impl Host {
             if spec.name == "swapdb" && self.level() >= 6 {
                 return Err(refused("SWAPDB is not allowed from scripts with several shards"));
             }
-            let keys = table::keys(spec, args);
+            let keys = table::keys(crate::level::spec_for_keys(self.level(), spec, args), args);
             let keys = keys.iter().flat_map(|keys| keys.iter());
             let named = keys.map(|position| (self.db, args[position.index as usize]));
             let is_own = |(db, key)| slots.binary_search(&self.slot_of(db, key)).is_ok();

@@ -43,6 +43,7 @@ mod structs;
 mod trial;
 mod vm;
 
+use crate::level::spec_for_keys;
 use holdfast_proto::acl;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::CommandSpec;
@@ -95,7 +96,7 @@ impl Caller {
     fn check(&self, spec: &CommandSpec, args: &[&[u8]], meter: &Meter) -> Result<(), acl::Denied> {
         const STEPS_PER_INSTRUCTION: u64 = 2;
         let mut pay = |steps| meter.charge_from(13, steps as u64 / STEPS_PER_INSTRUCTION).is_ok();
-        self.user.check_paying(spec, args, &mut pay)
+        self.user.check_paying(spec_for_keys(meter.level(), spec, args), args, &mut pay)
     }
 
     /// What of a command the user may not use.

@@ -3,7 +3,7 @@
 use super::edition::Editions;
 
 /// Documentation of one command.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Docs {
     pub summary: &'static str,
     pub since: &'static str,

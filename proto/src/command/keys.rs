@@ -1,6 +1,7 @@
 //! Where the keys of a command are, as Redis's `getKeysFromCommand` finds them.
 
 use super::spec::{Begin, CommandSpec, Find, KeyFlags, KeySpec, flag, key};
+use crate::bugs::{self, Bug};
 use crate::resp::decode::parse_integer;
 use smallvec::SmallVec;
 
@@ -43,6 +44,10 @@ pub fn keys<A: AsRef<[u8]>>(spec: &CommandSpec, args: &[A]) -> Result<KeyPositio
         "georadiusbymember" => georadius(args, 5, &mut found),
         "set" => found.push(at(1, set_flags(args))),
         "bitfield" => found.push(at(1, bitfield_flags(args))),
+        // Redis finds no key here, and executes it all the same.
+        "pfmerge" if args.len() == 2 && !bugs::active(Bug::LoneDestinationUnseen) => {
+            found.extend(spec.key_specs.first().map(|it| at(1, it.flags.0)));
+        }
         _ => {
             for key_spec in spec.key_specs {
                 if !key_spec.flags.has(key::NOT_KEY) {

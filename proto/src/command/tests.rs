@@ -87,6 +87,18 @@ fn keys_are_where_redis_finds_them() {
     assert_eq!(key_indexes("get"), Err(KeyError::WrongArity));
 }
 
+/// What names no key is not checked against a user's patterns, and goes to any shard: it has to fail there.
+#[test]
+fn a_command_whose_keys_have_fixed_places_always_names_some() {
+    let specs = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    for spec in specs.filter(|spec| spec.takes_keys() && !spec.flags.has(flag::MOVABLEKEYS)) {
+        for count in (1..12).filter(|count| spec.arity_fits(*count)) {
+            let found = keys(spec, &vec!["1"; count]);
+            assert!(found.is_ok_and(|found| !found.is_empty()), "{} of {count}", spec.name);
+        }
+    }
+}
+
 #[test]
 fn hostile_arguments_do_not_panic() {
     let words =
