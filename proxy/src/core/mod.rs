@@ -426,11 +426,14 @@ impl WorkerCore {
     }
 
     /// Whether the client is let go when it hangs up, with what it has sent and is unread: it waits for something to take or for
-    /// the end of a pause, its writes hold a shard up, or it has long been waiting. Otherwise what was sent is executed.
+    /// the end of a pause or for a rate limit, its writes hold a shard up, or it has long been waiting. Otherwise what was sent is executed.
     pub fn ends_with_hang_up(&self, key: ClientKey) -> bool {
         self.clients.get(key.index).is_some_and(|client| {
             client.generation == key.generation
-                && (client.is_blocked() || client.crawls() || self.now_us < client.backlog_until_us)
+                && (client.is_blocked()
+                    || client.is_over_rate()
+                    || client.crawls()
+                    || self.now_us < client.backlog_until_us)
         })
     }
 
@@ -703,6 +706,7 @@ impl WorkerCore {
         self.clients.tick_output_limits(self.now_us);
         self.confirm_subscriptions();
         self.wake_sleepers();
+        self.review_bookings();
         self.release_throttled(self.now_us);
         self.settle();
     }

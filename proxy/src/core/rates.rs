@@ -3,13 +3,16 @@
 //! Each limit is one number that all workers of the proxy share (the generic cell rate algorithm): until when its
 //! allowance is spent. Without limits nothing shared is touched.
 //!
+//! What was booked for a client that has left is given back, and those behind it move up.
+//!
 //! A client whose local commands take much of the worker's time waits in the same way.
 
 use super::WorkerCore;
 use super::clients::{ReplyMode, Stall};
 use super::index::ClientIndex;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -18,6 +21,9 @@ const SECOND_NS: u64 = 1_000_000_000;
 const LOCAL_STEPS_PER_US: usize = 100;
 /// The allowance of so long may be used at once.
 const LOCAL_BURST_US: u64 = 100_000;
+
+/// Between two looks for the bookings of clients that have left.
+const REVIEW_EVERY_US: u64 = 1_000_000;
 
 /// Where the workers of a proxy find each other's limits.
 #[derive(Clone, Default)]
@@ -52,7 +58,20 @@ impl Limit {
         let before = self.spent_until_ns.update(Relaxed, Relaxed, after);
         after(before).saturating_sub(SECOND_NS) / 1000
     }
+
+    /// A command that was booked will not run.
+    fn give_back(&self) {
+        self.spent_until_ns.update(Relaxed, Relaxed, |until| until.saturating_sub(self.cost_ns));
+    }
+
+    /// When a command may run behind which so many are booked.
+    fn due_us(&self, behind: u64) -> u64 {
+        self.spent_until_ns.load(Relaxed).saturating_sub(SECOND_NS + behind * self.cost_ns) / 1000
+    }
 }
+
+/// The limits at which a command is booked: that of all, and that of its user.
+type Booking = [Option<Arc<Limit>>; 2];
 
 /// The limits as one worker heeds them.
 #[derive(Default)]
@@ -61,7 +80,8 @@ pub(super) struct Rates {
     of_all: Option<Arc<Limit>>,
     by_user: BTreeMap<String, Arc<Limit>>,
     /// Until when, who, and its generation.
-    waiting: BTreeSet<(u64, ClientIndex, u32)>,
+    waiting: BTreeMap<(u64, ClientIndex, u32), Booking>,
+    reviewed_us: u64,
 }
 
 impl WorkerCore {
@@ -97,9 +117,42 @@ impl WorkerCore {
         if !client.authenticated || client.account.is_internal() {
             return false;
         }
-        let limits = self.rates.of_all.iter().chain(self.rates.by_user.get(&client.account.name));
-        let due_us = limits.map(|limit| limit.book(self.now_us)).max().unwrap_or(0);
-        due_us > self.now_us && self.rates.waiting.insert((due_us, index, client.generation))
+        let limits = [self.rates.of_all.as_ref(), self.rates.by_user.get(&client.account.name)];
+        let due_us =
+            limits.iter().flatten().map(|limit| limit.book(self.now_us)).max().unwrap_or(0);
+        if due_us > self.now_us {
+            let booking = limits.map(Option::<&_>::cloned);
+            self.rates.waiting.insert((due_us, index, client.generation), booking);
+        }
+        due_us > self.now_us
+    }
+
+    /// Or thousands who connect, ask and leave would have spent the allowance of the next minutes.
+    pub(super) fn review_bookings(&mut self) {
+        let rates = &mut self.rates;
+        if self.now_us < rates.reviewed_us + REVIEW_EVERY_US || bugs::active(Bug::DepartedKeepTurn)
+        {
+            return;
+        }
+        rates.reviewed_us = self.now_us;
+        rates.waiting.retain(|&(_, index, generation), booking| {
+            let is_there = self.clients.of_generation(index, generation).is_some();
+            if !is_there {
+                booking.iter().flatten().for_each(|limit| limit.give_back());
+            }
+            is_there
+        });
+        // Also for what other workers have given back. From the last on, each takes the latest turn that is left.
+        let mut behind: BTreeMap<*const Limit, u64> = BTreeMap::new();
+        let move_up = |((due_us, index, generation), booking): (_, Booking)| {
+            let turns = booking.iter().flatten().map(|limit| {
+                let count = behind.entry(Arc::as_ptr(limit)).or_default();
+                *count += 1;
+                limit.due_us(*count - 1)
+            });
+            ((turns.max().unwrap_or(due_us).min(due_us), index, generation), booking)
+        };
+        rates.waiting = std::mem::take(&mut rates.waiting).into_iter().rev().map(move_up).collect();
     }
 
     /// A local command has run, and its reply is so much longer than it. Replies that the client gets slow it by themselves.
@@ -112,13 +165,13 @@ impl WorkerCore {
         let due_us = client.spent_until_us.saturating_sub(LOCAL_BURST_US);
         if due_us > self.now_us && client.stall == Stall::None {
             client.stall = Stall::Throttled;
-            self.rates.waiting.insert((due_us, index, client.generation));
+            self.rates.waiting.insert((due_us, index, client.generation), Booking::default());
         }
     }
 
     pub(super) fn release_throttled(&mut self, until_us: u64) {
         let mut due = Vec::new();
-        while let Some(&(due_us, index, generation)) = self.rates.waiting.first()
+        while let Some((&(due_us, index, generation), _)) = self.rates.waiting.first_key_value()
             && due_us <= until_us
         {
             self.rates.waiting.pop_first();

@@ -312,6 +312,11 @@ impl Client {
         self.blocked.is_some() || self.stall == Stall::Paused
     }
 
+    /// A request of its waits for a rate limit.
+    pub(crate) fn is_over_rate(&self) -> bool {
+        self.stall == Stall::Throttled && self.parked.is_some()
+    }
+
     /// What its buffers hold and take, bytes.
     pub(crate) fn buffers(&self) -> Buffers {
         let ready = self.replies.iter().filter(|item| matches!(item, Item::Ready(_)));

@@ -139,6 +139,27 @@ fn commands_beyond_a_rate_wait_and_all_workers_count_together() {
 }
 
 #[test]
+fn who_leaves_under_a_rate_limit_holds_nobody_up() {
+    for limit in [("rate-limit", "10"), ("user-rate-limits", "default=10")] {
+        let mut world = world(&[limit]);
+        let clients: Vec<_> = (0..100).map(|_| world.client()).collect();
+        clients.iter().for_each(|client| world.send(*client, "PING"));
+        for client in &clients[10..70] {
+            assert!(world.core.ends_with_hang_up(*client));
+            let now = world.now();
+            world.core.client_gone(*client, now);
+        }
+        let mut answered_after = |ms| {
+            world.pass(ms, &[0, 1, 2]);
+            let output = |it: &&_| !world.core.client_output(**it).unwrap().0.is_empty();
+            clients[70..].iter().filter(output).count()
+        };
+        assert!((15..=20).contains(&answered_after(2_000)), "the limit holds for those who stay");
+        assert_eq!(answered_after(1_500), 30);
+    }
+}
+
+#[test]
 fn a_proxy_that_ends_answers_what_it_took_and_lets_transactions_end() {
     use crate::core::Drain;
     let mut world = world(&[]);
