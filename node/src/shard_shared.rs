@@ -395,6 +395,7 @@ impl ShardShared {
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
         status.clogged = self.is_clogged.load(Ordering::Relaxed);
+        status.refuses_writes = self.is_out_of_room();
         status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);

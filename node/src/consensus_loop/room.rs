@@ -48,13 +48,27 @@ struct Pace {
 }
 
 impl Pace {
-    fn tick(&mut self, matched: impl Iterator<Item = u64>, majority: usize, end: u64) {
+    fn tick(&mut self, with_room: &[PeerProgress], members: &v1::Membership, end: u64) {
         if self.ticks == 0 {
-            let is_kept = matched.filter(|matched| *matched >= self.end).count() >= majority;
+            let is_kept = is_quorum(members, with_room, |peer| peer.matched.0 >= self.end);
             *self = Self { end, ticks: LACKING_TICKS, is_kept };
         }
         self.ticks -= 1;
     }
+}
+
+/// Whether those of `peers` that count can commit: while the voters change that takes a majority of the old and of the new ones.
+fn is_quorum(
+    members: &v1::Membership,
+    peers: &[PeerProgress],
+    counts: impl Fn(&PeerProgress) -> bool,
+) -> bool {
+    let is_majority = |voters: &[u64]| {
+        let counted = peers.iter().filter(|peer| voters.contains(&peer.raft_id.0) && counts(peer));
+        voters.is_empty() || counted.count() > voters.len() / 2
+    };
+    is_majority(&members.voters)
+        && (is_majority(&members.voters_outgoing) || bugs::active(Bug::OldVotersForgotten))
 }
 
 impl Disks {
@@ -113,16 +127,14 @@ impl Group {
         let own = self.handle.shared.raft_id;
         let mut voters = self.replica.progress();
         self.disks.short.retain(|id| voters.iter().any(|peer| peer.raft_id == *id));
-        voters.retain(|peer| peer.voter);
-        let majority = voters.len() / 2 + 1;
         let short = &self.disks.short;
         let is_short = |id| if id == own { own_short } else { short.contains(&id) };
-        voters.retain(|peer| !is_short(peer.raft_id));
-        let full = voters.len() < majority;
-        let last = self.replica.status().last_index;
-        self.disks.pace.tick(voters.iter().map(|peer| peer.matched.0), majority, last);
+        voters.retain(|peer| peer.voter && !is_short(peer.raft_id));
+        let (last, members) = (self.replica.status().last_index, self.replica.membership());
+        let full = !is_quorum(&members, &voters, |_| true);
+        self.disks.pace.tick(&voters, &members, last);
         voters.retain(|peer| peer.active);
-        let enough = voters.len() >= majority;
+        let enough = is_quorum(&members, &voters, |_| true);
         let fit = |peer: &&PeerProgress| {
             peer.raft_id != own && !peer.snapshot && peer.matched.0 + LAG_ENTRIES_MAX >= last
         };
@@ -165,12 +177,34 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_proto::ids::LogIndex;
+
+    fn peer(raft_id: u64, matched: u64) -> PeerProgress {
+        let (raft_id, matched) = (RaftId(raft_id), LogIndex(matched));
+        PeerProgress { raft_id, matched, active: true, snapshot: false, voter: true }
+    }
+
+    /// Or the entry that lets it go is never committed.
+    #[test]
+    fn a_copy_that_leaves_is_not_spared_while_the_old_voters_need_it() {
+        let is_spared = |voters: &[u64], old: &[u64]| {
+            let (voters, voters_outgoing) = (voters.to_vec(), old.to_vec());
+            let members = v1::Membership { voters, voters_outgoing, ..Default::default() };
+            let mut pace = Pace::default();
+            pace.tick(&[peer(1, 5), peer(2, 5), peer(4, 5)], &members, 5);
+            pace.is_kept
+        };
+        assert!(!is_spared(&[1, 4], &[1, 3]));
+        assert!(is_spared(&[1, 2, 4], &[1, 2, 3]) && is_spared(&[1, 2, 3], &[]));
+    }
 
     #[test]
     fn a_voter_that_stores_nothing_any_more_is_no_reason_to_spare_another() {
         let mut pace = Pace::default();
-        let mut is_kept = |matched: [u64; 2], end| {
-            (0..LACKING_TICKS).for_each(|_| pace.tick(matched.into_iter(), 2, end));
+        let members = v1::Membership { voters: vec![1, 2, 3], ..Default::default() };
+        let mut is_kept = |[first, second]: [u64; 2], end| {
+            let with_room = [peer(1, first), peer(2, second)];
+            (0..LACKING_TICKS).for_each(|_| pace.tick(&with_room, &members, end));
             pace.is_kept
         };
         assert!(is_kept([10, 9], 10) && is_kept([20, 15], 20));

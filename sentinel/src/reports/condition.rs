@@ -206,6 +206,13 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         );
         return report.add(Condition::Down, text);
     }
+    if primary.refuses_writes {
+        let text = format!(
+            "shard {} refuses all writes: make room on its nodes' disks, or `holdfast node drain` one that is short",
+            shard.id
+        );
+        report.add(Condition::Degraded, text);
+    }
     let is_copy = |replica: &&&ReplicaStatus| {
         let member = shard.replicas.iter().find(|member| member.raft_id == replica.raft_id);
         let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
@@ -401,5 +408,14 @@ mod tests {
         let mut report = Report::default();
         examine_proxies(&StatusReply::default(), &topology, &uris, &mut report);
         assert_eq!(report.findings, ["proxy b:6379 is not there"]);
+    }
+
+    #[test]
+    fn a_shard_that_refuses_writes_is_named() {
+        let (mut status, topology) = cluster();
+        status.nodes[0].replicas[0].refuses_writes = true;
+        let report = examine(&status, &topology, &[]);
+        assert_eq!(report.condition, Condition::Degraded);
+        assert!(report.findings[0].contains("refuses all writes"), "{report:?}");
     }
 }
