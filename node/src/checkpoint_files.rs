@@ -252,16 +252,18 @@ pub(crate) fn describe(folder: &Path, file: CheckpointFile) -> io::Result<()> {
 /// Removes what is older than the checkpoint that the log records, but for `spare`: a replica may just
 /// be fetching that. Not if the data have halved since: no further checkpoint may come to free its room.
 pub(crate) fn remove_old(folder: &Path, recorded: LogIndex, spare: usize) -> io::Result<()> {
-    room::guard(folder);
     let (older, newer): (Vec<_>, Vec<_>) =
         list(folder)?.into_iter().partition(|file| file.index < recorded);
     let len_max = newer.last().map_or(u64::MAX, |file| 2 * file.len_bytes + (1 << 20));
     let spare = older.iter().take(spare).take_while(|file| file.len_bytes <= len_max).count();
-    for meta in &older[spare..] {
-        fs::remove_file(description_path(folder, meta.index))?;
-        fs::remove_file(rdb_path(folder, meta.index))?;
-    }
-    Ok(())
+    older[spare..].iter().try_for_each(|file| remove(folder, file.index))
+}
+
+/// Removes one checkpoint.
+pub(crate) fn remove(folder: &Path, index: LogIndex) -> io::Result<()> {
+    room::guard(folder);
+    fs::remove_file(description_path(folder, index))?;
+    fs::remove_file(rdb_path(folder, index))
 }
 
 /// Reads a checkpoint and checks its bytes against the description on the way: the end comes only if the

@@ -8,6 +8,7 @@ use crate::identity::DataDir;
 use crate::lock::lock;
 use crate::mark::{self};
 use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
+use crate::old_checkpoints::{self, OldCheckpoints};
 use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
 use crate::records::InternalRecord;
@@ -41,6 +42,9 @@ pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
 /// An error of the system may pass.
 const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// Between two looks for checkpoints that can go.
+const TIDY_EVERY: Duration = Duration::from_secs(2);
+
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
 
 pub(crate) struct Host {
@@ -62,6 +66,7 @@ pub(crate) struct Host {
     pub(crate) kept: watch::Sender<Arc<v1::Topology>>,
     /// As known last.
     pub(crate) settings: ClusterSettings,
+    pub(crate) old_checkpoints: OldCheckpoints,
 }
 
 impl Host {
@@ -69,6 +74,8 @@ impl Host {
     pub(crate) async fn run(mut self, mut events: mpsc::UnboundedReceiver<HostEvent>) {
         let stop = self.node.stop.clone();
         let (mut stopping, mut followed) = (false, true);
+        let mut tidy = tokio::time::interval(TIDY_EVERY);
+        tidy.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         self.follow_topology().await;
         while !self.hosting.has_ended() {
             let wake = self.hosting.next_wake().map(|at| at.saturating_sub(clock::monotonic()));
@@ -83,6 +90,7 @@ impl Host {
                 },
                 Some(Ok((shard, result))) = self.loading.join_next() => self.loaded(shard, result),
                 event = events.recv() => if let Some(event) = event { self.handle(event) },
+                _ = tidy.tick() => self.remove_old_checkpoints(),
                 () = tokio::time::sleep(wake.unwrap_or_default()), if wake.is_some() => {
                     self.step(hosting::Input::Wake);
                 }
@@ -188,21 +196,21 @@ impl Host {
                 self.fetch(shard, leader, index, term);
             }
             HostEvent::CheckpointRecorded { shard, index } => {
-                let mut data_bytes = 0;
                 if let Some(handle) = self.node.shards.get(shard) {
                     handle.shared.checkpoint_recorded.store(index.0, Ordering::Relaxed);
-                    if handle.shared.loads.load(Ordering::Relaxed) {
-                        // It may not have opened the one before yet, and would end the node without it.
-                        return;
-                    }
-                    data_bytes = handle.shared.used_memory.load(Ordering::Relaxed);
                 }
-                // Only the next checkpoint removes the spare one, so the log must have room until that is due.
-                let room = &self.node.room;
-                let spare = usize::from(room.can_spare(room.at_most(data_bytes + (1 << 30), 4)));
-                if let Err(error) = self.disk.remove_old(shard, index, spare) {
-                    tracing::warn!(%shard, %error, "removing old checkpoints failed");
-                }
+                self.remove_old_checkpoints();
+            }
+        }
+    }
+
+    fn remove_old_checkpoints(&mut self) {
+        for handle in self.node.shards.all() {
+            let shard = handle.shared.shard;
+            let folder = self.disk.folder(shard);
+            let removed = self.old_checkpoints.remove(&handle.shared, &folder, &self.node.room);
+            if let Err(error) = removed {
+                tracing::warn!(%shard, %error, "removing old checkpoints failed");
             }
         }
     }
@@ -249,9 +257,18 @@ impl Host {
     fn run_replica(&mut self, opened: Opened, thread: ReplicaThread) {
         let Opened { handle, executor, parts } = opened;
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
+        let status = parts.replica.status();
+        self.old_checkpoints.forget(shard);
+        let recorded = LogIndex(handle.shared.checkpoint_recorded.load(Ordering::Relaxed));
+        // Beside a log that was put back or recovered, a newer checkpoint may be the best that is left.
+        if !status.put_back && recorded > parts.replica.config().refounded_at {
+            let (folder, room) = (self.disk.folder(shard), &self.node.room);
+            if let Err(error) = old_checkpoints::remove_unrecorded(&folder, recorded, room) {
+                tracing::warn!(%shard, %error, "removing an unrecorded checkpoint failed");
+            }
+        }
         let execute = guarded(&self.node, shard, executor, Arc::clone(&handle.turns));
         self.executors.insert(shard, thread.go_on(execute));
-        let status = parts.replica.status();
         if status.put_back {
             let text = format!(
                 "the data folder of node {:#} is in an earlier state than it once was. Its copy of shard {shard:#} has no \

@@ -64,6 +64,7 @@ mod messages;
 mod metrics;
 mod move_orders;
 mod node;
+mod old_checkpoints;
 mod open;
 mod page;
 mod pull;

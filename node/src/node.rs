@@ -13,6 +13,7 @@ use crate::identity::{DataDir, Identity};
 use crate::links::LinkTable;
 use crate::loops::Loops;
 use crate::messages::{ToConsensus, ToExecutor};
+use crate::old_checkpoints::OldCheckpoints;
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
 use crate::{heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog};
@@ -508,6 +509,7 @@ impl Starter {
             restarts: Vec::new(),
             kept,
             settings: ClusterSettings::default(),
+            old_checkpoints: OldCheckpoints::default(),
         };
         let host = self.control.spawn(host.run(host_events));
         let control = Handlers {
@@ -677,6 +679,9 @@ fn open_log(
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
     let stored = stored_replicas(&mut store).context("read the log")?;
+    // Old checkpoints go by what the log records, and the last process may have ended before it synced that.
+    store.write(&[], true).context("sync the log")?;
+    store.syncer().map_or(Ok(()), |mut syncer| syncer.sync()).context("sync the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
         for &(shard, number) in written {

@@ -106,9 +106,6 @@ pub(crate) trait ReplicaDisk: Send + Sync {
 
     /// Removes everything of a replica. The data of an only copy are kept elsewhere first.
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()>;
-
-    /// The log records this checkpoint: older ones may go, but for the last `spare`.
-    fn remove_old(&self, shard: ShardId, recorded: LogIndex, spare: usize) -> anyhow::Result<()>;
 }
 
 /// The real one.
@@ -331,10 +328,6 @@ impl ReplicaDisk for DataDisk {
         let folder = self.folder(shard);
         checkpoint_files::remove_all(&folder)
             .with_context(|| format!("remove {}", folder.display()))
-    }
-
-    fn remove_old(&self, shard: ShardId, recorded: LogIndex, spare: usize) -> anyhow::Result<()> {
-        Ok(checkpoint_files::remove_old(&self.folder(shard), recorded, spare)?)
     }
 }
 
@@ -665,10 +658,6 @@ mod tests {
 
         fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
             Ok(self.0.clone().destroy(shard)?)
-        }
-
-        fn remove_old(&self, _: ShardId, _: LogIndex, _: usize) -> anyhow::Result<()> {
-            Ok(())
         }
     }
 

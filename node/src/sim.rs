@@ -277,11 +277,6 @@ impl ReplicaDisk for Disk {
         lock(&self.side).as_mut().map_or(Ok(()), |side| side.forget(shard))?;
         Ok(())
     }
-
-    fn remove_old(&self, shard: ShardId, recorded: LogIndex, _spare: usize) -> anyhow::Result<()> {
-        self.checkpoints.remove_old(shard, recorded);
-        Ok(())
-    }
 }
 
 /// Messages for other nodes since the simulation last looked.

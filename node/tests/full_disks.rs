@@ -269,6 +269,40 @@ fn a_follower_without_room_for_a_checkpoint_gets_a_shorter_one_when_the_data_shr
     drop(cluster);
 }
 
+/// Were it to wait for the next one, none might come: writes are refused while the disk is short of room.
+#[test]
+fn a_fetched_checkpoint_frees_the_room_of_the_old_one() {
+    let Some((disks, mut cluster)) = start() else { return };
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let value = vec![b'v'; 8 * VALUE_BYTES];
+    assert_eq!(client.write(&[b"SET", b"key", &value]), "+OK\r\n");
+    let (primary, follower) = (client.primary(), client.primary() % 3 + 1);
+    (0..3).for_each(|at| disks.empty(at));
+    for number in 0..25 {
+        assert_eq!(client.write(&[b"COPY", b"key", number.to_string().as_bytes()]), ":1\r\n");
+    }
+    let applied = cluster.metric(primary, "holdfast_applied_log_index");
+    wait_until("a checkpoint of all", Duration::from_secs(30), || {
+        cluster.checkpoint(follower, 1) >= applied
+    });
+    let old = cluster.checkpoint_path(follower, 1, cluster.checkpoint(follower, 1));
+    cluster.kill(follower);
+    assert_eq!(client.write(&[b"FLUSHALL", b"SYNC"]), "+OK\r\n");
+    // More log than is kept for it.
+    for number in 0..30 {
+        wait_until("the write to be taken", Duration::from_secs(60), || {
+            client.write(&[b"SET", (number % 8).to_string().as_bytes(), &value]) == "+OK\r\n"
+        });
+    }
+    cluster.checkpoint(primary, 1);
+    assert!(old.exists());
+    cluster.start_node(follower);
+    wait_until("the old file to go", Duration::from_secs(30), || !old.exists());
+    assert_eq!(cluster.metric(follower, "holdfast_checkpoints_total"), 0);
+    drop(cluster);
+}
+
 #[test]
 fn a_primary_goes_where_there_is_room() {
     let Some((disks, cluster)) = start() else { return };
