@@ -28,6 +28,8 @@ pub(crate) struct ShardShared {
     /// By the consensus thread: leader, and an entry of its own term is applied.
     serving: AtomicBool,
     term: AtomicU64,
+    /// The last one in which it led.
+    term_led: AtomicU64,
     /// Node of the leader that this replica knows; 0: none.
     leader_node: AtomicU64,
     /// The time of the last entry in the log when the replica was opened; 0: not known.
@@ -174,6 +176,7 @@ impl ShardShared {
             leader: AtomicBool::new(false),
             serving: AtomicBool::new(false),
             term: AtomicU64::new(0),
+            term_led: AtomicU64::new(0),
             leader_node: AtomicU64::new(0),
             lease_until_us: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
@@ -307,6 +310,9 @@ impl ShardShared {
     }
 
     pub(crate) fn publish_role(&self, leader: bool, term: Term, leader_node: NodeId) {
+        if leader {
+            self.term_led.store(term.0, Ordering::Release);
+        }
         self.term.store(term.0, Ordering::Release);
         self.leader_node.store(leader_node.0, Ordering::Release);
         self.leader.store(leader, Ordering::Release);
@@ -424,6 +430,11 @@ impl ShardShared {
         Term(self.term.load(Ordering::Acquire))
     }
 
+    /// Whose messages an executor hands out: it may not have heard yet that another replica leads.
+    pub(crate) fn term_led(&self) -> Term {
+        Term(self.term_led.load(Ordering::Acquire))
+    }
+
     pub(crate) fn leader_node(&self) -> NodeId {
         NodeId(self.leader_node.load(Ordering::Acquire))
     }
@@ -483,5 +494,13 @@ mod tests {
             shared.assume_reached(LogIndex(log_end));
             assert_eq!(shared.reached(), LogIndex(1));
         }
+    }
+
+    #[test]
+    fn a_deposed_primary_does_not_speak_in_its_successors_term() {
+        let shared = ShardShared::new(ShardId(1), RaftId(1), 0);
+        shared.publish_role(true, Term(2), NodeId(1));
+        shared.publish_role(false, Term(3), NodeId(2));
+        assert_eq!((shared.term_led(), shared.term()), (Term(2), Term(3)));
     }
 }

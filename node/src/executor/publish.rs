@@ -129,7 +129,8 @@ impl Executor {
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
         let mut clients = 0;
-        let origin = Origin { slots_epoch: self.engine.slots_epoch(), term: self.shared.term() };
+        let origin =
+            Origin { slots_epoch: self.engine.slots_epoch(), term: self.shared.term_led() };
         let is_published = matches!(message.source, Source::Worker { .. });
         for (worker, count) in receivers {
             let names_origin = is_published && self.replies.wants_origins(worker);
