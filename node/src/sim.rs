@@ -5,6 +5,7 @@
 //! ([`SimNode::turn`]); what it wants from the world is gathered and taken by the simulation.
 
 mod archive;
+mod executors;
 mod hosted;
 
 use crate::checkpoint_disk::{CheckpointDisk, Slice, Target};
@@ -43,7 +44,7 @@ use holdfast_proto::frame::whole_frames_len;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
-use hosted::{Hosted, SLOW_LOOK, Slow, commands_in};
+use hosted::{Hosted, SLOW_LOOK, Slow};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -51,6 +52,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
+pub(crate) use executors::Executors;
 pub use holdfast_engine::LEVEL;
 pub use holdfast_platform::room::Room;
 
@@ -394,7 +396,7 @@ const CLOSING_LOOK: Duration = Duration::from_micros(200);
 pub struct SimNode {
     shared: Arc<NodeShared>,
     consensus: Vec<ConsensusLoop>,
-    hosted: BTreeMap<ShardId, Hosted>,
+    executors: Executors,
     hosting: Hosting,
     topology: Arc<v1::Topology>,
     to_load: BTreeMap<ShardId, Opening>,
@@ -407,7 +409,6 @@ pub struct SimNode {
     disk: Disk,
     seed: u64,
     tune: fn(&mut ReplicaConfig),
-    history: Vec<History>,
 }
 
 impl SimNode {
@@ -450,7 +451,7 @@ impl SimNode {
         let begin = |_| Shell::new(&shared, Box::new(outbox.clone()), host_events.clone());
         Self {
             consensus: (0..start.loops).map(begin).map(ConsensusLoop::new).collect(),
-            hosted: BTreeMap::new(),
+            executors: Executors::default(),
             hosting: Hosting::new(shared.node, stored),
             topology: Arc::default(),
             to_load: BTreeMap::new(),
@@ -463,7 +464,6 @@ impl SimNode {
             disk: Disk { store: start.store, checkpoints: start.checkpoints, side: start.side },
             seed: start.seed,
             tune: start.tune,
-            history: Vec::new(),
             shared,
         }
     }
@@ -508,11 +508,12 @@ impl SimNode {
     fn run_replica(&mut self, opened: Opened) {
         let Opened { handle, executor, parts } = opened;
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
-        self.history.push(History::Loaded { shard, raft_id, index: executor.state().1 });
+        self.executors.history.push(History::Loaded { shard, raft_id, index: executor.state().1 });
         let (shared, inbox) = (Arc::clone(&handle.shared), handle.executor.clone());
         let next_duty = clock::instant() + executor::DUTY_PERIOD;
         let (slow, held) = (None, Vec::new());
-        self.hosted
+        self.executors
+            .hosted
             .insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty, slow, held });
         self.shared.shards.insert(handle);
         self.shared.consensus.send(ToConsensus::Open(Box::new(parts)));
@@ -576,12 +577,16 @@ impl SimNode {
                     _ => Closing::Ends,
                 },
                 Closing::Ends
-                    if self.hosted.get(&shard).is_some_and(|h| !h.executor.is_stopped()) =>
+                    if self
+                        .executors
+                        .hosted
+                        .get(&shard)
+                        .is_some_and(|h| !h.executor.is_stopped()) =>
                 {
                     Closing::Ends
                 }
                 Closing::Ends => {
-                    self.hosted.remove(&shard);
+                    self.executors.hosted.remove(&shard);
                     self.step_hosting(hosting::Input::Closed { shard });
                     continue;
                 }
@@ -595,7 +600,7 @@ impl SimNode {
         (0..self.consensus.len())
             .map(Part::Consensus)
             .chain([Part::Host])
-            .chain(self.hosted.keys().map(|s| Part::Executor(*s)))
+            .chain(self.executors.hosted.keys().map(|s| Part::Executor(*s)))
     }
 
     /// Something waits for this part.
@@ -603,10 +608,7 @@ impl SimNode {
         match part {
             Part::Consensus(index) => !self.shared.consensus.all()[index].inbox.is_empty(),
             Part::Host => !self.events.is_empty(),
-            Part::Executor(shard) => self
-                .hosted
-                .get(&shard)
-                .is_some_and(|h| !h.inbox.is_empty() && !h.executor.is_stopped()),
+            Part::Executor(shard) => self.executors.has_input(shard),
         }
     }
 
@@ -621,7 +623,8 @@ impl SimNode {
                 return look.into_iter().chain(wake).min();
             }
             Part::Executor(shard) => {
-                let hosted = self.hosted.get(&shard).filter(|h| !h.executor.is_stopped())?;
+                let hosted =
+                    self.executors.hosted.get(&shard).filter(|h| !h.executor.is_stopped())?;
                 if hosted.slow.is_some() {
                     return Some(SLOW_LOOK);
                 }
@@ -647,43 +650,22 @@ impl SimNode {
                     self.step_hosting(hosting::Input::Wake);
                 }
             }
-            Part::Executor(shard) => {
-                let Some(hosted) = self.hosted.get_mut(&shard) else { return };
-                if hosted.executor.is_stopped() {
-                    return;
-                }
-                let mut inputs = Vec::new();
-                hosted.inbox.take(&mut inputs);
-                hosted.find_inherited_backlog();
-                if hosted.slow.is_some() {
-                    hosted.held.append(&mut inputs);
-                    if hosted.is_slow() {
-                        return;
-                    }
-                    inputs = std::mem::take(&mut hosted.held);
-                    if let Some(last) = commands_in(&inputs).last() {
-                        hosted.executor.doubt(last.index);
-                    }
-                }
-                for input in &inputs {
-                    match input {
-                        ToExecutor::Committed(entries) => {
-                            let raft_id = hosted.raft_id;
-                            self.history.extend(entries.iter().map(|entry| {
-                                let entry = entry.clone();
-                                History::Applied { shard, raft_id, entry }
-                            }));
-                        }
-                        ToExecutor::Restore(index) => {
-                            let (raft_id, index) = (hosted.raft_id, *index);
-                            self.history.push(History::Loaded { shard, raft_id, index });
-                        }
-                        _ => {}
-                    }
-                }
-                hosted.turn(&mut inputs, &self.shared.stop, self.shared.incarnation % 4 == 1);
-            }
+            Part::Executor(shard) => self.executors.turn(shard, &self.shared),
         }
+    }
+
+    /// A turn of a consensus loop, between whose steps executors take theirs by the bits of `chances`. Says which did.
+    pub fn interleaved_turn(
+        &mut self,
+        at: usize,
+        disk_is_free: bool,
+        chances: u64,
+    ) -> Vec<ShardId> {
+        self.executors.chances = chances;
+        *self.consensus[at].executors() = Some(std::mem::take(&mut self.executors));
+        self.turn(Part::Consensus(at), disk_is_free);
+        self.executors = self.consensus[at].executors().take().expect("they were lent");
+        std::mem::take(&mut self.executors.interleaved)
     }
 
     fn take_host_events(&mut self) {
@@ -725,7 +707,7 @@ impl SimNode {
 
     /// What the executors were given to do since the last call, in order.
     pub fn take_history(&mut self, out: &mut Vec<History>) {
-        out.append(&mut self.history);
+        out.append(&mut self.executors.history);
     }
 
     /// The log writer has done all writes of a shard up to this one.
@@ -758,7 +740,7 @@ impl SimNode {
         if crc32fast::hash(&file.bytes) == file.crc32 {
             return Some(file.bytes);
         }
-        if let Some(hosted) = self.hosted.get(&shard) {
+        if let Some(hosted) = self.executors.hosted.get(&shard) {
             hosted.inbox.send(ToExecutor::CheckpointDamaged(index));
         }
         None
@@ -766,7 +748,7 @@ impl SimNode {
 
     /// An operator wants a checkpoint.
     pub fn want_checkpoint(&mut self, shard: ShardId) {
-        if let Some(hosted) = self.hosted.get(&shard) {
+        if let Some(hosted) = self.executors.hosted.get(&shard) {
             hosted.inbox.send(ToExecutor::Checkpoint(None));
         }
     }
@@ -827,14 +809,14 @@ impl SimNode {
 
     /// The memory of a replica fails: its state is another one from now on.
     pub fn spoil(&mut self, shard: ShardId) -> Option<RaftId> {
-        let hosted = self.hosted.get_mut(&shard)?;
+        let hosted = self.executors.hosted.get_mut(&shard)?;
         hosted.executor.spoil();
         Some(hosted.raft_id)
     }
 
     /// A replica's executor is slow for so long; a primary has its backlog put off, from a command that `choice` picks.
     pub fn slow_down(&mut self, shard: ShardId, length: Duration, choice: usize) {
-        if let Some(hosted) = self.hosted.get_mut(&shard) {
+        if let Some(hosted) = self.executors.hosted.get_mut(&shard) {
             let end = clock::instant() + length;
             hosted.slow.get_or_insert(Slow::Until { end, choice });
         }
@@ -844,20 +826,20 @@ impl SimNode {
 
     /// Replicas that run here.
     pub fn replicas(&self) -> impl Iterator<Item = (ShardId, RaftId)> + '_ {
-        self.hosted.iter().map(|(shard, hosted)| (*shard, hosted.raft_id))
+        self.executors.hosted.iter().map(|(shard, hosted)| (*shard, hosted.raft_id))
     }
 
     /// Index and digest of a replica's state.
     pub fn digest(&self, shard: ShardId) -> Option<(LogIndex, [u8; 16])> {
         // An executor that ended the process stands within an entry.
-        let hosted = self.hosted.get(&shard).filter(|_| self.fatal().is_none())?;
+        let hosted = self.executors.hosted.get(&shard).filter(|_| self.fatal().is_none())?;
         let (engine, applied) = hosted.executor.state();
         Some((applied, engine.digest()))
     }
 
     /// A replica's engine and the index of its state.
     pub fn engine(&self, shard: ShardId) -> Option<(&Engine, LogIndex)> {
-        self.hosted.get(&shard).map(|hosted| hosted.executor.state())
+        self.executors.hosted.get(&shard).map(|hosted| hosted.executor.state())
     }
 
     fn loop_of(&self, shard: ShardId) -> &ConsensusLoop {
@@ -883,18 +865,19 @@ impl SimNode {
 
     /// Whether a read would be served on the lease now.
     pub fn lease_holds(&self, shard: ShardId) -> bool {
-        self.hosted.get(&shard).is_some_and(|h| h.shared.lease_holds(clock::monotonic()))
+        self.executors.hosted.get(&shard).is_some_and(|h| h.shared.lease_holds(clock::monotonic()))
     }
 
     /// For a primary: how far the time of the last entry is ahead of the present one, ms.
     pub fn time_ahead_ms(&self, shard: ShardId) -> i64 {
-        let shared = self.hosted.get(&shard).map(|h| &h.shared).filter(|s| s.is_serving());
+        let shared =
+            self.executors.hosted.get(&shard).map(|h| &h.shared).filter(|s| s.is_serving());
         shared.map_or(0, |shared| shared.cluster_time_ms() as i64 - shared.now_ms() as i64)
     }
 
     /// For a primary: what the clock shows that its clients read, ms since the Unix epoch.
     pub fn clock_ms(&self, shard: ShardId) -> Option<u64> {
-        let shared = &self.hosted.get(&shard).filter(|h| h.shared.is_serving())?.shared;
+        let shared = &self.executors.hosted.get(&shard).filter(|h| h.shared.is_serving())?.shared;
         Some(shared.now_ms().saturating_add_signed(shared.clock_ahead_ms()))
     }
 }

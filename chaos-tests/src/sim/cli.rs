@@ -34,6 +34,9 @@ pub struct SimArgs {
     /// With any kind: each node has so many consensus loops.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     loops: u8,
+    /// With any kind: executors also take turns between the steps of a consensus loop's turn.
+    #[arg(long)]
+    interleaved: bool,
     /// All machines lose power at once, with what was not synced.
     #[arg(long, group = "kind")]
     blackout: bool,
@@ -167,7 +170,7 @@ fn plan(args: &SimArgs, seed: u64) -> Plan {
     let plan = kind(args).plan(seed);
     // No log leads across a resharding.
     let archived = args.archived && plan.ambush_percent.is_none();
-    Plan { archived, loops: args.loops.into(), ..plan }
+    Plan { archived, loops: args.loops.into(), interleaved: args.interleaved, ..plan }
 }
 
 fn describe(plan: &Plan) {

@@ -176,10 +176,19 @@ impl World {
         // Some disks make even such writes wait.
         let disk_is_free =
             !self.plan.synced && machine.disk_is_free(self.now) && self.rng.chance(80);
-        if let Some(process) = &mut machine.process {
-            process.turn(part, disk_is_free);
+        let mut executed = Vec::new();
+        match (&mut machine.process, part) {
+            (None, _) => {}
+            (Some(process), Part::Consensus(index)) if self.plan.interleaved => {
+                executed = process.interleaved_turn(index, disk_is_free, self.rng.below(u64::MAX));
+                self.totals.interleaved += executed.len() as u64;
+            }
+            (Some(process), _) => process.turn(part, disk_is_free),
         }
         if let Part::Executor(shard) = part {
+            executed.push(shard);
+        }
+        for shard in executed {
             self.check_behaviour(at, shard);
             self.check_digest(at, shard, false);
         }

@@ -447,6 +447,8 @@ pub struct Plan {
     pub archived: bool,
     /// Consensus loops of each node.
     pub loops: usize,
+    /// Executors also take turns between the steps of theirs.
+    pub interleaved: bool,
     /// Every write is synced before it is acknowledged.
     pub synced: bool,
     /// Seconds without a node until it is copied, and until it is replaced; `None`: beyond the run.
@@ -510,6 +512,7 @@ impl Plan {
             starved: false,
             archived: false,
             loops: 1,
+            interleaved: false,
             synced: rng.chance(60),
             patience_s: None,
             ambush_percent: None,

@@ -51,6 +51,15 @@ fn shards_on_several_loops_keep_every_promise() {
     }
 }
 
+#[test]
+fn executors_between_the_steps_of_a_consensus_turn_keep_every_promise() {
+    for kind in [PlanKind::Staged, PlanKind::Messages] {
+        let found = search(0, 2, 1, 3, None, |seed| Plan { interleaved: true, ..kind.plan(seed) });
+        assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
+        assert!(found.totals.interleaved > 100, "{kind:?}: {}", found.summary());
+    }
+}
+
 /// The invariant of [`Plan::starved`] sees a failover.
 #[test]
 fn a_death_in_a_starved_cluster_is_noticed() {

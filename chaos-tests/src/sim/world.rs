@@ -192,6 +192,8 @@ pub struct Totals {
     pub snapshots: u64,
     /// Moments that were restored from the archive and compared.
     pub restored: u64,
+    /// Turns of executors in the middle of a consensus loop's.
+    pub interleaved: u64,
     pub replaced: u64,
     /// Shards that went on after a loss of power, and how many entries that cost.
     pub recoveries: u64,
@@ -216,6 +218,7 @@ impl Totals {
         self.checkpoints += other.checkpoints;
         self.snapshots += other.snapshots;
         self.restored += other.restored;
+        self.interleaved += other.interleaved;
         self.replaced += other.replaced;
         self.recoveries += other.recoveries;
         self.lost += other.lost;

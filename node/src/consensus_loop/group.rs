@@ -673,6 +673,7 @@ impl Group {
         // replica may do no longer ends before they leave.
         if let Some(role) = out.role.take() {
             self.take_role(shell, role);
+            shell.let_executors_run();
         }
         self.handle.shared.publish_lease(self.replica.lease_until());
         for message in &mut out.messages {
@@ -694,21 +695,26 @@ impl Group {
             self.answers.extend(unsent.filter_map(|message| deputy::answer(&message)));
         }
         shell.send(shard, &mut out.messages);
+        shell.let_executors_run();
         for write in &mut out.writes {
             write.sync |= write.entries.iter().any(|entry| is_durable(&entry.data));
         }
         shell.writes.append(&mut out.writes);
         if let Some(meta) = out.restored.take() {
             self.handle.executor.send(ToExecutor::Restore(meta.index));
+            shell.let_executors_run();
         }
         if !out.committed.is_empty() {
             self.give_to_executor(std::mem::take(&mut out.committed));
+            shell.let_executors_run();
         }
         if let Some(serving) = out.serving.take() {
             self.take_serving(shell, serving);
+            shell.let_executors_run();
         }
         for (token, index) in out.reads.drain(..) {
             self.handle.executor.send(ToExecutor::ReadPoint { token, index });
+            shell.let_executors_run();
         }
         if !out.reads_failed.is_empty() {
             let failed = std::mem::take(&mut out.reads_failed);
@@ -775,6 +781,7 @@ impl Group {
         self.scrubs.follow(clock::monotonic(), role.leader != RaftId(0));
         self.handle.shared.backlog.lose_leader();
         self.handle.shared.publish_role(leads, role.term, leader);
+        shell.let_executors_run();
         if lost {
             self.lose_leadership(shell);
         }
@@ -816,6 +823,7 @@ impl Group {
         }
         self.handle.shared.publish_lease(self.replica.lease_until());
         self.handle.shared.publish_serving(serving);
+        shell.let_executors_run();
         self.publish_status();
         self.handle.executor.send(ToExecutor::RoleChanged);
         if serving {
@@ -835,6 +843,7 @@ impl Group {
         self.pacing = Pacing::default();
         self.handle.shared.publish_followers(Vec::new());
         self.handle.shared.publish_serving(false);
+        shell.let_executors_run();
         self.handle.shared.set_out_of_room(false);
         self.handle.shared.publish_lease(None);
         let payload = self.not_primary();

@@ -83,6 +83,9 @@ pub(crate) struct Shell {
     pub(crate) level: u16,
     /// The cluster has co-location rules, or has had some.
     pub(crate) has_rules: bool,
+    /// Lent for a turn by a simulation.
+    #[cfg(feature = "simulation")]
+    executors: Option<crate::sim::Executors>,
 }
 
 impl Shell {
@@ -101,6 +104,17 @@ impl Shell {
             places: BTreeMap::new(),
             level: 1,
             has_rules: false,
+            #[cfg(feature = "simulation")]
+            executors: None,
+        }
+    }
+
+    /// Executors may run at any time; here they do in a simulation. It stands behind what they can see.
+    #[inline]
+    pub(crate) fn let_executors_run(&mut self) {
+        #[cfg(feature = "simulation")]
+        if let Some(executors) = &mut self.executors {
+            executors.interleave(&self.node);
         }
     }
 
@@ -196,6 +210,7 @@ impl Turn for ConsensusLoop {
                 return true;
             }
             self.handle(now, input);
+            self.shell.let_executors_run();
         }
         // After all that waited was heard: a process that was paused must not take the time for
         // silence of the leader.
@@ -214,6 +229,7 @@ impl Turn for ConsensusLoop {
             group.go_on(now, &mut self.shell, &mut self.outputs);
         }
         self.flush(now);
+        self.shell.let_executors_run();
         self.shell.replies.flush();
         if self.groups.values().all(Group::is_at_rest) {
             self.ticks.rest(clock::instant(), clock::until_next(BEAT));
@@ -306,6 +322,11 @@ impl ConsensusLoop {
             },
             ToConsensus::Stop => {}
         }
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn executors(&mut self) -> &mut Option<crate::sim::Executors> {
+        &mut self.shell.executors
     }
 
     /// What a group waits for, if its executor does not go on.

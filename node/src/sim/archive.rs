@@ -19,7 +19,7 @@ impl SimNode {
         archived: Option<(u64, u64)>,
         until_ms: u64,
     ) -> Option<Vec<(Piece, Vec<u8>)>> {
-        let shared = &self.hosted.get(&shard)?.shared;
+        let shared = &self.executors.hosted.get(&shard)?.shared;
         let (stored, reader) = self.disk.load_log(shard).ok()?;
         let (stored, last) = (stored?, shared.applied_index());
         let archived = archived.map(|(index, term)| (LogIndex(index), Term(term)));
@@ -41,7 +41,7 @@ impl SimNode {
 
     /// Has the replica keep its log after what is archived.
     pub fn note_archived(&self, shard: ShardId, index: LogIndex) {
-        if let Some(hosted) = self.hosted.get(&shard) {
+        if let Some(hosted) = self.executors.hosted.get(&shard) {
             hosted.shared.note_archived(index);
         }
     }
