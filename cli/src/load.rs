@@ -24,6 +24,8 @@ pub(crate) const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const PIECE_BYTES: usize = 8 * 1024 * 1024;
 /// A cluster that does not serve for so long is given up.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
+/// A failover is over before that, and not worth a word.
+const QUIET_MAX: Duration = Duration::from_secs(2);
 /// A proxy holds requests for up to 10 s while a shard has no primary. Once so much has passed since a connection
 /// was lost, nothing that went over it is executed any more, and clients may write.
 pub(crate) const FENCE: Duration = Duration::from_secs(15);
@@ -304,7 +306,7 @@ async fn work(
 ) -> anyhow::Result<Option<Instant>> {
     let (mut connection, mut cut) = (None, None);
     while let Some(batch) = batches.recv().await {
-        let begun = Instant::now();
+        let (begun, mut is_said) = (Instant::now(), false);
         loop {
             match store(&target, existing, number, &mut connection, &batch).await {
                 Ok(()) => break,
@@ -312,7 +314,10 @@ async fn work(
                 Err(Trouble::Passing(error)) if begun.elapsed() >= OUTAGE_MAX => {
                     return Err(error.context("the cluster does not serve"));
                 }
-                Err(Trouble::Passing(_)) => {
+                Err(Trouble::Passing(error)) => {
+                    if begun.elapsed() >= QUIET_MAX && !std::mem::replace(&mut is_said, true) {
+                        eprintln!("holdfast: {error:#}; trying for {} s", OUTAGE_MAX.as_secs());
+                    }
                     // Perhaps another proxy is better.
                     (connection, number) = (None, number + 1);
                     cut = Some(Instant::now());

@@ -1,6 +1,6 @@
 //! Whole clusters of real processes: what a user sees first, and what must never go wrong.
 
-use crate::clusters::options;
+use crate::clusters::{options, run};
 use holdfast_chaos_tests::failover::{self, FailoverOptions};
 use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
@@ -156,4 +156,22 @@ async fn every_copy_frees_what_was_flushed() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
+}
+
+#[tokio::test]
+async fn doctor_tells_of_a_long_pause_and_of_a_restore_that_was_cut_off() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    let signs = ["writes are paused", "are clients paused", "has not finished"];
+    let mut found_after = async |words: &[&str]| {
+        assert_eq!(text(&mut client, words).await, "OK");
+        let said = String::from_utf8(run(&cluster.folder, &["doctor"]).await.stdout).unwrap();
+        signs.map(|sign| said.contains(sign))
+    };
+    assert_eq!(found_after(&["SET", "key", "1"]).await, [false; 3]);
+    assert_eq!(found_after(&["CLIENT", "PAUSE", "999999", "WRITE"]).await, [true, false, false]);
+    assert_eq!(found_after(&["CLIENT", "PAUSE", "999999", "ALL"]).await, [false, true, false]);
+    assert_eq!(found_after(&["CLIENT", "UNPAUSE"]).await, [false; 3]);
+    assert_eq!(found_after(&["SET", "holdfast:restoring", "x"]).await, [false, false, true]);
 }

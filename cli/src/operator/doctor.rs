@@ -1,7 +1,8 @@
 //! `holdfast doctor`: what is likely to go wrong, and what to do about it.
 
-use crate::client::{ClientTls, Uri, connect};
+use crate::client::{ClientTls, Connection, Uri, connect};
 use crate::cluster::{ClusterArgs, ClusterFile, redirect};
+use crate::fill::MARK;
 use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::{clock, tls};
@@ -15,6 +16,8 @@ use std::time::Duration;
 const DAY_MS: u64 = 86_400_000;
 /// Beyond it a peak no longer fits.
 const MEMORY_PART: f64 = 0.9;
+/// A pause that ends sooner is likely to be meant.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One finding: what is so, and what to do.
@@ -49,6 +52,10 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
     for (uri, via) in cluster.routes(&file) {
         found.extend(examine_proxy(uri, via, &file).await);
+    }
+    if report.condition != Condition::Down {
+        // Why no proxy takes a connection has been said.
+        found.extend(examine_service(cluster.connect_all().await.unwrap_or_default()).await);
     }
     if cluster.json {
         let found = found.iter().map(|Advice { finding, remedy }| {
@@ -190,6 +197,33 @@ async fn examine_proxy(uri: &str, via: Option<&String>, file: &ClusterFile) -> O
         }
         Ok(Ok(_)) => None,
     }
+}
+
+/// What only a client sees: the sentinels know nothing of pauses and keys.
+async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
+    const UNPAUSE: &str = "if that is not meant: `CLIENT UNPAUSE`";
+    for proxy in &mut proxies {
+        let asked = tokio::time::timeout(ANSWER_TIMEOUT, proxy.call(&["INFO", "clients"])).await;
+        let Ok(info) = asked else {
+            return Some(advice("a proxy answers no commands: are clients paused?", UNPAUSE));
+        };
+        let Ok(info) = info else { continue };
+        let text = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
+        let left_ms = text
+            .lines()
+            .find_map(|line| line.strip_prefix("paused_timeout_milliseconds:")?.parse().ok());
+        if let Some(left) = left_ms.map(Duration::from_millis).filter(|left| *left > PAUSE_MAX) {
+            let text = format!("writes are paused for {} more seconds", left.as_secs());
+            return Some(advice(text, UNPAUSE));
+        }
+    }
+    let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["EXISTS", MARK]));
+    (mark.await.ok()?.ok()?.as_integer() == Some(1)).then(|| {
+        advice(
+            format!("a restore or import has not finished, keys may be missing (`GET {MARK}`)"),
+            "unless it is still running: give the same command again",
+        )
+    })
 }
 
 /// `None`: it speaks plain text.

@@ -162,6 +162,12 @@ impl WorkerCore {
     fn info_clients(&self, stats: &Stats, shards: &ShardNumbers) -> String {
         let blocked = (stats.clients_blocked as u64).max(shards.sum("blocked_clients"));
         let connected = stats.clients;
+        let (paused, pause_us) = match self.clients.pause {
+            Some((until_us, writes_only)) if self.now_us < until_us => {
+                (if writes_only { "write" } else { "all" }, until_us - self.now_us)
+            }
+            _ => ("none", 0),
+        };
         lines(&[
             ("connected_clients", connected.to_string()),
             ("cluster_connections", "0".to_owned()),
@@ -176,6 +182,9 @@ impl WorkerCore {
             ("clients_in_timeout_table", blocked.to_string()),
             ("total_blocking_keys", shards.sum("blocking_keys").to_string()),
             ("total_blocking_keys_on_nokey", "0".to_owned()),
+            ("paused_reason", if pause_us > 0 { "client_pause" } else { "none" }.to_owned()),
+            ("paused_actions", paused.to_owned()),
+            ("paused_timeout_milliseconds", (pause_us / 1000).to_string()),
         ])
     }
 
