@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 
 use crate::state::Recovery;
@@ -150,7 +151,10 @@ impl ReplicaConfig {
             batch_append: true,
             priority: self.priority,
             max_uncommitted_size: self.max_uncommitted_size,
-            max_committed_size_per_ready: self.max_committed_size_per_ready,
+            max_committed_size_per_ready: match bugs::active(Bug::LogReplayedAtOnce) {
+                true => u64::MAX,
+                false => self.max_committed_size_per_ready,
+            },
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What an engine is made with.
 
 use crate::value::PACKED_MAX;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 
 /// Settings of an engine. All replicas of a shard must have the same: they decide results.
@@ -81,6 +82,7 @@ impl EncodingLimits {
             zset_max_listpack_entries: settings.zset_max_listpack_entries,
             zset_max_listpack_value: settings.zset_max_listpack_value,
             stream_node_max_bytes: match settings.stream_node_max_bytes {
+                bytes if bugs::active(Bug::StreamNodesUnbounded) => bytes,
                 0 => STREAM_NODE_BYTES_MAX,
                 bytes => bytes.min(STREAM_NODE_BYTES_MAX),
             },

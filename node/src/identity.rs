@@ -16,7 +16,8 @@ use holdfast_consensus::log::side_record::SideRecord;
 use holdfast_consensus::{LogError, LogStore as _};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::starts::{self, Start};
-use holdfast_platform::{durable, random};
+use holdfast_platform::{clock, durable, random};
+use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -158,10 +159,14 @@ impl DataDir {
 
     /// Names this process; durable when it returns.
     pub(crate) fn count_start(&self) -> Result<Start, DataDirError> {
-        starts::count(&self.path).map_err(|source| match source.kind() {
+        let start = starts::count(&self.path).map_err(|source| match source.kind() {
             std::io::ErrorKind::InvalidData => DataDirError::Starts(source.to_string()),
             _ => DataDirError::Io { path: self.path.clone(), source },
-        })
+        })?;
+        if bugs::active(Bug::StartsByClock) {
+            return Ok(Start { number: clock::wall_ms(), ..start });
+        }
+        Ok(start)
     }
 
     pub(crate) fn record(&self, identity: &Identity) -> Result<(), DataDirError> {

@@ -65,7 +65,9 @@ pub(crate) async fn accept(
     listener: Acceptor,
     threads: Vec<UnboundedSender<Greeted>>,
 ) {
-    let (strangers, threads) = (Strangers::new(internal_strangers_max()), Rc::new(threads));
+    let is_open = bugs::active(Bug::LinkPortOpenToAll);
+    let strangers = Strangers::new(if is_open { usize::MAX } else { internal_strangers_max() });
+    let threads = Rc::new(threads);
     loop {
         match listener.accept().await {
             Ok(socket) => {

@@ -30,6 +30,7 @@ use holdfast_platform::room::{self, Room};
 use holdfast_platform::socket::Listener;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{clock, faults, http};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
@@ -141,7 +142,12 @@ impl Node {
         let data = Arc::new(DataDir::open(&config.data_dir)?);
         faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
         // Ahead of everything that writes: there may be no other room.
-        room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
+        if !bugs::active(Bug::LeftoversStay) {
+            room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
+        }
+        if bugs::active(Bug::FullDiskEndsNode) {
+            room::stop_waiting();
+        }
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
         let identity = data.identity(&config.cluster_id.0)?;
         let control = tokio::runtime::Builder::new_multi_thread()

@@ -33,6 +33,7 @@ impl WriteChunk {
     /// Room for the header and for a first record. No more: entries are kept for a while, and most have one
     /// small record.
     pub(crate) fn begin(record_len: usize) -> BytesMut {
+        let record_len = if bugs::active(Bug::SmallWritesHoldPages) { 4096 } else { record_len };
         let mut data = BytesMut::with_capacity(BATCH_HEADER_LEN + record_len);
         data.put_bytes(0, BATCH_HEADER_LEN);
         data
@@ -182,7 +183,7 @@ pub(crate) fn add_record(
     Ok(())
 }
 
-const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'maxmemory'. SCRIPT FLUSH or FUNCTION DELETE makes room.";
+const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'maxmemory'. SCRIPT FLUSH, FUNCTION DELETE or a higher 'maxmemory' makes room.";
 
 /// The header of a record that loads more scripts or libraries than there is room for.
 fn loads_too_much(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHeader>, FrameError> {

@@ -119,6 +119,43 @@ fn a_checkpoint_that_does_not_fit_is_given_up() {
 }
 
 #[test]
+fn what_a_dead_process_has_left_unfinished_goes() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    count(&mut client, 1, 5);
+    cluster.checkpoint(1, 1);
+    cluster.kill(1);
+    let leftover = cluster.dir(1).join("data/shard-1/pulled-7.tmp");
+    std::fs::write(&leftover, [0; 1000]).unwrap();
+    cluster.start_node(1);
+    count(&mut client, 6, 6);
+    assert!(!leftover.exists());
+}
+
+#[test]
+fn a_node_whose_clock_was_set_back_is_heard() {
+    let mut cluster = Cluster::start(3, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    count(&mut client, 1, 1);
+    let (primary, wrong) = (client.primary(), client.primary() % 3 + 1);
+    let mut former = 0;
+    for (faults, number) in [("clock-offset-ms 86400000", 2), ("", 3)] {
+        cluster.kill(wrong);
+        cluster.faults(wrong, faults);
+        count(&mut client, number, number);
+        cluster.start_node(wrong);
+        caught_up(&cluster, wrong, primary);
+        // Sentinels do not listen to a process whose number is below its predecessor's.
+        let present = cluster.metric(wrong, "holdfast_incarnation");
+        assert!(present > std::mem::replace(&mut former, present));
+    }
+    cluster.kill(wrong % 3 + 1);
+    count(&mut client, 4, 5);
+}
+
+#[test]
 fn a_slow_disk_delays_and_loses_nothing() {
     let cluster = Cluster::start(3, 1, PersistenceMode::AofAlways);
     let topology = cluster.topology.clone();

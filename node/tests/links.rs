@@ -198,3 +198,17 @@ fn a_read_of_a_key_that_is_due_is_not_overtaken() {
         }
     }
 }
+
+#[test]
+fn strangers_at_the_port_for_links_make_room() {
+    use std::io::Read;
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let topology = cluster.topology.clone();
+    assert_eq!(Client::new(&topology, 1, 1).write(&[b"SET", b"k", b"1"]), "+OK\r\n");
+    let connect = |_| std::net::TcpStream::connect(cluster.link_addr(1)).unwrap();
+    let mut silent: Vec<_> = (0..300).map(connect).collect();
+    // By their time-out it would take five seconds.
+    silent[0].set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest is sent away");
+    assert_eq!(Client::new(&topology, 2, 1).write(&[b"SET", b"k", b"2"]), "+OK\r\n");
+}

@@ -13,6 +13,7 @@ use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
 use crate::reply::Reply;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
@@ -284,7 +285,7 @@ impl Host {
         let mut keys = space.keys(self.db, clock);
         let mut of_shape =
             if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
-        if meter.level() >= 14 {
+        if meter.level() >= 14 && !bugs::active(Bug::PackedValuesFree) {
             of_shape += cost::of_packed(&mut keys, spec, args, &self.limits);
         }
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {

@@ -3,6 +3,7 @@
 
 use super::meter::Meter;
 use super::vm::Raised;
+use holdfast_proto::bugs::{self, Bug};
 
 /// Captures of a pattern.
 const CAPTURES_MAX: usize = 32;
@@ -114,7 +115,9 @@ impl<'a> Matcher<'a> {
         if self.steps >= STEPS_CHARGED {
             self.steps = 0;
             let cost = STEPS_CHARGED / STEPS_PER_INSTRUCTION;
-            self.meter.charge(cost).map_err(Problem::Stopped)?;
+            if !bugs::active(Bug::MatchingIsFree) {
+                self.meter.charge(cost).map_err(Problem::Stopped)?;
+            }
         }
         Ok(())
     }

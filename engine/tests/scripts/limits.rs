@@ -58,6 +58,13 @@ fn endless_scripts_are_stopped() {
     }
 }
 
+/// One that would end, after a hundred times the budget.
+#[test]
+fn a_long_match_is_charged() {
+    let text = small_budget().text("return tostring(string.rep('a', 150):find('.-.-.-b'))");
+    assert!(text.starts_with(STOPPED), "{text}");
+}
+
 /// A replica that has run many scripts must answer as one that starts now: whatever a script leaves
 /// in the interpreter adds up.
 #[test]

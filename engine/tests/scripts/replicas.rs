@@ -246,6 +246,7 @@ fn replicas_with_different_pasts_run_out_of_memory_at_the_same_place() {
     let fill = "local t = {}
         for i = 1, 1e9 do
           t[i] = {i, ('x'):rep(1000) .. i}
+          local garbage = ('y'):rep(1000) .. i
           if i % 100 == 0 then redis.call('set', 'reached', i) end
         end";
     let mut old = Logged::new();

@@ -158,6 +158,7 @@ impl Group {
 
     fn refuse_writes(&self, shell: &Shell, out: bool) {
         let shared = &self.handle.shared;
+        let out = out && !bugs::active(Bug::FullDiskEndsNode);
         if !shared.is_serving() || shared.is_out_of_room() == out {
             return;
         }

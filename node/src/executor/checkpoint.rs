@@ -258,10 +258,12 @@ impl CheckpointJob {
             return false;
         }
         let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
+        let has_halved =
+            self.last_bytes.0.saturating_sub(used_memory) >= HALVED_BYTES_MIN.max(used_memory);
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
-            || self.last_bytes.0.saturating_sub(used_memory) >= HALVED_BYTES_MIN.max(used_memory)
+            || (has_halved && !bugs::active(Bug::HalvedDataKept))
             || (room.is_short()
                 && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
         {

@@ -759,6 +759,7 @@ fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId)
             let replica = shard.replicas.iter().find(|replica| replica.raft_id() == id);
             let own = replica.and_then(|replica| view.status(replica.node(), shard.id(), id));
             own.is_some_and(|own| own.clogged && own.last_index < status.last_index)
+                && !bugs::active(Bug::CloggedVoterCounted)
         };
         let is_left = |id| id != raft_id && runs(view, shard, id) && !is_stuck(id);
         status.membership.is_some()

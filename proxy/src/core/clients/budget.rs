@@ -42,6 +42,9 @@ impl Window {
     }
 
     pub(super) fn requests(&self) -> usize {
+        if bugs::active(Bug::LongRepliesAllFetched) {
+            return WINDOW_MAX as usize;
+        }
         let by_bytes = EXPECTED_BYTES_MAX as u32 / self.reply_bytes.max(1);
         self.requests.min(by_bytes.max(WINDOW_MIN)) as usize
     }

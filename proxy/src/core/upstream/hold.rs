@@ -275,6 +275,7 @@ impl Upstream {
             request.outlived = request.outlived.saturating_add(blame);
         }
         request.outlived >= PRIMARIES_PER_READ * BLAME_BROKEN
+            && !bugs::active(Bug::DeadlyReadResent)
     }
 
     /// Ends a request with an error made here. A write that was sent stays in its lane as a
