@@ -116,18 +116,20 @@ impl ShardLog {
 
     /// The parts that follow on entry `index` without a gap. `term`: that entry's, if it is known.
     pub fn after(&self, index: u64, term: Option<u64>) -> Vec<Part> {
-        let (mut last, mut term) = (index, term);
+        // Of an entry in the middle of a piece, the name says only between which terms it is.
+        let (mut last, mut terms) = (index, term.map_or(0..=u64::MAX, |term| term..=term));
         let mut chain = Vec::new();
         for part in self.parts().into_iter().skip_while(|part| part.last <= index) {
             let begins = part.first == part.piece.first && part.first == last + 1;
-            let fits = !begins || term.is_none_or(|term| term == part.piece.before);
-            let is_lost = term.is_some_and(|term| part.piece.term < term);
+            let fits = !begins || terms.contains(&part.piece.before);
+            let is_lost = part.piece.term < *terms.start();
             if part.first > last + 1 || !fits || is_lost {
                 break;
             }
             chain.push(Part { first: last + 1, ..part });
             last = part.last;
-            term = (part.last == part.piece.last).then_some(part.piece.term);
+            let least = if last == part.piece.last { part.piece.term } else { part.piece.before };
+            terms = least..=part.piece.term;
         }
         chain
     }
@@ -231,6 +233,14 @@ mod tests {
         let torn = self::log(&[(2, 100, 1, 1), (101, 130, 2, 3)]);
         assert_eq!(after(&torn, 1, None), [(2, 100)]);
         assert_eq!(after(&torn, 100, Some(1)), []);
+    }
+
+    /// Its new entries up to 82 were compacted before they were archived.
+    #[test]
+    fn what_was_lost_does_not_fill_a_gap_in_what_came_after() {
+        let log = log(&[(2, 138, 1, 2), (83, 90, 3, 3)]);
+        assert_eq!(after(&log, 1, Some(1)), [(2, 82)]);
+        assert!(log.has_gap_after(None));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::world::{Event, World};
 use holdfast_backup::Manifest;
-use holdfast_backup::archive::{ShardLog, folder};
+use holdfast_backup::archive::{Part, ShardLog, folder};
 use holdfast_backup::rebuild::{Objects, ShardArchive};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use std::collections::BTreeMap;
@@ -110,8 +110,11 @@ impl World {
         });
         let chain = stored.log.after_checkpoint(backup.map(|backup| &backup.shards[0]));
         let mut states = self.oracle.states(shard);
+        // Before a gap it may end with entries that were lost, in whose place the replicas have others.
+        let stands = |part: &Part| self.oracle.stands(shard, part.piece.last, part.piece.term);
+        let standing = chain.iter().rposition(stands).map_or(0, |last| last + 1);
         states.retain(|(index, ..)| {
-            chain.iter().any(|part| (part.first..=part.last).contains(index))
+            chain[..standing].iter().any(|part| (part.first..=part.last).contains(index))
         });
         if states.is_empty() {
             return Ok(());

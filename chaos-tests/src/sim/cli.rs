@@ -173,6 +173,17 @@ fn plan(args: &SimArgs, seed: u64) -> Plan {
     Plan { archived, loops: args.loops.into(), interleaved: args.interleaved, ..plan }
 }
 
+/// What [`plan`] takes besides the kind.
+fn further_options(args: &SimArgs) -> String {
+    let loops = format!(" --loops {}", args.loops);
+    let options = [
+        (args.archived, " --archived"),
+        (args.interleaved, " --interleaved"),
+        (args.loops > 1, &loops),
+    ];
+    options.iter().filter(|(is_given, _)| *is_given).map(|(_, option)| *option).collect()
+}
+
 fn describe(plan: &Plan) {
     let Plan { faults, .. } = plan;
     let mut shown = plan.clone();
@@ -204,7 +215,7 @@ fn many(args: &SimArgs) -> bool {
         if !args.no_shorten {
             print_short(&plan(args, *seed));
         }
-        println!("  replay: chaos sim --seed {seed}{}", kind.option());
+        println!("  replay: chaos sim --seed {seed}{}{}", kind.option(), further_options(args));
     }
     println!("{}", found.summary());
     found.failures.is_empty()
