@@ -85,6 +85,8 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
     let is_useless = |replica: &v1::ReplicaInfo| {
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
         status.is_some_and(|status| status.put_back || status.disk_hangs)
+            // Since they were three. Not even a third one could be added beside it.
+            || view.stays_behind(shard, replica)
     };
     // Nobody watches a node that is gone, so nobody finds it down.
     let away = voters()
@@ -185,6 +187,21 @@ mod tests {
 
     fn down(view: &mut ClusterView, node: u64) {
         verdict(view, node, Verdict::ObjectivelyDown { hard: true });
+    }
+
+    #[test]
+    fn a_primary_goes_on_without_a_standby_that_has_no_room_to_catch_up() {
+        for (lacks, is_given_up) in [(5, false), (500, true)] {
+            let (mut alone, mut view) = (Alone::default(), two_copies());
+            status_mut(&mut view, 2).clogged = true;
+            status_mut(&mut view, 1).commit_index = status_mut(&mut view, 2).last_index + lacks;
+            assert_eq!(next(&mut alone, 1000, &mut view), []);
+            let goes_on =
+                GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
+            assert_eq!(next(&mut alone, 1300, &mut view) == [Step::Record(goes_on)], is_given_up);
+            let shard = &view.topology.shards[0];
+            assert_eq!(view.has_caught_up(shard, &shard.replicas[1]), !is_given_up);
+        }
     }
 
     #[test]

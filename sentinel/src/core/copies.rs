@@ -458,10 +458,13 @@ impl Round<'_> {
             let going = self.relieved.iter().filter(|relieved| **relieved == node).count();
             copies.filter(|r| r.node() == node).count() - going
         };
+        let has_room = |r: &v1::ReplicaInfo| {
+            self.view.nodes.get(&r.node()).is_none_or(|node| !node.short_of_room)
+        };
         // Among equals the next node after the primary's: primaries are spread, and so is that.
         let least = places(shard).min_by_key(|r| {
             let (busiest, turn) = (Reverse(load(r.node())), r.node.wrapping_sub(primary));
-            (fit(r), r.node == primary, alone(r), busiest, turn)
+            (fit(r), r.node == primary, has_room(r), alone(r), busiest, turn)
         });
         let Some(least) = least.filter(|least| least.node != primary) else {
             return Next::Wait("its primary is to go, and hands over first".to_owned());

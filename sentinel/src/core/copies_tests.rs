@@ -274,6 +274,17 @@ fn copies_come_and_go_by_order() {
 }
 
 #[test]
+fn of_too_many_copies_the_one_goes_whose_disk_is_short() {
+    for (node, raft_id) in [(2, 12), (3, 13)] {
+        let mut cluster = cluster(0);
+        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 2;
+        cluster.view.nodes.get_mut(&NodeId(node)).unwrap().short_of_room = true;
+        let Some((_, Command::GiveUpPlace(goes))) = cluster.until(2) else { panic!("none goes") };
+        assert_eq!(goes.raft_id, raft_id);
+    }
+}
+
+#[test]
 fn fewer_copies_leave_the_nodes_even() {
     let mut cluster = cluster(0);
     let topology = topology_mut(&mut cluster.view);

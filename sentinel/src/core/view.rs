@@ -453,6 +453,16 @@ impl ClusterView {
         self.topology.shards.iter().flat_map(|shard| &shard.replicas).any(|r| r.node() == node)
     }
 
+    /// A replica that has no room to follow, and lacks more than its primary may have committed between two heartbeats.
+    pub fn stays_behind(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
+        const ENTRIES_MIN: u64 = 128;
+        let status = |r: &v1::ReplicaInfo| self.status(r.node(), shard.id(), r.raft_id());
+        let Some(own) = status(replica).filter(|own| own.clogged) else { return false };
+        let primary = self.serving(shard.id()).map(|primary| primary.node);
+        let leader = shard.replicas.iter().find(|r| Some(r.node()) == primary).and_then(status);
+        leader.is_some_and(|leader| own.last_index + ENTRIES_MIN < leader.commit_index)
+    }
+
     /// A replica that lives and lacks little of what its primary has committed.
     pub fn has_caught_up(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
         let Some(primary) = self.serving(shard.id()) else { return false };
@@ -465,6 +475,7 @@ impl ClusterView {
                 // has said of itself may be from before.
                 !status.held
                     && !status.stands_still
+                    && !self.stays_behind(shard, replica)
                     && !is_left_out(shard, replica.raft_id())
                     && status.recovery == leader.recovery
                     && status.applied_index > 0
