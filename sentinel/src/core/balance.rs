@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
+use super::metadata::copies::places;
 use super::quorum::Verdict;
-use super::view::ClusterView;
+use super::view::{ClusterView, NodeView};
 
 /// At most one transfer in this time.
 const MOVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -290,6 +291,9 @@ fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
         let target = best_target(view, shard, from_node);
         let fit = |node| match reason {
             Reason::WrongState | Reason::Leaving => true,
+            // A drain ends with a new copy, which only a primary with room for a checkpoint can give.
+            _ if is_drained_source(view, shard, from_node) && is_short(view, node) => false,
+            _ if is_drained_source(view, shard, node) && is_short(view, from_node) => true,
             // It goes, whatever is wrong with the others.
             Reason::Maintenance => trouble(view, node) != Some(Reason::Maintenance),
             // Any is better, but for one that hands over at once.
@@ -316,6 +320,24 @@ fn away_from_backlog(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Transf
     })?;
     let (to_node, to_raft_id) = (to.node(), to.raft_id());
     Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason: Reason::Behind })
+}
+
+/// Whether a node is drained, and could serve and give the copy that is to take its place.
+fn is_drained_source(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) -> bool {
+    let topology = &view.topology;
+    let is_able = |known: &NodeView| {
+        !known.short_of_room
+            && !known.is_unreached()
+            && !known.replicas.iter().any(|it| it.shard == shard.id && it.fails_checkpoints)
+    };
+    topology.nodes.iter().any(|it| it.id() == node && it.duty() == v1::NodeDuty::Drained)
+        && view.nodes.get(&node).is_some_and(is_able)
+        // One too many goes without a successor.
+        && topology.spec.as_ref().is_none_or(|spec| places(shard).count() <= spec.replicas as usize)
+}
+
+fn is_short(view: &ClusterView, node: NodeId) -> bool {
+    view.nodes.get(&node).is_some_and(|known| known.short_of_room)
 }
 
 /// A primary that comes to such a node does not stay there.
@@ -473,6 +495,37 @@ mod tests {
         view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
+    }
+
+    #[test]
+    fn a_drained_node_leads_rather_than_one_without_room() {
+        for (drained, short, to) in [
+            (&[1][..], &[][..], Some(2)),
+            (&[1], &[2], None),
+            (&[1, 2], &[2], None),
+            (&[2], &[1], Some(2)),
+            (&[1, 2], &[1], Some(2)),
+            (&[2], &[1, 2], None),
+            (&[1], &[1, 2], Some(2)),
+        ] {
+            let mut view = three_nodes();
+            topology_mut(&mut view).shards[0].replicas.truncate(2);
+            topology_mut(&mut view).spec.get_or_insert_default().replicas = 2;
+            for node in drained {
+                topology_mut(&mut view).nodes[node - 1].duty = v1::NodeDuty::Drained.into();
+            }
+            for node in short {
+                view.nodes.get_mut(&NodeId(*node)).unwrap().short_of_room = true;
+            }
+            let next = away_from_trouble(&view).next();
+            assert_eq!(next.map(|it| it.to_node.0), to, "{drained:?} {short:?}");
+            if drained == [1] {
+                let mut fewer = view.clone();
+                topology_mut(&mut fewer).spec.get_or_insert_default().replicas = 1;
+                status_mut(&mut view, 1).fails_checkpoints = true;
+                assert!([view, fewer].iter().all(|view| away_from_trouble(view).count() == 1));
+            }
+        }
     }
 
     #[test]
