@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::options;
+use crate::resharding::order;
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
@@ -209,6 +210,29 @@ async fn traffic_goes_on_without_sentinels() {
     }
     cluster.wait_healthy(Duration::from_secs(30)).await.unwrap();
     load.end(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_node_that_missed_a_change_hears_of_it_without_sentinels() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    cluster.signal("node-3", Signal::STOP).unwrap();
+    order(&cluster, "plan set --persistence aof-always").await;
+    for name in &cluster.names("sentinel") {
+        cluster.signal(name, Signal::STOP).unwrap();
+    }
+    cluster.signal("node-3", Signal::KILL).unwrap();
+    let log = cluster.folder.join("logs/node-3.log");
+    wait_for("it to sync each write", || {
+        let text = std::fs::read_to_string(&log).unwrap_or_default();
+        let restarted = text.split("starting with the last topology").nth(1);
+        restarted.is_some_and(|text| text.contains("AofAlways"))
+    })
+    .await;
+    for name in &cluster.names("sentinel") {
+        cluster.signal(name, Signal::CONT).unwrap();
+    }
+    cluster.wait_healthy(Duration::from_secs(30)).await.unwrap();
 }
 
 #[tokio::test]

@@ -60,6 +60,11 @@ impl ClusterClock {
         }
     }
 
+    /// How many sentinels have told the time in the last seconds.
+    pub(crate) fn sentinels_heard(&self) -> usize {
+        lock(&self.said).distances(clock::monotonic()).count()
+    }
+
     fn knows_majority(&self) -> bool {
         self.distance.load(Ordering::Relaxed) != 0
     }

@@ -39,6 +39,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) fn callers_of(method: &str) -> &'static [Role] {
     match method {
         "Pull" => &[Role::Node],
+        "KnownTopology" => &[Role::Sentinel, Role::Node],
         _ => &[Role::Sentinel],
     }
 }

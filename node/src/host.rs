@@ -15,8 +15,8 @@ use crate::records::InternalRecord;
 use crate::replica_thread::ReplicaThread;
 use crate::salvage;
 use crate::shared::NodeShared;
-use crate::topology_cache;
 use crate::turns::Turns;
+use crate::{hearsay, topology_cache};
 use anyhow::Context;
 use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EncodingLimits;
@@ -54,6 +54,8 @@ pub(crate) struct Host {
     pub(crate) disk: Arc<dyn ReplicaDisk>,
     pub(crate) hosting: Hosting,
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
+    /// The newest that other nodes have told of while the sentinels were away.
+    pub(crate) hearsay: watch::Receiver<v1::Topology>,
     /// `None` in tests with a fixed topology.
     pub(crate) sentinels: Option<SentinelClient>,
     /// To itself, for what takes time.
@@ -84,6 +86,7 @@ impl Host {
                     stopping = true;
                     self.step(hosting::Input::Stop);
                 }
+                Ok(()) = self.hearsay.changed() => self.follow_topology().await,
                 changed = self.topology.changed(), if followed => match changed {
                     Ok(()) => self.follow_topology().await,
                     Err(_) => followed = false,
@@ -100,15 +103,16 @@ impl Host {
 
     async fn follow_topology(&mut self) {
         let topology = self.topology.borrow_and_update().clone();
-        self.bring_limits_to_the_log(&topology);
-        self.follow_persistence(&topology);
+        let amended = hearsay::with_settings(&topology, &self.hearsay.borrow_and_update());
+        self.bring_limits_to_the_log(&amended);
+        self.follow_persistence(&amended);
         self.transport.set_founding(topology.founding());
         // Ahead of the loops, which then find everybody that they send to.
         let peers = topology.nodes.iter().map(|node| (node.id, node.peer_addr.clone()));
         self.transport.set_peers(&peers.collect());
         let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
         self.transport.set_last_starts(starts.collect());
-        spread(&self.node, &topology);
+        spread(&self.node, &amended);
         self.sync_for_rules(&topology).await;
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         self.keep_topology(&topology).await;
@@ -285,7 +289,7 @@ impl Host {
         self.node.shards.insert(handle);
         self.node.consensus.send(ToConsensus::Open(Box::new(parts)));
         // It was loaded with what was known when that began.
-        let topology = self.topology.borrow().clone();
+        let topology = hearsay::with_settings(&self.topology.borrow(), &self.hearsay.borrow());
         spread(&self.node, &topology);
     }
 

@@ -48,6 +48,7 @@ mod damaged_log;
 mod drill;
 mod executor;
 mod footprint;
+mod hearsay;
 mod heartbeat;
 mod host;
 mod identity;

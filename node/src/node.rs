@@ -16,7 +16,9 @@ use crate::messages::{ToConsensus, ToExecutor};
 use crate::old_checkpoints::OldCheckpoints;
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::{heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog};
+use crate::{
+    hearsay, heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog,
+};
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
@@ -492,6 +494,14 @@ impl Starter {
             }
         })?;
         let (kept, kept_topology) = watch::channel(Arc::default());
+        let (news, hearsay) = watch::channel(v1::Topology::default());
+        if sentinels.is_some() {
+            self.control.spawn(hearsay::run(
+                Arc::clone(&self.shared),
+                cluster.topology.clone(),
+                news,
+            ));
+        }
         let host = Host {
             node: Arc::clone(&self.shared),
             transport: transport.handle(),
@@ -508,6 +518,7 @@ impl Starter {
             }),
             hosting: Hosting::new(self.shared.node, stored),
             topology: cluster.topology.clone(),
+            hearsay,
             sentinels: cluster.sentinels,
             events: events.clone(),
             executors: BTreeMap::new(),

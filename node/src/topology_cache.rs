@@ -1,7 +1,8 @@
 //! The last topology heard, on disk: with it a node starts while no sentinel answers.
 //!
 //! It may be old, and that is safe: a replica that was replaced meanwhile has an id that nobody
-//! listens to any more, and a newer topology comes as soon as a sentinel does. It must not be wrong: one that seems
+//! listens to any more, and newer settings come from other nodes (`hearsay.rs`), and all else with the first sentinel.
+//! It must not be wrong: one that seems
 //! newer than it is would have replicas removed. So a checksum follows, as a field that earlier builds read over.
 
 use holdfast_platform::durable;

@@ -228,11 +228,25 @@ pub enum Bug {
     DepartedKeepTurn = 153,
     /// While the voters change, one without room is spared though the old ones need it.
     OldVotersForgotten = 154,
+    /// A primary waits for a standby that has no room to catch up.
+    CloggedStandbyKept = 155,
+    /// Of too many copies a healthy one goes, and one without room stays.
+    ShortCopyStays = 156,
+    /// A drained node hands over to one that has no room to give a copy.
+    DrainedNeverLeads = 157,
+    /// Any piece of the archive may follow on an entry in the middle of another.
+    LostEntriesFillGap = 158,
+    /// A shard of unknown size is restored on a node without regard to its room.
+    RestoredAnywhere = 159,
+    /// A node that starts while no sentinel answers goes by the settings that it knew.
+    FormerSettingsKept = 160,
+    /// A lost shard without slots goes on only where there is a store for backups.
+    EmptyShardNeedsStore = 161,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 55] = [
+    const OF_TESTS: [Self; 62] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -288,6 +302,13 @@ impl Bug {
         Self::LoneDestinationUnseen,
         Self::DepartedKeepTurn,
         Self::OldVotersForgotten,
+        Self::CloggedStandbyKept,
+        Self::ShortCopyStays,
+        Self::DrainedNeverLeads,
+        Self::LostEntriesFillGap,
+        Self::RestoredAnywhere,
+        Self::FormerSettingsKept,
+        Self::EmptyShardNeedsStore,
     ];
 
     /// All others.

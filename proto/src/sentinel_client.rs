@@ -513,9 +513,7 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
-        self.watch(known, |heard, current| {
-            heard.rank() > current.rank() && !heard.founding().differs_from(current.founding())
-        })
+        self.watch(known, v1::Topology::succeeds)
     }
 
     fn watch(

@@ -41,6 +41,11 @@ impl v1::Topology {
         Founding(spec.map_or(0, |spec| spec.hash_seed))
     }
 
+    /// Whether a process whose data belong to the founding of `former` goes on to this one.
+    pub fn succeeds(&self, former: &Self) -> bool {
+        self.rank() > former.rank() && !self.founding().differs_from(former.founding())
+    }
+
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();

@@ -5,9 +5,10 @@ use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::parameters::Kind;
-use holdfast_proto::v1::{ClusterSpec, NodeHealth, PersistenceMode, SetPlanRequest, StatusReply};
+use holdfast_proto::v1::{ClusterSpec, PersistenceMode, SetPlanRequest, StatusReply};
 use holdfast_sentinel::core::metadata::copies::mode_name;
 use holdfast_sentinel::core::plans::{self, Named};
+use holdfast_sentinel::reports::jobs::awaited_for_persistence;
 use std::time::{Duration, Instant};
 
 #[derive(clap::Args)]
@@ -130,11 +131,12 @@ async fn wait_for_mode(access: &ClusterAccess, mode: PersistenceMode) -> anyhow:
     let deadline = Instant::now() + MODE_PATIENCE;
     loop {
         let status = access.status().await?;
-        let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
-        let lags = up.into_iter().find(|node| node.persistence() != mode);
-        let Some(lags) = lags else { return Ok(()) };
+        let mut topology = status.topology.clone().unwrap_or_default();
+        // Whoever answers may not have heard of it yet.
+        topology.spec.get_or_insert_default().set_persistence(mode);
+        let Some(node) = awaited_for_persistence(&status, &topology).next() else { return Ok(()) };
         if Instant::now() > deadline {
-            bail!("node {} does not go by it yet: it will as soon as it can", lags.node);
+            bail!("node {node} is not known to go by it yet: it will when it runs and hears of it");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

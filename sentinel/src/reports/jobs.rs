@@ -1,7 +1,7 @@
 //! Long work. A job is no record of its own but a view of the metadata, so any sentinel tells of it, whoever began it.
 
 use holdfast_proto::v1::{
-    BackupsReply, Event, NodeDuty, NodeHealth, NodeInfo, StatusReply, Topology,
+    BackupsReply, Event, NodeDuty, NodeHealth, NodeInfo, ReplicaRole, StatusReply, Topology,
 };
 use serde::Serialize;
 
@@ -70,8 +70,7 @@ pub fn all<'a>(
 }
 
 fn plan(status: &StatusReply, topology: &Topology) -> Job {
-    let (wanted, persistence) =
-        topology.spec.as_ref().map_or((0, 0), |spec| (spec.replicas, spec.persistence));
+    let wanted = topology.spec.as_ref().map_or(0, |spec| spec.replicas);
     let shards = topology.shards.iter().filter_map(|shard| {
         let copies = status.copies.iter().find(|copies| copies.shard == shard.id);
         match copies.map_or((0, ""), |copies| (copies.there, copies.progress.as_str())) {
@@ -80,18 +79,35 @@ fn plan(status: &StatusReply, topology: &Topology) -> Job {
             (_, progress) => Some(format!("shard {}: {progress}", shard.id)),
         }
     });
-    let nodes = status
-        .nodes
-        .iter()
-        .filter(|node| node.health() == NodeHealth::Up && node.persistence != persistence);
-    let nodes =
-        nodes.map(|node| format!("{} changes its persistence", names::name(topology, node.node)));
+    let nodes = awaited_for_persistence(status, topology).map(|node| {
+        format!("{} is not known to go by the persistence mode", names::name(topology, node))
+    });
     let left: Vec<String> = shards.chain(nodes).collect();
     let (state, text) = match left.is_empty() {
         true => (State::Done, "the cluster is as planned".to_owned()),
         false => (State::Running, left.join("; ")),
     };
     Job { id: PLAN.to_owned(), state, text }
+}
+
+/// The nodes that are not known to go by the cluster's persistence mode, and could answer writes by another one. One that is
+/// away hears of it from the others when it is back, unless it can serve a shard without any that knows.
+pub fn awaited_for_persistence<'a>(
+    status: &'a StatusReply,
+    topology: &'a Topology,
+) -> impl Iterator<Item = u64> + 'a {
+    let mode = topology.spec.as_ref().map_or(0, |spec| spec.persistence);
+    let knows = move |node| status.nodes.iter().any(|it| it.node == node && it.persistence == mode);
+    let may_serve = move |node| {
+        topology.shards.iter().any(|shard| {
+            let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
+            let voters = || shard.replicas.iter().filter(|it| votes.contains(&it.role()));
+            voters().any(|it| it.node == node)
+                && 2 * voters().filter(|it| !knows(it.node)).count() > voters().count()
+        })
+    };
+    let behind = status.nodes.iter().filter(move |node| node.persistence != mode);
+    behind.filter(move |it| it.health() == NodeHealth::Up || may_serve(it.node)).map(|it| it.node)
 }
 
 /// `None`: the node is not being drained, or not any more.
@@ -138,4 +154,32 @@ fn reshardings<'a>(status: &StatusReply, history: impl Iterator<Item = &'a Event
         job.text = progress.to_string();
     }
     jobs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::v1::{ClusterSpec, NodeStatus, PersistenceMode, ReplicaInfo, ShardInfo};
+
+    #[test]
+    fn a_mode_does_not_hold_while_a_majority_is_away_that_has_not_heard_of_it() {
+        let (always, role) = (PersistenceMode::AofAlways.into(), ReplicaRole::Voter.into());
+        let replicas = (1..=3).map(|node| ReplicaInfo { node, role, ..Default::default() });
+        let topology = Topology {
+            spec: Some(ClusterSpec { persistence: always, ..Default::default() }),
+            shards: vec![ShardInfo { replicas: replicas.collect(), ..Default::default() }],
+            ..Default::default()
+        };
+        let awaited = |knowing: u64, health: NodeHealth| -> Vec<u64> {
+            let nodes = (1..=3).map(|node| {
+                let persistence = if node <= knowing { always } else { 0 };
+                NodeStatus { node, health: health.into(), persistence, ..Default::default() }
+            });
+            let status = StatusReply { nodes: nodes.collect(), ..Default::default() };
+            awaited_for_persistence(&status, &topology).collect()
+        };
+        assert_eq!(awaited(2, NodeHealth::Up), [3]);
+        assert_eq!(awaited(2, NodeHealth::ObjectivelyDown), [0; 0]);
+        assert_eq!(awaited(1, NodeHealth::ObjectivelyDown), [2, 3]);
+    }
 }

@@ -1,0 +1,134 @@
+//! While the sentinels are away, nodes tell each other the newest settings that they have heard.
+//!
+//! A node that missed a change, and finds no sentinel that knows of it, still catches up on its shards' logs, votes and
+//! leads. It would do so by the former settings: evict keys that are to stay, or answer before it has synced.
+//!
+//! Nothing else is taken on another node's word, and it is neither kept nor passed on: no replica comes or goes by it, and
+//! sentinels that have lost data still count how many nodes have heard a topology from them.
+
+use crate::core::hosting::replicas_on;
+use crate::shared::NodeShared;
+use holdfast_platform::clock;
+use holdfast_platform::mtls::{Role, grpc};
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::NodeId;
+use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
+use holdfast_proto::v1;
+use holdfast_proto::v1::node_control_client::NodeControlClient;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::transport::Endpoint;
+
+/// Less than an election takes without sentinels.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// Sentinels that have registered a node are heard by then.
+const FIRST_HEARTBEATS: Duration = Duration::from_secs(2);
+
+/// The sentinels' topology, with the settings of what was `heard` from other nodes if that is newer.
+pub(crate) fn with_settings(own: &Arc<v1::Topology>, heard: &v1::Topology) -> Arc<v1::Topology> {
+    if !is_news(heard, own) {
+        return Arc::clone(own);
+    }
+    Arc::new(v1::Topology { spec: heard.spec.clone(), ..v1::Topology::clone(own) })
+}
+
+fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
+    heard.cluster_id == own.cluster_id && heard.succeeds(own)
+}
+
+/// Puts into `news` the newest topology that other nodes know, for as long as the node runs.
+pub(crate) async fn run(
+    node: Arc<NodeShared>,
+    own: watch::Receiver<Arc<v1::Topology>>,
+    news: watch::Sender<v1::Topology>,
+) {
+    if node.clock.sentinels_heard() > 0 {
+        tokio::time::sleep(FIRST_HEARTBEATS).await;
+    }
+    let mut questions = JoinSet::new();
+    // Whose answer is still to come: one that hangs does not hold up the others.
+    let mut asked = BTreeSet::new();
+    while !bugs::active(Bug::FormerSettingsKept) {
+        while let Some(Ok(addr)) = questions.try_join_next() {
+            asked.remove(&addr);
+        }
+        let known = Arc::clone(&own.borrow());
+        // A minority may have missed the change too.
+        if 2 * node.clock.sentinels_heard() <= known.sentinels.len() {
+            for addr in peers(&known, node.node).filter(|addr| asked.insert(addr.clone())) {
+                let (node, known, news) = (Arc::clone(&node), Arc::clone(&known), news.clone());
+                questions.spawn(async move {
+                    let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&node, &addr)).await;
+                    if let Ok(Ok(heard)) = answer
+                        && is_news(&heard, &known)
+                    {
+                        keep_newest(&news, heard);
+                    }
+                    addr
+                });
+            }
+        }
+        tokio::time::sleep(clock::until_next(ASK_EVERY)).await;
+    }
+}
+
+async fn ask(node: &NodeShared, addr: &str) -> anyhow::Result<v1::Topology> {
+    let endpoint = Endpoint::from_shared(format!("http://{addr}"))?.connect_timeout(ANSWER_WITHIN);
+    let mut peer = NodeControlClient::new(grpc::connector(&node.mtls, Role::Node)(endpoint))
+        .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
+    let request = v1::KnownTopologyRequest { secret: node.secret.to_vec().into() };
+    Ok(peer.known_topology(request).await?.into_inner())
+}
+
+fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology) {
+    news.send_if_modified(|newest| {
+        let is_newer = heard.rank() > newest.rank();
+        if is_newer {
+            tracing::info!(
+                version = heard.version,
+                "going by the settings that another node knows"
+            );
+            *newest = heard;
+        }
+        is_newer
+    });
+}
+
+/// The control addresses of the nodes that have a shard in common with this one.
+fn peers(topology: &v1::Topology, own: NodeId) -> impl Iterator<Item = String> {
+    let replicas = replicas_on(topology, own).flat_map(|(shard, _)| &shard.replicas);
+    let ids: BTreeSet<NodeId> = replicas.map(v1::ReplicaInfo::node).collect();
+    let others = topology.nodes.iter().filter(move |it| it.id() != own && ids.contains(&it.id()));
+    others.map(|it| it.control_addr.clone()).filter(|addr| !addr.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Its one shard, and the number of shards in its settings, tell which it is.
+    fn topology(version: u32, founding: u64) -> v1::Topology {
+        let spec = v1::ClusterSpec { hash_seed: founding, shards: version, ..Default::default() };
+        v1::Topology {
+            version: version.into(),
+            spec: Some(spec),
+            shards: vec![v1::ShardInfo { id: version, ..Default::default() }],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn only_settings_are_taken_and_only_newer_ones_of_the_same_founding() {
+        let taken = |heard| {
+            let both = with_settings(&Arc::new(topology(5, 7)), &heard);
+            assert_eq!((both.version, both.shards[0].id), (5, 5));
+            both.spec.as_ref().unwrap().shards
+        };
+        let heard = [topology(6, 7), topology(4, 7), topology(6, 8), v1::Topology::default()];
+        assert_eq!(heard.map(taken), [6, 5, 5, 5]);
+    }
+}
