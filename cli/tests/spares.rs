@@ -143,6 +143,36 @@ async fn a_spare_takes_over_from_one_of_two_copies() {
     lose_the_primarys_machine(2).await;
 }
 
+#[tokio::test]
+async fn a_new_shard_that_is_lost_needs_no_store_to_be_given_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let path = cluster.folder.join("conf/node-1.toml");
+    let mut config: toml::Table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+    config.remove("backup").unwrap();
+    std::fs::write(&path, config.to_string()).unwrap();
+    cluster.signal("node-1", Signal::KILL).unwrap();
+    let spare = Spare::start(&cluster, 2);
+    until(&cluster, |it| it.nodes.iter().filter(|node| !node.stores_backups).count() == 2).await;
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    for key in 0..100 {
+        call(&mut client, &["SET", &key.to_string(), "v"]).await;
+    }
+    // So slowly that nothing moves.
+    order(&cluster, &["shard", "add", "--rate", "1", "--no-wait"]);
+    until(&cluster, |it| it.shards.iter().any(|shard| shard.primary_node == 2)).await;
+    drop(spare);
+    let begun = Instant::now();
+    while !holdfast(&cluster, &["node", "remove", "2", "--force"]).status.success() {
+        assert!(begun.elapsed() < LIMIT);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    order(&cluster, &["shard", "abort", "--no-wait"]);
+    until(&cluster, |topology| topology.shards.len() == 1).await;
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(100));
+}
+
 async fn lose_the_primarys_machine(copies: usize) {
     let folder = tempfile::tempdir().unwrap();
     let (cluster, _spare) = cluster(folder.path(), copies).await;

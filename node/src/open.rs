@@ -310,6 +310,9 @@ impl ReplicaDisk for DataDisk {
 
     fn restore(&self, cluster_id: &[u8; 16], what: &Opening) -> anyhow::Result<Restored> {
         let empty = engine_config(cluster_id, what.shard(), &what.spec);
+        if !self.has_store() && what.info.slots.is_empty() {
+            return restore::without_slots(what, empty, &self.folder(what.shard()));
+        }
         restore::run(
             self.backups.config()?,
             &to_hex(cluster_id),

@@ -59,7 +59,7 @@ pub(crate) fn run(
         last_known <= Some(kept.term.0) && end.is_none_or(|(index, _)| index <= kept.index.0)
     });
     let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
-    let mut replay = if let Some(kept) = &kept {
+    let replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
         archive.latest(backup, &chain).map_err(with_advice)?
@@ -84,13 +84,29 @@ pub(crate) fn run(
         ),
         _ => None,
     };
-    let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
-    replay.adopt_slots(shard, rules)?;
     let (index, term) = end.unwrap_or((1, 1));
-    kept::write_state(replay, folder, LogIndex(index))?;
+    write(replay, what, folder, LogIndex(index))?;
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
     Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
+}
+
+/// Writes the state of a shard that has no slots, and so nothing that a store could bring back.
+pub(crate) fn without_slots(
+    what: &Opening,
+    empty: EngineConfig,
+    folder: &Path,
+) -> anyhow::Result<Restored> {
+    let (index, term) = (LogIndex(1), Term(1));
+    write(Replay::new(Engine::new(empty)), what, folder, index)?;
+    Ok(Restored { index, term, last_term: term, lacks: None, from_kept: false })
+}
+
+fn write(mut replay: Replay, what: &Opening, folder: &Path, index: LogIndex) -> anyhow::Result<()> {
+    let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
+    replay.adopt_slots(&what.info, rules)?;
+    kept::write_state(replay, folder, index)?;
+    Ok(())
 }
 
 fn with_advice(error: anyhow::Error) -> anyhow::Error {

@@ -1,8 +1,24 @@
-//! What follows from what replicas say of themselves.
+//! What follows from what replicas say of themselves, and from what is recorded of a shard.
 
-use crate::v1::ReplicaStatus;
+use crate::ids::NodeId;
+use crate::v1::{ReplicaStatus, ShardInfo};
+
+impl ShardInfo {
+    /// The node that was told to restore it from its backups, until a primary has been recorded since.
+    pub fn restoring_node(&self) -> Option<NodeId> {
+        let is_open = |term| self.primary_node == 0 && self.term <= term;
+        let heir = self.replicas.iter().find(|replica| {
+            replica.origin.is_some_and(|origin| origin.raft_id == 0 && is_open(origin.term))
+        });
+        heir.map(|replica| NodeId(replica.node))
+    }
+}
 
 impl ReplicaStatus {
+    /// A replica without room stays behind when it lacks more entries than this, for nodes and sentinels alike. One more or
+    /// less does not matter: the replica that takes over gets the rest first.
+    pub const KEEPS_UP_WITHIN: u64 = 128;
+
     /// Whether the shard can do without another replica for the sake of this one. One that lost power, for
     /// instance, runs and answers, and is no help before it is replaced; nor is one that is still being opened, and
     /// does not know yet who the members are.

@@ -3,6 +3,7 @@
 
 use super::GENESIS;
 use crate::ShardPart;
+use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 const SUFFIX: &str = ".log.zst.enc";
@@ -130,6 +131,9 @@ impl ShardLog {
             last = part.last;
             let least = if last == part.piece.last { part.piece.term } else { part.piece.before };
             terms = least..=part.piece.term;
+            if last < part.piece.last && bugs::active(Bug::LostEntriesFillGap) {
+                terms = 0..=u64::MAX;
+            }
         }
         chain
     }

@@ -22,8 +22,7 @@ const LAGS_DISK_PART: u64 = 8;
 const FLEE_EVERY: Duration = Duration::from_secs(2);
 /// Replicas count as heard anew all the time, and a new primary has heard none: half a second of silence.
 const LACKING_TICKS: u32 = 10;
-/// An entry more or less does not matter: the replica that takes over gets the rest first.
-const LAG_ENTRIES_MAX: u64 = 128;
+const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
 
 /// The disks of a shard's replicas, as their messages tell.
 #[derive(Default)]

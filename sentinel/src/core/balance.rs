@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 use super::metadata::copies::places;
@@ -235,7 +236,10 @@ fn best_target(
         let troubled = trouble(view, r.node())
             .map(|trouble| (is_left_at_once(trouble), trouble != Reason::NoCheckpoint));
         let leads = leads.get(&r.node()).copied().unwrap_or(0);
-        (troubled, has_much_to_apply(view, shard, r), leads, std::cmp::Reverse(applied), r.node)
+        // Where all are in trouble, a drained one with room ends that of the full ones too.
+        let gives_copy = is_short(view, from) && is_drained_source(view, shard, r.node());
+        let is_late = has_much_to_apply(view, shard, r);
+        (troubled, !gives_copy, is_late, leads, std::cmp::Reverse(applied), r.node)
     });
     best.map(|r| (r.node(), r.raft_id()))
 }
@@ -332,6 +336,7 @@ fn is_drained_source(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) ->
     };
     topology.nodes.iter().any(|it| it.id() == node && it.duty() == v1::NodeDuty::Drained)
         && view.nodes.get(&node).is_some_and(is_able)
+        && !bugs::active(Bug::DrainedNeverLeads)
         // One too many goes without a successor.
         && topology.spec.as_ref().is_none_or(|spec| places(shard).count() <= spec.replicas as usize)
 }
@@ -495,6 +500,17 @@ mod tests {
         view.nodes.get_mut(&NodeId(1)).unwrap().short_of_room = true;
         let next = Balancer::default().next(ms(0), &view, false).unwrap();
         assert_eq!((next.from_node.0, next.to_node.0, next.reason), (1, 3, Reason::FullDisk));
+    }
+
+    #[test]
+    fn of_three_copies_a_drained_one_leads_if_both_others_are_short() {
+        let mut view = three_nodes();
+        topology_mut(&mut view).spec.get_or_insert_default().replicas = 3;
+        topology_mut(&mut view).nodes[2].duty = v1::NodeDuty::Drained.into();
+        for node in [1, 2] {
+            view.nodes.get_mut(&NodeId(node)).unwrap().short_of_room = true;
+        }
+        assert_eq!(away_from_trouble(&view).next().map(|it| it.to_node.0), Some(3));
     }
 
     #[test]

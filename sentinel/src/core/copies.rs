@@ -460,6 +460,7 @@ impl Round<'_> {
         };
         let has_room = |r: &v1::ReplicaInfo| {
             self.view.nodes.get(&r.node()).is_none_or(|node| !node.short_of_room)
+                || bugs::active(Bug::ShortCopyStays)
         };
         // Among equals the next node after the primary's: primaries are spread, and so is that.
         let least = places(shard).min_by_key(|r| {

@@ -207,10 +207,10 @@ pub fn from_backups(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Refound
         replicas.map(v1::ReplicaInfo::node).filter(|id| view.is_live(*id))
     };
     // Last a node that lives, and whose copy is damaged.
-    let heirs = own(true).chain(sites::choose(view, shard, None).ok()).chain(own(false));
+    let heirs = own(true).chain(sites::choose_for_restore(view, shard)).chain(own(false));
     let heir = heirs
         .filter_map(node)
-        .find(|node| node.stores_backups && !node.heartbeat_addr.is_empty())?;
+        .find(|node| sites::can_restore(view, shard, node) && !node.heartbeat_addr.is_empty())?;
     // How far the backups go is for the node to find out; any log reaches this far.
     let from = v1::ShardCopy { node: heir.id, last_term: 1, last_index: 1, ..Default::default() };
     Some(command(view, shard, from))
@@ -460,6 +460,8 @@ mod tests {
         verdict(&mut view, 4, Verdict::Up);
         assert_eq!(restore(&view, &view.topology.shards[0]), None);
         topology_mut(&mut view).shards[0].slots.clear();
+        assert_eq!(restore(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 4);
+        topology_mut(&mut view).nodes[3].stores_backups = false;
         assert_eq!(restore(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 4);
         let learner = &mut topology_mut(&mut view).shards[0].replicas[0];
         (learner.node, learner.role) = (4, ReplicaRole::Learner.into());

@@ -5,6 +5,7 @@
 //! mean to move twice.
 
 use holdfast_proto::ids::{NodeId, RaftId};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::bugs::{self, Bug};
@@ -81,7 +82,7 @@ pub fn choose(
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
     // Of equal ones the latest: it may have the address, and the machine, of the one that is lost.
     let best = able.min_by_key(|node| {
-        (taken.contains(node.zone.as_str()), load(view, node.id()), std::cmp::Reverse(node.id))
+        (taken.contains(node.zone.as_str()), load(view, node.id()), Reverse(node.id))
     });
     best.map(|node| node.id()).ok_or_else(|| {
         let lacks = free.iter().filter_map(|node| {
@@ -90,6 +91,49 @@ pub fn choose(
         let lacks: Vec<String> = lacks.collect();
         format!("no node can take another copy of {} MiB: {}", needed >> 20, lacks.join(", "))
     })
+}
+
+/// The node that is to restore a shard from its backups. Sentinels that have started since its copies were lost do not
+/// know its size; it then goes where most room is left.
+pub fn choose_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
+    let needed = size(view, shard);
+    let is_unknown = needed == 0 && !bugs::active(Bug::RestoredAnywhere);
+    let able = view.topology.nodes.iter().filter(|node| {
+        can_restore(view, shard, node)
+            && is_free(view, shard, node)
+            && lacks_room(view, node, needed).is_none()
+    });
+    let best = able.max_by_key(|node| {
+        let load = load(view, node.id());
+        // A node that was started without its volume comes back with no copies of its own, and more than the backups have.
+        let may_have_it = shard.restoring_node().is_some() && has_only_restored(view, node.id());
+        let room = if is_unknown { room_for_restore(view, node) } else { 0 };
+        (may_have_it, room, Reverse(load), node.id)
+    });
+    best.map(v1::NodeInfo::id)
+}
+
+fn has_only_restored(view: &ClusterView, node: NodeId) -> bool {
+    let replicas = view.topology.shards.iter().flat_map(|shard| &shard.replicas);
+    replicas
+        .filter(|it| it.node() == node)
+        .all(|it| it.origin.is_some_and(|origin| origin.raft_id == 0))
+}
+
+/// Whether a node has what it takes to found a shard anew. In a cluster without backups one that has no slots needs none.
+pub fn can_restore(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bool {
+    let has_no_store = || view.topology.nodes.iter().all(|node| !node.stores_backups);
+    node.stores_backups
+        || shard.slots.is_empty() && has_no_store() && !bugs::active(Bug::EmptyShardNeedsStore)
+}
+
+/// Bytes of data that a node can still take, shared with the restores that it has been given and that do not show yet.
+fn room_for_restore(view: &ClusterView, node: &v1::NodeInfo) -> u64 {
+    let disk = view.nodes.get(&node.id()).map_or(0, |known| known.disk_left_bytes / DISK_PER_DATA);
+    let room = bearable_memory(node)
+        .map_or(disk, |bearable| bearable.saturating_sub(used_memory(view, node)).min(disk));
+    let given = view.topology.shards.iter().filter(|it| it.restoring_node() == Some(node.id()));
+    room / (given.count() as u64 + 1)
 }
 
 /// A replica that shares its zone with another one, while there is a node, or already a reserve, in a zone where
@@ -187,23 +231,24 @@ pub(super) fn lacks_room(
     if known.short_of_room || known.disk_left_bytes < DISK_PER_DATA * needed {
         return Some("disk");
     }
-    let shares = |id: NodeId| {
-        let info = view.topology.nodes.iter().find(|info| info.id() == id);
+    let exceeds = |bearable| used_memory(view, node) + needed > bearable;
+    bearable_memory(node).is_some_and(exceeds).then_some("memory")
+}
+
+/// `None`: the node does not know its machine's.
+fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
+    (node.memory_bytes > 0).then_some(node.memory_bytes / 100 * MEMORY_PERCENT)
+}
+
+/// By the copies on all nodes that share this one's memory, also those that are on their way there.
+fn used_memory(view: &ClusterView, node: &v1::NodeInfo) -> u64 {
+    let shares = |replica: &&v1::ReplicaInfo| {
+        let info = view.topology.nodes.iter().find(|info| info.id == replica.node);
         info.is_some_and(|info| info.memory_pool == node.memory_pool)
     };
-    // Also what is on its way there.
-    let used: u64 = view
-        .topology
-        .shards
-        .iter()
-        .map(|shard| {
-            let there =
-                shard.replicas.iter().filter(|replica| shares(replica.node())).count() as u64;
-            there * size(view, shard)
-        })
-        .sum();
-    let bearable = node.memory_bytes / 100 * MEMORY_PERCENT;
-    (node.memory_bytes > 0 && used + needed > bearable).then_some("memory")
+    let used =
+        |it: &v1::ShardInfo| it.replicas.iter().filter(shares).count() as u64 * size(view, it);
+    view.topology.shards.iter().map(used).sum()
 }
 
 #[cfg(test)]
@@ -260,6 +305,57 @@ mod tests {
         assert!(refused.contains("node 4 has not enough memory"), "{refused}");
         assert!(refused.contains("node 5 has not enough disk"), "{refused}");
         assert!(instead_of(&with_spares(&[]), 13).unwrap_err().contains("start one"));
+    }
+
+    /// A second shard, whose only copy is lost, is to be restored. Nodes 1 to 5 have a store, 1 to 3 the fuller disks.
+    fn with_lost_shard() -> ClusterView {
+        let mut view = with_spares(&["a", "a", "a"]);
+        let topology = topology_mut(&mut view);
+        topology.level = 2;
+        topology.nodes[..5].iter_mut().for_each(|node| node.stores_backups = true);
+        let replicas = vec![v1::ReplicaInfo { node: 9, raft_id: 19, ..Default::default() }];
+        topology.shards.push(v1::ShardInfo { id: 2, replicas, ..Default::default() });
+        (1..=3).for_each(|node| leave_disk(&mut view, node, 800));
+        view
+    }
+
+    fn leave_disk(view: &mut ClusterView, node: u64, mib: u64) {
+        view.nodes.get_mut(&NodeId(node)).unwrap().disk_left_bytes = mib * MIB;
+    }
+
+    fn heir(view: &ClusterView) -> u64 {
+        let order = super::super::refounding::restore(view, &view.topology.shards[1]);
+        order.unwrap().from.unwrap().node
+    }
+
+    #[test]
+    fn a_shard_of_unknown_size_is_restored_where_most_room_is() {
+        let mut view = with_lost_shard();
+        assert_eq!(heir(&view), 5, "node 6 has no store");
+        leave_disk(&mut view, 5, 900);
+        assert_eq!(heir(&view), 4);
+        // Beside the first shard's copy, 480 - 100 MiB are left of its machine.
+        let nodes = &mut topology_mut(&mut view).nodes;
+        (nodes[3].memory_bytes, nodes[3].memory_pool) = (600 * MIB, 1);
+        assert_eq!(heir(&view), 5);
+        leave_disk(&mut view, 5, 700);
+        assert_eq!(heir(&view), 3, "what it has already is not counted twice");
+    }
+
+    #[test]
+    fn restores_are_spread_and_a_second_one_avoids_nodes_with_copies_of_their_own() {
+        let restoring = |node| {
+            let origin = Some(v1::ReplicaOrigin::default());
+            vec![v1::ReplicaInfo { node, raft_id: 20, origin, ..Default::default() }]
+        };
+        let mut view = with_lost_shard();
+        let third = v1::ShardInfo { id: 3, replicas: restoring(5), ..Default::default() };
+        topology_mut(&mut view).shards.push(third);
+        assert_eq!(heir(&view), 4);
+        leave_disk(&mut view, 4, 100);
+        assert_eq!(heir(&view), 3);
+        topology_mut(&mut view).shards[1].replicas = restoring(9);
+        assert_eq!(heir(&view), 5, "it may have had both");
     }
 
     #[test]

@@ -455,12 +455,12 @@ impl ClusterView {
 
     /// A replica that has no room to follow, and lacks more than its primary may have committed between two heartbeats.
     pub fn stays_behind(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-        const ENTRIES_MIN: u64 = 128;
         let status = |r: &v1::ReplicaInfo| self.status(r.node(), shard.id(), r.raft_id());
         let Some(own) = status(replica).filter(|own| own.clogged) else { return false };
         let primary = self.serving(shard.id()).map(|primary| primary.node);
         let leader = shard.replicas.iter().find(|r| Some(r.node()) == primary).and_then(status);
-        leader.is_some_and(|leader| own.last_index + ENTRIES_MIN < leader.commit_index)
+        let lacks = leader.map_or(0, |leader| leader.commit_index.saturating_sub(own.last_index));
+        lacks > v1::ReplicaStatus::KEEPS_UP_WITHIN && !bugs::active(Bug::CloggedStandbyKept)
     }
 
     /// A replica that lives and lacks little of what its primary has committed.

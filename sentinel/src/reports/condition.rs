@@ -197,6 +197,10 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         if replicas.iter().any(|replica| replica.put_back) {
             text += &format!(", and a copy from an old data folder: see `holdfast recover {id}`");
         }
+        if let Some(heir) = shard.restoring_node() {
+            text +=
+                &format!(": node {heir:#} is to restore it; `holdfast events` says if it cannot");
+        }
         return report.add(Condition::Down, text);
     };
     if primary.missed_moves {
@@ -267,8 +271,8 @@ pub fn duty_text(duty: NodeDuty) -> &'static str {
 mod tests {
     use super::*;
     use holdfast_proto::v1::{
-        Membership, NodeInfo, NodeStatus, ProxyInfo, ProxyStatus, ReplicaInfo, SentinelInfo,
-        SentinelStatus,
+        Membership, NodeInfo, NodeStatus, ProxyInfo, ProxyStatus, ReplicaInfo, ReplicaOrigin,
+        SentinelInfo, SentinelStatus,
     };
 
     fn cluster() -> (StatusReply, Topology) {
@@ -314,7 +318,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_said() {
-        let (mut status, topology) = cluster();
+        let (mut status, mut topology) = cluster();
         let report = examine(&status, &topology, &[]);
         assert_eq!((report.condition, report.findings.len()), (Condition::Healthy, 0));
 
@@ -349,6 +353,11 @@ mod tests {
         let report = examine(&status, &topology, &[]);
         assert_eq!(report.condition, Condition::Down);
         assert_eq!(report.findings[0], "shard 1 has no primary");
+        topology.shards[0].replicas[0].origin = Some(ReplicaOrigin::default());
+        topology.shards[0].primary_node = 0;
+        assert!(examine(&status, &topology, &[]).findings[0].contains("node 1 is to restore it"));
+        topology.shards[0].term = 1;
+        assert_eq!(examine(&status, &topology, &[]).findings[0], "shard 1 has no primary");
     }
 
     #[test]
