@@ -168,9 +168,47 @@ async fn a_new_shard_that_is_lost_needs_no_store_to_be_given_up() {
         assert!(begun.elapsed() < LIMIT);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    order(&cluster, &["shard", "abort", "--no-wait"]);
+    until(&cluster, |it| it.shards.iter().all(|shard| shard.primary_node == 1)).await;
+    order(&cluster, &["shard", "abort"]);
     until(&cluster, |topology| topology.shards.len() == 1).await;
     assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(100));
+}
+
+#[tokio::test]
+async fn an_only_copy_that_missed_a_change_of_the_policy_evicts_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let (cluster, _spare) = cluster(folder.path(), 1).await;
+    let mut client = cluster.connect().await.unwrap();
+    let mut set = async |limit, policy| {
+        call(&mut client, &["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", policy]).await
+    };
+    set("2mb", "allkeys-lru").await;
+    let (kept, log) = ("node-1/topology", "logs/node-1.log");
+    let until_in = async |file: &str, text: &str| {
+        let begun = Instant::now();
+        let read = || std::fs::read(cluster.folder.join(file)).unwrap();
+        while !String::from_utf8_lossy(&read()).contains(text) {
+            assert!(begun.elapsed() < LIMIT / 4, "{file} has no {text:?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    until_in(kept, "allkeys-lru").await;
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    set("100mb", "noeviction").await;
+    until_in("spare-2/topology", "noeviction").await;
+    for name in &cluster.names("sentinel") {
+        cluster.signal(name, Signal::STOP).unwrap();
+    }
+    cluster.signal("node-1", Signal::KILL).unwrap();
+    until_in(log, "settings that another node knows").await;
+    let value = "v".repeat(50_000);
+    for key in 0..100 {
+        call(&mut client, &["SET", &key.to_string(), &value]).await;
+    }
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(100));
+    for name in &cluster.names("sentinel") {
+        cluster.signal(name, Signal::CONT).unwrap();
+    }
 }
 
 async fn lose_the_primarys_machine(copies: usize) {

@@ -17,6 +17,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::node_control_client::NodeControlClient;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,6 +26,8 @@ use tonic::transport::Endpoint;
 /// Less than an election takes without sentinels.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// A node with only copies has no shard in common with any.
+const PEERS_MIN: usize = 4;
 /// Sentinels that have registered a node are heard by then.
 const FIRST_HEARTBEATS: Duration = Duration::from_secs(2);
 
@@ -58,8 +61,12 @@ pub(crate) async fn run(
         }
         let known = Arc::clone(&own.borrow());
         // A minority may have missed the change too.
-        if 2 * node.clock.sentinels_heard() <= known.sentinels.len() {
-            for addr in peers(&known, node.node).filter(|addr| asked.insert(addr.clone())) {
+        let is_alone = 2 * node.clock.sentinels_heard() <= known.sentinels.len();
+        // Their connections may get through, and this node's to them not.
+        if node.misses_topology.swap(false, Ordering::Relaxed) || is_alone {
+            for addr in
+                peers(&known, node.node).into_iter().filter(|addr| asked.insert(addr.clone()))
+            {
                 let (node, known, news) = (Arc::clone(&node), Arc::clone(&known), news.clone());
                 questions.spawn(async move {
                     let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&node, &addr)).await;
@@ -98,12 +105,14 @@ fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology) {
     });
 }
 
-/// The control addresses of the nodes that have a shard in common with this one.
-fn peers(topology: &v1::Topology, own: NodeId) -> impl Iterator<Item = String> {
+/// The control addresses of the nodes that have a shard in common with this one, and of others if those are few.
+fn peers(topology: &v1::Topology, own: NodeId) -> Vec<String> {
     let replicas = replicas_on(topology, own).flat_map(|(shard, _)| &shard.replicas);
-    let ids: BTreeSet<NodeId> = replicas.map(v1::ReplicaInfo::node).collect();
-    let others = topology.nodes.iter().filter(move |it| it.id() != own && ids.contains(&it.id()));
-    others.map(|it| it.control_addr.clone()).filter(|addr| !addr.is_empty())
+    let mates: BTreeSet<NodeId> = replicas.map(v1::ReplicaInfo::node).collect();
+    let others = topology.nodes.iter().filter(|it| it.id() != own && !it.control_addr.is_empty());
+    let (mut peers, rest): (Vec<_>, Vec<_>) = others.partition(|it| mates.contains(&it.id()));
+    peers.extend(rest.into_iter().take(PEERS_MIN.saturating_sub(peers.len())));
+    peers.into_iter().map(|it| it.control_addr.clone()).collect()
 }
 
 #[cfg(test)]

@@ -104,6 +104,9 @@ async fn answer(
         // It would take this node for its own of the same number, and give it orders.
         let is_foreign = topology.borrow().founding().differs_from(Founding(request.founding));
         anyhow::ensure!(!is_foreign, "another founding of the cluster");
+        if request.topology_version > topology.borrow().version {
+            node.misses_topology.store(true, Ordering::Relaxed);
+        }
         node.clock.hear_heartbeat(&request);
         let impaired = health.0.get().is_some_and(|at| at.elapsed() < IMPAIRED_FOR);
         let reply = reply(node, impaired, request.sequence);

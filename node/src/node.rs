@@ -187,6 +187,7 @@ impl Node {
             incarnation: start.number,
             level: holdfast_engine::LEVEL,
             folder_age: Mutex::default(),
+            misses_topology: false.into(),
             put_back_up_to: age.put_back_up_to(),
             clock,
             consensus,

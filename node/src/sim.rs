@@ -433,6 +433,7 @@ impl SimNode {
             incarnation: start.incarnation,
             level: start.level,
             folder_age: Mutex::default(),
+            misses_topology: false.into(),
             put_back_up_to: start.put_back_up_to,
             clock: ClusterClock::default(),
             consensus: Loops::new(start.loops),

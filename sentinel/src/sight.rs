@@ -55,6 +55,7 @@ pub(crate) struct Sight {
     heard: Mutex<Heard>,
     /// Of the topology whose nodes are watched.
     founding: AtomicU64,
+    version: AtomicU64,
     news: Notify,
     /// The same instants for every connection, so that one wake-up serves them all.
     beat: watch::Sender<()>,
@@ -67,6 +68,7 @@ impl Sight {
             certificates: Certificates::default(),
             heard: Mutex::default(),
             founding: AtomicU64::new(0),
+            version: AtomicU64::new(0),
             news: Notify::new(),
             beat: watch::Sender::new(()),
         }
@@ -122,6 +124,7 @@ pub(crate) async fn watch_nodes(
         let nodes: Vec<(NodeId, String)> = {
             let published = published.borrow_and_update();
             sight.founding.store(published.topology.founding().0, Ordering::Relaxed);
+            sight.version.store(published.topology.version, Ordering::Relaxed);
             let reachable =
                 published.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
             reachable.map(|n| (n.id(), n.heartbeat_addr.clone())).collect()
@@ -205,39 +208,40 @@ async fn converse(
     beats.mark_changed();
     loop {
         tokio::select! {
-            _ = beats.changed() => {
-                let now = Instant::now();
-                if now > heard + CONNECTION_SILENCE_MAX {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                request.sequence += 1;
-                request.founding = sight.founding.load(Ordering::Relaxed);
-                (request.time_us, request.earliest_us) =
-                    sight.lock().times_us(clock::monotonic(), clock::wall_us());
-                encode(&request, &mut output);
-                // A stopped process reads nothing, but 3 s of requests fit into its socket.
-                stream.send(&output).await?;
-                // Only the first one has to prove who asks.
-                request.secret.clear();
-            }
-            read = stream.read_buf(&mut input) => {
-                if read? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                while let Some(mut reply) = decode(&mut input)? {
-                    if reply.node != node.0 {
-                        let text = format!("node {} answers for node {node:#}", reply.node);
-                        return Err(io::Error::new(io::ErrorKind::TimedOut, text));
-                    }
-                    heard = Instant::now();
-                    sight.certificates.note(Role::Node, node.0, reply.tls);
-                    if let Some(folder) = reply.folder.take() {
-                        sight.ages.note(folder);
-                    }
-                    sight.note(|heard, now| heard.reply(now, reply));
-                }
-            }
-        }
+                   _ = beats.changed() => {
+                       let now = Instant::now();
+                       if now > heard + CONNECTION_SILENCE_MAX {
+                           return Err(io::ErrorKind::TimedOut.into());
+                       }
+                       request.sequence += 1;
+                       request.founding = sight.founding.load(Ordering::Relaxed);
+        request.topology_version = sight.version.load(Ordering::Relaxed);
+                       (request.time_us, request.earliest_us) =
+                           sight.lock().times_us(clock::monotonic(), clock::wall_us());
+                       encode(&request, &mut output);
+                       // A stopped process reads nothing, but 3 s of requests fit into its socket.
+                       stream.send(&output).await?;
+                       // Only the first one has to prove who asks.
+                       request.secret.clear();
+                   }
+                   read = stream.read_buf(&mut input) => {
+                       if read? == 0 {
+                           return Err(io::ErrorKind::UnexpectedEof.into());
+                       }
+                       while let Some(mut reply) = decode(&mut input)? {
+                           if reply.node != node.0 {
+                               let text = format!("node {} answers for node {node:#}", reply.node);
+                               return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+                           }
+                           heard = Instant::now();
+                           sight.certificates.note(Role::Node, node.0, reply.tls);
+                           if let Some(folder) = reply.folder.take() {
+                               sight.ages.note(folder);
+                           }
+                           sight.note(|heard, now| heard.reply(now, reply));
+                       }
+                   }
+               }
     }
 }
 

@@ -354,8 +354,9 @@ mod tests {
         assert_eq!(report.condition, Condition::Down);
         assert_eq!(report.findings[0], "shard 1 has no primary");
         topology.shards[0].replicas[0].origin = Some(ReplicaOrigin::default());
-        topology.shards[0].primary_node = 0;
-        assert!(examine(&status, &topology, &[]).findings[0].contains("node 1 is to restore it"));
+        assert!(
+            examine(&status, &topology, &[]).findings[0].contains("node 1 (db1) is to restore it")
+        );
         topology.shards[0].term = 1;
         assert_eq!(examine(&status, &topology, &[]).findings[0], "shard 1 has no primary");
     }

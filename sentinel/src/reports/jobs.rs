@@ -102,8 +102,10 @@ pub fn awaited_for_persistence<'a>(
         topology.shards.iter().any(|shard| {
             let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
             let voters = || shard.replicas.iter().filter(|it| votes.contains(&it.role()));
-            voters().any(|it| it.node == node)
-                && 2 * voters().filter(|it| !knows(it.node)).count() > voters().count()
+            // Which of them are a majority then depends on how far the group has followed.
+            let changes = voters().any(|it| it.role() == ReplicaRole::Leaving);
+            let unaware = voters().filter(|it| !knows(it.node)).count();
+            voters().any(|it| it.node == node) && (changes || 2 * unaware > voters().count())
         })
     };
     let behind = status.nodes.iter().filter(move |node| node.persistence != mode);
