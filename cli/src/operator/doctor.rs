@@ -7,6 +7,7 @@ use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::{clock, tls};
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
+use holdfast_sentinel::core::plans::settings_of;
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::{Condition, examine};
 use indicatif::HumanBytes;
@@ -47,6 +48,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         .collect();
     found.extend(examine_places(&topology));
     found.extend(examine_memory(&status, &spec));
+    found.extend(examine_min_replicas(&spec));
     found.extend(examine_libraries(&status, &topology));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
@@ -141,6 +143,17 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
         return vec![advice(text, remedy)];
     }
     Vec::new()
+}
+
+fn examine_min_replicas(spec: &ClusterSpec) -> Option<Advice> {
+    let settings = settings_of(spec);
+    let (wanted, copies) = (settings.min_replicas_to_write, spec.replicas as usize);
+    (wanted >= copies.max(1) && settings.min_replicas_max_lag > 0).then(|| {
+        let text = format!(
+            "all writes are refused: min-replicas-to-write asks for {wanted} beside the primary, and shards have {copies} with it"
+        );
+        advice(text, "holdfast parameters set min-replicas-to-write=0")
+    })
 }
 
 fn examine_access(access: &AccessReply, spec: &ClusterSpec, now_ms: u64) -> Vec<Advice> {
@@ -287,6 +300,16 @@ mod tests {
             };
         assert_eq!(found([Some(7), None, Some(7), Some(0)]), None);
         assert!(found([Some(7), Some(7), Some(8), None]).unwrap().finding.contains("1 and 3"));
+    }
+
+    #[test]
+    fn more_replicas_for_a_write_than_there_are_is_found() {
+        let found = |wanted: &str| {
+            let mut spec = ClusterSpec { replicas: 3, ..ClusterSpec::default() };
+            spec.settings.insert("min-replicas-to-write".to_owned(), wanted.to_owned());
+            examine_min_replicas(&spec).is_some()
+        };
+        assert_eq!(["0", "2", "3"].map(found), [false, false, true]);
     }
 
     #[test]
