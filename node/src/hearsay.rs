@@ -8,7 +8,6 @@
 
 use crate::core::hosting::replicas_on;
 use crate::shared::NodeShared;
-use holdfast_platform::clock;
 use holdfast_platform::mtls::{Role, grpc};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::NodeId;
@@ -17,7 +16,6 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::node_control_client::NodeControlClient;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -28,8 +26,6 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A node with only copies has no shard in common with any.
 const PEERS_MIN: usize = 4;
-/// Sentinels that have registered a node are heard by then.
-const FIRST_HEARTBEATS: Duration = Duration::from_secs(2);
 
 /// The sentinels' topology, with the settings of what was `heard` from other nodes if that is newer.
 pub(crate) fn with_settings(own: &Arc<v1::Topology>, heard: &v1::Topology) -> Arc<v1::Topology> {
@@ -43,43 +39,34 @@ fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
     heard.cluster_id == own.cluster_id && heard.succeeds(own)
 }
 
-/// Puts into `news` the newest topology that other nodes know, for as long as the node runs.
+/// Puts into `news` the newest topology that other nodes know, whenever the thread for heartbeats finds that one may be missed.
 pub(crate) async fn run(
     node: Arc<NodeShared>,
     own: watch::Receiver<Arc<v1::Topology>>,
     news: watch::Sender<v1::Topology>,
 ) {
-    if node.clock.sentinels_heard() > 0 {
-        tokio::time::sleep(FIRST_HEARTBEATS).await;
-    }
     let mut questions = JoinSet::new();
     // Whose answer is still to come: one that hangs does not hold up the others.
     let mut asked = BTreeSet::new();
     while !bugs::active(Bug::FormerSettingsKept) {
+        node.misses_topology.notified().await;
         while let Some(Ok(addr)) = questions.try_join_next() {
             asked.remove(&addr);
         }
         let known = Arc::clone(&own.borrow());
-        // A minority may have missed the change too.
-        let is_alone = 2 * node.clock.sentinels_heard() <= known.sentinels.len();
-        // Their connections may get through, and this node's to them not.
-        if node.misses_topology.swap(false, Ordering::Relaxed) || is_alone {
-            for addr in
-                peers(&known, node.node).into_iter().filter(|addr| asked.insert(addr.clone()))
-            {
-                let (node, known, news) = (Arc::clone(&node), Arc::clone(&known), news.clone());
-                questions.spawn(async move {
-                    let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&node, &addr)).await;
-                    if let Ok(Ok(heard)) = answer
-                        && is_news(&heard, &known)
-                    {
-                        keep_newest(&news, heard);
-                    }
-                    addr
-                });
-            }
+        for addr in peers(&known, node.node).into_iter().filter(|addr| asked.insert(addr.clone())) {
+            let (node, known, news) = (Arc::clone(&node), Arc::clone(&known), news.clone());
+            questions.spawn(async move {
+                let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&node, &addr)).await;
+                if let Ok(Ok(heard)) = answer
+                    && is_news(&heard, &known)
+                {
+                    keep_newest(&news, heard);
+                }
+                addr
+            });
         }
-        tokio::time::sleep(clock::until_next(ASK_EVERY)).await;
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 

@@ -35,6 +35,8 @@ const SELF_CHECK_PERIOD: Duration = Duration::from_millis(100);
 const LATE: Duration = Duration::from_millis(300);
 /// For how long a late timer counts.
 const IMPAIRED_FOR: Duration = Duration::from_secs(2);
+/// When one sentinel has registered a node, the others are heard by then.
+const FIRST_HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 /// When this process was last seen to be starved.
 #[derive(Default)]
@@ -46,7 +48,13 @@ pub(crate) async fn serve(
     listener: TcpListener,
 ) -> std::io::Result<()> {
     let health = Rc::new(Health::default());
-    tokio::task::spawn_local(watch_own_timers(Rc::clone(&health), Beats::new(SELF_CHECK_PERIOD)?));
+    let beats = Beats::new(SELF_CHECK_PERIOD)?;
+    tokio::task::spawn_local(check_self(
+        Arc::clone(&node),
+        topology.clone(),
+        Rc::clone(&health),
+        beats,
+    ));
     let strangers = Strangers::new(internal_strangers_max());
     loop {
         match listener.accept().await {
@@ -67,10 +75,23 @@ pub(crate) async fn serve(
     }
 }
 
-async fn watch_own_timers(health: Rc<Health>, mut beats: Beats) {
+/// Whether this process's timers run late, and whether the sentinels are away.
+async fn check_self(
+    node: Arc<NodeShared>,
+    topology: watch::Receiver<Arc<v1::Topology>>,
+    health: Rc<Health>,
+    mut beats: Beats,
+) {
+    let began = Instant::now();
     loop {
         if beats.next().await > LATE {
             health.0.set(Some(Instant::now()));
+        }
+        let heard = node.clock.sentinels_heard();
+        let may_come = heard > 0 && began.elapsed() < FIRST_HEARD_WITHIN;
+        // A minority may have missed a change too.
+        if 2 * heard <= topology.borrow().sentinels.len() && !may_come {
+            node.misses_topology.notify_one();
         }
     }
 }
@@ -104,8 +125,9 @@ async fn answer(
         // It would take this node for its own of the same number, and give it orders.
         let is_foreign = topology.borrow().founding().differs_from(Founding(request.founding));
         anyhow::ensure!(!is_foreign, "another founding of the cluster");
+        // Their connections may get through, and this node's to them not.
         if request.topology_version > topology.borrow().version {
-            node.misses_topology.store(true, Ordering::Relaxed);
+            node.misses_topology.notify_one();
         }
         node.clock.hear_heartbeat(&request);
         let impaired = health.0.get().is_some_and(|at| at.elapsed() < IMPAIRED_FOR);

@@ -20,6 +20,7 @@ use crate::{hearsay, topology_cache};
 use anyhow::Context;
 use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EncodingLimits;
+use holdfast_platform::beats::Alarm;
 use holdfast_platform::{clock, random};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
@@ -76,8 +77,7 @@ impl Host {
     pub(crate) async fn run(mut self, mut events: mpsc::UnboundedReceiver<HostEvent>) {
         let stop = self.node.stop.clone();
         let (mut stopping, mut followed) = (false, true);
-        let mut tidy = tokio::time::interval(TIDY_EVERY);
-        tidy.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tidy = Alarm::new();
         self.follow_topology().await;
         while !self.hosting.has_ended() {
             let wake = self.hosting.next_wake().map(|at| at.saturating_sub(clock::monotonic()));
@@ -93,7 +93,7 @@ impl Host {
                 },
                 Some(Ok((shard, result))) = self.loading.join_next() => self.loaded(shard, result),
                 event = events.recv() => if let Some(event) = event { self.handle(event) },
-                _ = tidy.tick() => self.remove_old_checkpoints(),
+                () = tidy.until_next(TIDY_EVERY) => self.remove_old_checkpoints(),
                 () = tokio::time::sleep(wake.unwrap_or_default()), if wake.is_some() => {
                     self.step(hosting::Input::Wake);
                 }

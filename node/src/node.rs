@@ -187,7 +187,7 @@ impl Node {
             incarnation: start.number,
             level: holdfast_engine::LEVEL,
             folder_age: Mutex::default(),
-            misses_topology: false.into(),
+            misses_topology: tokio::sync::Notify::new(),
             put_back_up_to: age.put_back_up_to(),
             clock,
             consensus,

@@ -13,7 +13,7 @@ use holdfast_platform::room::Room;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Of the whole process.
@@ -28,8 +28,8 @@ pub(crate) struct NodeShared {
     pub(crate) level: u16,
     /// For the sentinels to remember; see [`crate::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
-    /// A sentinel's heartbeat has told of a later one; taken by [`crate::hearsay`].
-    pub(crate) misses_topology: AtomicBool,
+    /// Has [`crate::hearsay`] ask the other nodes.
+    pub(crate) misses_topology: tokio::sync::Notify,
     /// See [`crate::age::Age::put_back_up_to`].
     pub(crate) put_back_up_to: RaftId,
     pub(crate) clock: ClusterClock,

@@ -433,7 +433,7 @@ impl SimNode {
             incarnation: start.incarnation,
             level: start.level,
             folder_age: Mutex::default(),
-            misses_topology: false.into(),
+            misses_topology: tokio::sync::Notify::new(),
             put_back_up_to: start.put_back_up_to,
             clock: ClusterClock::default(),
             consensus: Loops::new(start.loops),

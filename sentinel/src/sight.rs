@@ -208,40 +208,40 @@ async fn converse(
     beats.mark_changed();
     loop {
         tokio::select! {
-                   _ = beats.changed() => {
-                       let now = Instant::now();
-                       if now > heard + CONNECTION_SILENCE_MAX {
-                           return Err(io::ErrorKind::TimedOut.into());
-                       }
-                       request.sequence += 1;
-                       request.founding = sight.founding.load(Ordering::Relaxed);
-        request.topology_version = sight.version.load(Ordering::Relaxed);
-                       (request.time_us, request.earliest_us) =
-                           sight.lock().times_us(clock::monotonic(), clock::wall_us());
-                       encode(&request, &mut output);
-                       // A stopped process reads nothing, but 3 s of requests fit into its socket.
-                       stream.send(&output).await?;
-                       // Only the first one has to prove who asks.
-                       request.secret.clear();
-                   }
-                   read = stream.read_buf(&mut input) => {
-                       if read? == 0 {
-                           return Err(io::ErrorKind::UnexpectedEof.into());
-                       }
-                       while let Some(mut reply) = decode(&mut input)? {
-                           if reply.node != node.0 {
-                               let text = format!("node {} answers for node {node:#}", reply.node);
-                               return Err(io::Error::new(io::ErrorKind::TimedOut, text));
-                           }
-                           heard = Instant::now();
-                           sight.certificates.note(Role::Node, node.0, reply.tls);
-                           if let Some(folder) = reply.folder.take() {
-                               sight.ages.note(folder);
-                           }
-                           sight.note(|heard, now| heard.reply(now, reply));
-                       }
-                   }
-               }
+            _ = beats.changed() => {
+                let now = Instant::now();
+                if now > heard + CONNECTION_SILENCE_MAX {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                request.sequence += 1;
+                request.founding = sight.founding.load(Ordering::Relaxed);
+                request.topology_version = sight.version.load(Ordering::Relaxed);
+                (request.time_us, request.earliest_us) =
+                    sight.lock().times_us(clock::monotonic(), clock::wall_us());
+                encode(&request, &mut output);
+                // A stopped process reads nothing, but 3 s of requests fit into its socket.
+                stream.send(&output).await?;
+                // Only the first one has to prove who asks.
+                request.secret.clear();
+            }
+            read = stream.read_buf(&mut input) => {
+                if read? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                while let Some(mut reply) = decode(&mut input)? {
+                    if reply.node != node.0 {
+                        let text = format!("node {} answers for node {node:#}", reply.node);
+                        return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+                    }
+                    heard = Instant::now();
+                    sight.certificates.note(Role::Node, node.0, reply.tls);
+                    if let Some(folder) = reply.folder.take() {
+                        sight.ages.note(folder);
+                    }
+                    sight.note(|heard, now| heard.reply(now, reply));
+                }
+            }
+        }
     }
 }
 
