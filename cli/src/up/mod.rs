@@ -218,6 +218,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
 }
 
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
+/// For the status, while a process waits to be started.
+const STATUS_PATIENCE: Duration = Duration::from_millis(200);
 /// A cluster that does not serve by then may be waiting for an operator.
 const HINT_AFTER: Duration = Duration::from_secs(15);
 
@@ -265,11 +267,16 @@ async fn live(
             let folder = args.data_dir.display();
             status.say(&format!("not serving yet; `holdfast status --cluster {folder}` says why"));
         }
+        let is_calm = ready && processes.iter().all(Process::is_running);
         if ready && Instant::now() >= next_status {
             next_status = Instant::now() + clock::until_next(STATUS_PERIOD);
-            status.update(&access, processes).await;
+            // Sentinels that do not answer must not keep anybody from being started again.
+            tokio::select! {
+                () = status.update(&access, processes) => {}
+                () = tokio::time::sleep(STATUS_PATIENCE), if !is_calm => {}
+                _ = deaths.recv() => continue,
+            }
         }
-        let is_calm = ready && processes.iter().all(Process::is_running);
         let pause = if is_calm { STATUS_PERIOD } else { Duration::from_millis(30) };
         tokio::select! {
             () = tokio::time::sleep(clock::until_next(pause)) => {}
