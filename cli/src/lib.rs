@@ -89,7 +89,7 @@ pub fn main() {
         Command::Operator(command) => operator::run(command, &cli.cluster),
     };
     if let Err(error) = result {
-        eprintln!("holdfast: {error:#}");
+        eprintln!("holdfast: {}", output::harmless(&format!("{error:#}")));
         std::process::exit(1);
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn run(args: &ConnectionArgs, cluster: &ClusterArgs) -> anyhow:
     if args.ca {
         let pem = std::fs::read_to_string(&file.ca_cert)
             .with_context(|| format!("read {}", file.ca_cert.display()))?;
-        say!("{}", pem.trim_end());
+        say!("{}", pem.trim_end().replace("\r\n", "\n"));
         return Ok(());
     }
     let uris = present_uris(cluster).await?;
