@@ -18,7 +18,7 @@ const BURST_BYTES: u64 = 16 << 20;
 const QUIET_BYTES: u64 = 4096;
 /// Every so many looks: whether the process has this much more than twice its data.
 const BLOAT_ROUNDS: u64 = 16;
-const BLOAT_BYTES: u64 = 256 << 20;
+const BLOAT_BYTES: u64 = 64 << 20;
 
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>) {

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 /// What Redis keeps of a command: 32 arguments of 128 bytes.
 const ARGS_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
+/// Whatever `slowlog-max-len` says: `maxmemory` does not count the log. Some 3,000 of the longest entries, or 70,000 short ones.
+const LOG_BYTES_MAX: usize = 16 << 20;
 /// Commands that wait and are remembered for the log.
 const BLOCKED_MAX: usize = 1024;
 /// Workers are asked for so many clients at once, and for one more each millisecond: where every command is logged
@@ -26,6 +28,7 @@ pub(crate) struct Slowlog {
     slower_than: Option<Duration>,
     entries_max: usize,
     entries: VecDeque<SlowEntry>,
+    entries_bytes: usize,
     next_id: u64,
     /// Commands that block, by worker and tag: they are logged when they are answered, if every
     /// command is (the time that they wait is not theirs).
@@ -47,12 +50,27 @@ pub(crate) struct SlowEntry {
     pub(crate) client_name: Vec<u8>,
 }
 
+impl SlowEntry {
+    fn memory_bytes(&self) -> usize {
+        let texts = self.args.iter().chain([&self.client_addr, &self.client_name]);
+        size_of::<Self>() + texts.map(|text| size_of::<Vec<u8>>() + text.len()).sum::<usize>()
+    }
+}
+
 impl Slowlog {
     pub(crate) fn configure(&mut self, settings: &ClusterSettings) {
         let micros = u64::try_from(settings.slowlog_log_slower_than).ok();
         self.slower_than = micros.map(Duration::from_micros);
         self.entries_max = settings.slowlog_max_len;
-        self.entries.truncate(self.entries_max);
+        self.drop_oldest();
+    }
+
+    fn drop_oldest(&mut self) {
+        while (self.entries.len() > self.entries_max || self.entries_bytes > LOG_BYTES_MAX)
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.entries_bytes -= oldest.memory_bytes();
+        }
     }
 
     /// Whether every command is logged, however quick.
@@ -125,8 +143,10 @@ impl Slowlog {
         self.next_id += 1;
         let unix_s = holdfast_platform::clock::wall_ms() / 1000;
         let (client_addr, client_name) = (Vec::new(), Vec::new());
-        self.entries.push_front(SlowEntry { id, unix_s, duration, args, client_addr, client_name });
-        self.entries.truncate(self.entries_max);
+        let entry = SlowEntry { id, unix_s, duration, args, client_addr, client_name };
+        self.entries_bytes += entry.memory_bytes();
+        self.entries.push_front(entry);
+        self.drop_oldest();
         if self.may_ask(now) {
             self.unnamed.push((worker, tag, id));
         }
@@ -152,13 +172,16 @@ impl Slowlog {
     /// A worker tells whose command an entry is.
     pub(crate) fn name(&mut self, client: &SlowClient<'_>) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == client.entry) {
+            self.entries_bytes -= entry.memory_bytes();
             entry.client_addr = client.addr.to_vec();
             entry.client_name = client.name.to_vec();
+            self.entries_bytes += entry.memory_bytes();
+            self.drop_oldest();
         }
     }
 
     pub(crate) fn reset(&mut self) {
-        self.entries.clear();
+        (self.entries, self.entries_bytes) = (VecDeque::new(), 0);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -222,6 +245,27 @@ mod tests {
         assert_eq!(log.take_unnamed(), [0, 1, 2].map(|id| (WorkerId(1), 7, id)));
         log.name(&SlowClient { entry: 2, addr: b"1.2.3.4:5", name: b"n" });
         assert_eq!(log.entries().next().unwrap().client_addr, b"1.2.3.4:5");
+    }
+
+    #[test]
+    fn no_setting_lets_the_slow_log_outgrow_its_budget() {
+        let mut log = Slowlog::default();
+        let mut settings = ClusterSettings::default();
+        (settings.slowlog_log_slower_than, settings.slowlog_max_len) = (0, usize::MAX);
+        log.configure(&settings);
+        let fill = |log: &mut Slowlog| {
+            for tag in 0..5000 {
+                let args = vec![vec![0; ARG_BYTES_MAX]; ARGS_MAX];
+                log.push(Instant::now(), Duration::ZERO, args, (WorkerId(1), tag));
+            }
+            log.len()
+        };
+        let kept = fill(&mut log);
+        assert!((3000..4000).contains(&kept), "{kept}");
+        log.name(&SlowClient { entry: 4999, addr: b"", name: &vec![0; LOG_BYTES_MAX / 2] });
+        assert!(log.len() <= kept / 2 + 1 && log.entries().next().unwrap().id == 4999);
+        log.reset();
+        assert_eq!(fill(&mut log), kept);
     }
 
     #[test]
