@@ -483,7 +483,8 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
     }
     if let Some(why) = lacks {
         let text = format!(
-            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has"
+            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has; \
+             `holdfast doctor` tells if it lacks libraries of functions"
         );
         node.consensus.send(ToConsensus::Tell(HostEvent::Report {
             shard,

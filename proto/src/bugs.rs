@@ -242,11 +242,13 @@ pub enum Bug {
     FormerSettingsKept = 160,
     /// A lost shard without slots goes on only where there is a store for backups.
     EmptyShardNeedsStore = 161,
+    /// Only a shard without slots is sent the libraries.
+    RestoredLacksLibraries = 162,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 62] = [
+    const OF_TESTS: [Self; 63] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -309,6 +311,7 @@ impl Bug {
         Self::RestoredAnywhere,
         Self::FormerSettingsKept,
         Self::EmptyShardNeedsStore,
+        Self::RestoredLacksLibraries,
     ];
 
     /// All others.

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 
@@ -95,7 +96,9 @@ impl Copy {
                 Action::Fetch(v1::FetchPiece {
                     offset: self.offset,
                     len_max: len.clamp(PIECE_BYTES_MIN, PIECE_BYTES) as u32,
-                    libraries: view.shard(to).is_some_and(|shard| shard.slots.is_empty()),
+                    libraries: view
+                        .shard(to)
+                        .is_some_and(|shard| needs_libraries(view, from, shard)),
                 })
             }
             Stage::CaughtUp if self.pieces.is_empty() => {
@@ -126,4 +129,12 @@ impl Copy {
             _ => self.fail(),
         }
     }
+}
+
+/// Proxies send libraries to the shards that own slots. One that was restored from before it had any has missed them too.
+fn needs_libraries(view: &ClusterView, from: ShardId, to: &v1::ShardInfo) -> bool {
+    let was_restored = to.replicas.iter().any(|r| r.origin.is_some_and(|it| it.raft_id == 0));
+    let has_any = |shard| Some(view.leading(shard)?.1.libraries_checksum? != 0);
+    let has_missed = was_restored && (has_any(from), has_any(to.id())) == (Some(true), Some(false));
+    to.slots.is_empty() || has_missed && !bugs::active(Bug::RestoredLacksLibraries)
 }

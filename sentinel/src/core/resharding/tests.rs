@@ -83,6 +83,30 @@ fn a_piece_that_has_waited_shows_the_sources_clock_of_now() {
 }
 
 #[test]
+fn a_shard_that_was_restored_without_libraries_gets_them_with_a_move() {
+    use v1::move_step::Action;
+    let are_fetched = |origin, checksums: [u32; 2]| {
+        let mut view = cluster(2);
+        topology_mut(&mut view).shards[1].replicas[1].origin = origin;
+        let statuses = &mut view.nodes.get_mut(&NodeId(1)).unwrap().replicas;
+        statuses.iter_mut().zip(checksums).for_each(|(it, sum)| it.libraries_checksum = Some(sum));
+        let transfer = v1::SlotTransfer { from: 1, to: 2, ..Default::default() };
+        let (mut copy, mut out) = (super::copy::Copy::new(&view, transfer), Vec::new());
+        copy.go_on(Duration::ZERO, &view, 0, &mut Default::default(), &mut out);
+        let Effect::Order(NodeOrder { order: v1::order_request::Order::MoveSlots(step), .. }) =
+            &out[0]
+        else {
+            panic!("{out:?}")
+        };
+        matches!(&step.action, Some(Action::Fetch(fetch)) if fetch.libraries)
+    };
+    let restored = Some(v1::ReplicaOrigin::default());
+    assert!(are_fetched(restored, [7, 0]));
+    assert!(!are_fetched(restored, [7, 7]) && !are_fetched(restored, [0, 0]));
+    assert!(!are_fetched(None, [7, 0]));
+}
+
+#[test]
 fn no_more_slots_move_than_must() {
     assert_eq!(transfers(&cluster(2), Order::AddShards(2), &[]), [(1, 3, 4096), (2, 4, 4096)]);
     assert_eq!(
