@@ -91,7 +91,7 @@ fn is_whole(topology: &Topology, copies: usize, without: u64) -> bool {
 
 async fn call(client: &mut Connection, words: &[&str]) -> Value {
     let value = client.call(words).await.expect("the connection lives");
-    assert!(!matches!(value, Value::Error(_)), "{words:?}: {value:?}");
+    assert!(!matches!(value, Value::Error(_)), "{:?}: {value:?}", &words[..words.len().min(2)]);
     value
 }
 
@@ -177,16 +177,16 @@ async fn a_new_shard_that_is_lost_needs_no_store_to_be_given_up() {
 #[tokio::test]
 async fn an_only_copy_that_missed_a_change_of_the_policy_evicts_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let (cluster, _spare) = cluster(folder.path(), 1).await;
+    let (cluster, spare) = cluster(folder.path(), 1).await;
     let mut client = cluster.connect().await.unwrap();
     let mut set = async |limit, policy| {
         call(&mut client, &["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", policy]).await
     };
     set("2mb", "allkeys-lru").await;
-    let (kept, log) = ("node-1/topology", "logs/node-1.log");
+    let (kept, heard) = ("node-1/topology", "node-1/topology-heard");
     let until_in = async |file: &str, text: &str| {
         let begun = Instant::now();
-        let read = || std::fs::read(cluster.folder.join(file)).unwrap();
+        let read = || std::fs::read(cluster.folder.join(file)).unwrap_or_default();
         while !String::from_utf8_lossy(&read()).contains(text) {
             assert!(begun.elapsed() < LIMIT / 4, "{file} has no {text:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -200,15 +200,21 @@ async fn an_only_copy_that_missed_a_change_of_the_policy_evicts_nothing() {
         cluster.signal(name, Signal::STOP).unwrap();
     }
     cluster.signal("node-1", Signal::KILL).unwrap();
-    until_in(log, "settings that another node knows").await;
+    until_in(heard, "noeviction").await;
+    // Nobody can tell it a second time.
+    drop(spare);
     let value = "v".repeat(50_000);
-    for key in 0..100 {
+    for key in 0..200 {
+        if key == 100 {
+            cluster.signal("node-1", Signal::KILL).unwrap();
+        }
         call(&mut client, &["SET", &key.to_string(), &value]).await;
     }
-    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(100));
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(200));
     for name in &cluster.names("sentinel") {
         cluster.signal(name, Signal::CONT).unwrap();
     }
+    until(&cluster, |_| !cluster.folder.join(heard).exists()).await;
 }
 
 async fn lose_the_primarys_machine(copies: usize) {

@@ -50,6 +50,8 @@ pub(crate) struct Handlers {
     pub(crate) events: UnboundedSender<HostEvent>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
+    /// See [`crate::host::Host::hearsay`].
+    pub(crate) hearsay: tokio::sync::watch::Receiver<v1::Topology>,
     /// See [`crate::host::Host::kept`].
     pub(crate) kept_topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
@@ -104,8 +106,10 @@ impl NodeControl for Handlers {
         &self,
         request: Request<v1::KnownTopologyRequest>,
     ) -> Result<Response<v1::Topology>, Status> {
-        self.check(&request.into_inner().secret)?;
-        Ok(Response::new(v1::Topology::clone(&self.topology.borrow())))
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let (own, heard) = (Arc::clone(&self.topology.borrow()), self.hearsay.borrow());
+        Ok(Response::new(crate::hearsay::answer(&own, &heard, &request)))
     }
 
     async fn restart_replica(

@@ -3,7 +3,7 @@
 //! A node that missed a change, and finds no sentinel that knows of it, still catches up on its shards' logs, votes and
 //! leads. It would do so by the former settings: evict keys that are to stay, or answer before it has synced.
 //!
-//! Nothing else is taken on another node's word, and it is neither kept nor passed on: no replica comes or goes by it, and
+//! Nothing else is taken on another node's word, and it is kept apart: no replica comes or goes by it, and
 //! sentinels that have lost data still count how many nodes have heard a topology from them.
 
 use crate::core::hosting::replicas_on;
@@ -35,8 +35,34 @@ pub(crate) fn with_settings(own: &Arc<v1::Topology>, heard: &v1::Topology) -> Ar
     Arc::new(v1::Topology { spec: heard.spec.clone(), ..v1::Topology::clone(own) })
 }
 
-fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
-    heard.cluster_id == own.cluster_id && heard.succeeds(own)
+/// What a node says that it knows. Sentinels that go on from it need the settings that the data were written by, and the
+/// number of shards that fits the rest.
+pub(crate) fn answer(
+    own: &v1::Topology,
+    heard: &v1::Topology,
+    request: &v1::KnownTopologyRequest,
+) -> v1::Topology {
+    if !is_news(heard, own) {
+        return own.clone();
+    }
+    if request.also_hearsay {
+        return heard.clone();
+    }
+    let mut answer = own.clone();
+    if let Some((spec, newer)) = answer.spec.as_mut().zip(heard.spec.as_ref()) {
+        (spec.settings, spec.persistence) = (newer.settings.clone(), newer.persistence);
+    }
+    answer
+}
+
+pub(crate) fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
+    // Sentinels that went on from old folders may never reach its rank. What knows of a later start of a node is later.
+    let has_restarted = |node: &v1::NodeInfo| {
+        own.nodes.iter().any(|it| it.instance == node.instance && it.incarnation > node.incarnation)
+    };
+    heard.cluster_id == own.cluster_id
+        && heard.succeeds(own)
+        && !heard.nodes.iter().any(has_restarted)
 }
 
 /// Puts into `news` the newest topology that other nodes know, whenever the thread for heartbeats finds that one may be missed.
@@ -61,7 +87,7 @@ pub(crate) async fn run(
                 if let Ok(Ok(heard)) = answer
                     && is_news(&heard, &known)
                 {
-                    keep_newest(&news, heard);
+                    keep_newest(&news, heard, &known);
                 }
                 addr
             });
@@ -74,13 +100,14 @@ async fn ask(node: &NodeShared, addr: &str) -> anyhow::Result<v1::Topology> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?.connect_timeout(ANSWER_WITHIN);
     let mut peer = NodeControlClient::new(grpc::connector(&node.mtls, Role::Node)(endpoint))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
-    let request = v1::KnownTopologyRequest { secret: node.secret.to_vec().into() };
+    let request =
+        v1::KnownTopologyRequest { secret: node.secret.to_vec().into(), also_hearsay: true };
     Ok(peer.known_topology(request).await?.into_inner())
 }
 
-fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology) {
+fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology, own: &v1::Topology) {
     news.send_if_modified(|newest| {
-        let is_newer = heard.rank() > newest.rank();
+        let is_newer = heard.rank() > newest.rank() || !is_news(newest, own);
         if is_newer {
             tracing::info!(
                 version = heard.version,
@@ -115,6 +142,31 @@ mod tests {
             shards: vec![v1::ShardInfo { id: version, ..Default::default() }],
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn nodes_are_told_what_was_heard_and_sentinels_only_its_settings() {
+        let mut heard = topology(6, 7);
+        heard.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), "1".to_owned());
+        let told = |also_hearsay| {
+            let request = v1::KnownTopologyRequest { also_hearsay, ..Default::default() };
+            let told = answer(&topology(5, 7), &heard, &request);
+            let spec = told.spec.unwrap();
+            (told.version, spec.shards, spec.settings.len())
+        };
+        assert_eq!([true, false].map(told), [(6, 6, 1), (5, 5, 1)]);
+    }
+
+    #[test]
+    fn what_is_from_before_a_start_that_the_sentinels_know_is_no_news() {
+        let with_start = |version, incarnation| {
+            let nodes = vec![v1::NodeInfo { incarnation, ..Default::default() }];
+            v1::Topology { nodes, ..topology(version, 7) }
+        };
+        assert_eq!(
+            [2, 3].map(|start| is_news(&with_start(9, 2), &with_start(5, start))),
+            [true, false]
+        );
     }
 
     #[test]

@@ -27,6 +27,7 @@ use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
 use holdfast_proto::sentinel_client::SentinelClient;
+use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::collections::BTreeMap;
@@ -57,6 +58,8 @@ pub(crate) struct Host {
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
     /// The newest that other nodes have told of while the sentinels were away.
     pub(crate) hearsay: watch::Receiver<v1::Topology>,
+    /// Of the one on disk.
+    pub(crate) kept_hearsay: Option<Rank>,
     /// `None` in tests with a fixed topology.
     pub(crate) sentinels: Option<SentinelClient>,
     /// To itself, for what takes time.
@@ -115,9 +118,30 @@ impl Host {
         spread(&self.node, &amended);
         self.sync_for_rules(&topology).await;
         // Before anything of a former replica is removed: a start goes by what is on the disk.
-        self.keep_topology(&topology).await;
-        self.kept.send_replace(Arc::clone(&topology));
-        self.step(hosting::Input::Topology(topology));
+        let is_saved = self.keep_topology(&topology).await;
+        self.keep_hearsay(&topology, is_saved).await;
+        self.kept.send_replace(topology);
+        self.step(hosting::Input::Topology(amended));
+    }
+
+    /// For as long as it is newer than the sentinels' topology: the next start may find nobody to ask.
+    async fn keep_hearsay(&mut self, own: &v1::Topology, is_own_saved: bool) {
+        let heard = Some(self.hearsay.borrow().clone()).filter(|it| hearsay::is_news(it, own));
+        let rank = heard.as_ref().map(v1::Topology::rank);
+        if rank == self.kept_hearsay || heard.is_none() && !is_own_saved {
+            return;
+        }
+        let path = self.data.hearsay_file();
+        let keep = move || match heard {
+            Some(heard) => topology_cache::save(&path, &heard),
+            None => std::fs::remove_file(path),
+        };
+        match tokio::task::spawn_blocking(keep).await {
+            Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(%error, "the settings that other nodes told of are not kept on disk");
+            }
+            _ => self.kept_hearsay = rank,
+        }
     }
 
     /// Co-location rules change when the keys that they concern are deleted. Those must not come back after a loss of
@@ -158,16 +182,18 @@ impl Host {
         }
     }
 
-    async fn keep_topology(&mut self, topology: &Arc<v1::Topology>) {
+    /// Whether it was written now.
+    async fn keep_topology(&mut self, topology: &Arc<v1::Topology>) -> bool {
         if self.sentinels.is_none() || topology.rank() <= self.kept.borrow().rank() {
-            return;
+            return false;
         }
         let (path, topology) = (self.data.topology_file(), Arc::clone(topology));
         let saved =
             tokio::task::spawn_blocking(move || topology_cache::save(&path, &topology)).await;
-        if let Ok(Err(error)) = saved {
+        if let Ok(Err(error)) = &saved {
             tracing::warn!(%error, "the topology is not kept on disk");
         }
+        matches!(saved, Ok(Ok(())))
     }
 
     fn step(&mut self, input: hosting::Input) {

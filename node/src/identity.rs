@@ -121,6 +121,11 @@ impl DataDir {
         self.path.join("topology")
     }
 
+    /// A newer topology that only other nodes have told of ([`crate::hearsay`]).
+    pub(crate) fn hearsay_file(&self) -> PathBuf {
+        self.path.join("topology-heard")
+    }
+
     pub(crate) fn shard_dir(&self, shard: u32) -> PathBuf {
         self.path.join(format!("shard-{shard}"))
     }

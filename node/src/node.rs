@@ -495,7 +495,9 @@ impl Starter {
             }
         })?;
         let (kept, kept_topology) = watch::channel(Arc::default());
-        let (news, hearsay) = watch::channel(v1::Topology::default());
+        let heard = topology_cache::load(&self.data.hearsay_file(), &self.shared.cluster_id);
+        let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
+        let (news, hearsay) = watch::channel(heard.unwrap_or_default());
         if sentinels.is_some() {
             self.control.spawn(hearsay::run(
                 Arc::clone(&self.shared),
@@ -519,7 +521,8 @@ impl Starter {
             }),
             hosting: Hosting::new(self.shared.node, stored),
             topology: cluster.topology.clone(),
-            hearsay,
+            hearsay: hearsay.clone(),
+            kept_hearsay,
             sentinels: cluster.sentinels,
             events: events.clone(),
             executors: BTreeMap::new(),
@@ -536,6 +539,7 @@ impl Starter {
             events,
             backups: Arc::clone(&self.backups),
             topology: cluster.topology,
+            hearsay,
             kept_topology,
         };
         self.serve(control)?;

@@ -86,7 +86,7 @@ impl Orders {
 
     /// The newest topology that a node has heard.
     pub(crate) async fn known_topology(&self, addr: &str) -> Result<v1::Topology, Status> {
-        let request = v1::KnownTopologyRequest { secret: self.secret.clone() };
+        let request = v1::KnownTopologyRequest { secret: self.secret.clone(), also_hearsay: false };
         self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
             node(channel).known_topology(request).await
         })
