@@ -163,6 +163,7 @@ async fn a_new_shard_that_is_lost_needs_no_store_to_be_given_up() {
     order(&cluster, &["shard", "add", "--rate", "1", "--no-wait"]);
     until(&cluster, |it| it.shards.iter().any(|shard| shard.primary_node == 2)).await;
     drop(spare);
+    // It is refused while the node may only be slow.
     let begun = Instant::now();
     while !holdfast(&cluster, &["node", "remove", "2", "--force"]).status.success() {
         assert!(begun.elapsed() < LIMIT);
@@ -184,6 +185,7 @@ async fn an_only_copy_that_missed_a_change_of_the_policy_evicts_nothing() {
     };
     set("2mb", "allkeys-lru").await;
     let (kept, heard) = ("node-1/topology", "node-1/topology-heard");
+    // A node tells nobody when it has written these.
     let until_in = async |file: &str, text: &str| {
         let begun = Instant::now();
         let read = || std::fs::read(cluster.folder.join(file)).unwrap_or_default();

@@ -496,6 +496,7 @@ impl Starter {
         })?;
         let (kept, kept_topology) = watch::channel(Arc::default());
         let heard = topology_cache::load(&self.data.hearsay_file(), &self.shared.cluster_id);
+        let heard = heard.filter(|_| !bugs::active(Bug::HeardSettingsForgotten));
         let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
         let (news, hearsay) = watch::channel(heard.unwrap_or_default());
         if sentinels.is_some() {

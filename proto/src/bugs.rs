@@ -244,11 +244,21 @@ pub enum Bug {
     EmptyShardNeedsStore = 161,
     /// Only a shard without slots is sent the libraries.
     RestoredLacksLibraries = 162,
+    /// The slow log is bounded in entries only.
+    SlowLogUnbounded = 163,
+    /// A node that starts does not read the settings that other nodes had told it.
+    HeardSettingsForgotten = 164,
+    /// `up` notices no death while it waits for the sentinels.
+    RestartAwaitsSentinels = 165,
+    /// Sentinels that an operator has had go on from the nodes count versions that others have seen already.
+    RecalledWithoutLeap = 166,
+    /// The plan of a resharding weighs keys only, though each shard gets all scripts and libraries.
+    CodeNotPlanned = 167,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 63] = [
+    const OF_TESTS: [Self; 68] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -312,6 +322,11 @@ impl Bug {
         Self::FormerSettingsKept,
         Self::EmptyShardNeedsStore,
         Self::RestoredLacksLibraries,
+        Self::SlowLogUnbounded,
+        Self::HeardSettingsForgotten,
+        Self::RestartAwaitsSentinels,
+        Self::RecalledWithoutLeap,
+        Self::CodeNotPlanned,
     ];
 
     /// All others.

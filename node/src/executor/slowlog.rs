@@ -4,6 +4,7 @@
 //! its client's address and name.
 
 use holdfast_engine::Completion;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::frame::push::SlowClient;
 use holdfast_proto::ids::WorkerId;
@@ -66,7 +67,9 @@ impl Slowlog {
     }
 
     fn drop_oldest(&mut self) {
-        while (self.entries.len() > self.entries_max || self.entries_bytes > LOG_BYTES_MAX)
+        let bytes_max =
+            if bugs::active(Bug::SlowLogUnbounded) { usize::MAX } else { LOG_BYTES_MAX };
+        while (self.entries.len() > self.entries_max || self.entries_bytes > bytes_max)
             && let Some(oldest) = self.entries.pop_back()
         {
             self.entries_bytes -= oldest.memory_bytes();
