@@ -56,34 +56,43 @@ pub(crate) fn answer(
 }
 
 pub(crate) fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
-    // Sentinels that went on from old folders may never reach its rank. What knows of a later start of a node is later.
-    let has_restarted = |node: &v1::NodeInfo| {
-        own.nodes.iter().any(|it| it.instance == node.instance && it.incarnation > node.incarnation)
-    };
-    heard.cluster_id == own.cluster_id
-        && heard.succeeds(own)
-        && !heard.nodes.iter().any(has_restarted)
+    heard.cluster_id == own.cluster_id && heard.succeeds(own) && !knows_later_start(own, heard)
+}
+
+/// Sentinels that went on from old folders may never reach the rank of what they have abandoned. What knows of a later start
+/// of a node is later.
+fn knows_later_start(one: &v1::Topology, other: &v1::Topology) -> bool {
+    other.nodes.iter().any(|node| {
+        one.nodes.iter().any(|it| it.instance == node.instance && it.incarnation > node.incarnation)
+    })
 }
 
 /// Puts into `news` the newest topology that other nodes know, whenever the thread for heartbeats finds that one may be missed.
 pub(crate) async fn run(
     node: Arc<NodeShared>,
-    own: watch::Receiver<Arc<v1::Topology>>,
+    mut own: watch::Receiver<Arc<v1::Topology>>,
     news: watch::Sender<v1::Topology>,
 ) {
     let mut questions = JoinSet::new();
     // Whose answer is still to come: one that hangs does not hold up the others.
     let mut asked = BTreeSet::new();
+    let mut round = 0;
     while !bugs::active(Bug::FormerSettingsKept) {
-        node.misses_topology.notified().await;
+        let known = Arc::clone(&own.borrow_and_update());
+        forget_stale(&news, &known);
+        tokio::select! {
+            () = node.misses_topology.notified() => round += 1,
+            Ok(()) = own.changed() => continue,
+        }
         while let Some(Ok(addr)) = questions.try_join_next() {
             asked.remove(&addr);
         }
-        let known = Arc::clone(&own.borrow());
-        for addr in peers(&known, node.node).into_iter().filter(|addr| asked.insert(addr.clone())) {
-            let (node, known, news) = (Arc::clone(&node), Arc::clone(&known), news.clone());
+        let peers = peers(&known, node.node, round);
+        for addr in peers.into_iter().filter(|addr| asked.insert(addr.clone())) {
+            let (node, own, news) = (Arc::clone(&node), own.clone(), news.clone());
             questions.spawn(async move {
                 let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&node, &addr)).await;
+                let known = Arc::clone(&own.borrow());
                 if let Ok(Ok(heard)) = answer
                     && is_news(&heard, &known)
                 {
@@ -105,9 +114,21 @@ async fn ask(node: &NodeShared, addr: &str) -> anyhow::Result<v1::Topology> {
     Ok(peer.known_topology(request).await?.into_inner())
 }
 
+/// Or it would be news again when the node is removed whose restart has shown that it is none.
+fn forget_stale(news: &watch::Sender<v1::Topology>, own: &v1::Topology) {
+    news.send_if_modified(|heard| {
+        let is_stale = heard.version > 0 && !is_news(heard, own);
+        if is_stale {
+            *heard = v1::Topology::default();
+        }
+        is_stale
+    });
+}
+
 fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology, own: &v1::Topology) {
     news.send_if_modified(|newest| {
-        let is_newer = heard.rank() > newest.rank() || !is_news(newest, own);
+        let starts = |one, other| (knows_later_start(one, other), v1::Topology::rank(one));
+        let is_newer = !is_news(newest, own) || starts(&heard, newest) > starts(newest, &heard);
         if is_newer {
             tracing::info!(
                 version = heard.version,
@@ -119,13 +140,14 @@ fn keep_newest(news: &watch::Sender<v1::Topology>, heard: v1::Topology, own: &v1
     });
 }
 
-/// The control addresses of the nodes that have a shard in common with this one, and of others if those are few.
-fn peers(topology: &v1::Topology, own: NodeId) -> Vec<String> {
+/// The control addresses of the nodes that have a shard in common with this one, and if those are few of others, in turns.
+fn peers(topology: &v1::Topology, own: NodeId, round: usize) -> Vec<String> {
     let replicas = replicas_on(topology, own).flat_map(|(shard, _)| &shard.replicas);
     let mates: BTreeSet<NodeId> = replicas.map(v1::ReplicaInfo::node).collect();
     let others = topology.nodes.iter().filter(|it| it.id() != own && !it.control_addr.is_empty());
     let (mut peers, rest): (Vec<_>, Vec<_>) = others.partition(|it| mates.contains(&it.id()));
-    peers.extend(rest.into_iter().take(PEERS_MIN.saturating_sub(peers.len())));
+    let more = PEERS_MIN.saturating_sub(peers.len()).min(rest.len());
+    peers.extend((0..more).map(|at| rest[(round * more + at) % rest.len()]));
     peers.into_iter().map(|it| it.control_addr.clone()).collect()
 }
 
@@ -147,22 +169,55 @@ mod tests {
     #[test]
     fn nodes_are_told_what_was_heard_and_sentinels_only_its_settings() {
         let mut heard = topology(6, 7);
-        heard.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), "1".to_owned());
+        let spec = heard.spec.as_mut().unwrap();
+        spec.settings.insert("maxmemory".to_owned(), "1".to_owned());
+        spec.persistence = 2;
         let told = |also_hearsay| {
             let request = v1::KnownTopologyRequest { also_hearsay, ..Default::default() };
             let told = answer(&topology(5, 7), &heard, &request);
             let spec = told.spec.unwrap();
-            (told.version, spec.shards, spec.settings.len())
+            (told.version, spec.shards, spec.settings.len(), spec.persistence)
         };
-        assert_eq!([true, false].map(told), [(6, 6, 1), (5, 5, 1)]);
+        assert_eq!([true, false].map(told), [(6, 6, 1, 2), (5, 5, 1, 2)]);
+    }
+
+    fn with_start(version: u32, incarnation: u64) -> v1::Topology {
+        let nodes = vec![v1::NodeInfo { incarnation, ..Default::default() }];
+        v1::Topology { nodes, ..topology(version, 7) }
+    }
+
+    #[test]
+    fn an_abandoned_topology_gives_way_to_one_that_knows_a_later_start() {
+        let kept = |told: [(u32, u64); 2]| {
+            let news = watch::Sender::default();
+            for (version, start) in told {
+                keep_newest(&news, with_start(version, start), &with_start(5, 2));
+            }
+            news.borrow().version
+        };
+        let told = [[(9, 2), (7, 3)], [(7, 3), (9, 2)], [(7, 2), (9, 2)], [(9, 2), (7, 2)]];
+        assert_eq!(told.map(kept), [7, 7, 9, 9]);
+    }
+
+    #[test]
+    fn what_was_no_news_does_not_become_news_again() {
+        let news = watch::Sender::new(with_start(9, 2));
+        forget_stale(&news, &with_start(5, 2));
+        assert!(is_news(&news.borrow(), &with_start(5, 2)));
+        forget_stale(&news, &with_start(6, 3));
+        assert!(!is_news(&news.borrow(), &topology(7, 7)));
+    }
+
+    #[test]
+    fn a_node_with_only_copies_asks_all_others_in_turns() {
+        let node = |id| v1::NodeInfo { id, control_addr: format!("{id}"), ..Default::default() };
+        let topology = v1::Topology { nodes: (1..=8).map(node).collect(), ..Default::default() };
+        let asked = [0, 1].map(|round| peers(&topology, NodeId(1), round).concat());
+        assert_eq!(asked, ["2345", "6782"]);
     }
 
     #[test]
     fn what_is_from_before_a_start_that_the_sentinels_know_is_no_news() {
-        let with_start = |version, incarnation| {
-            let nodes = vec![v1::NodeInfo { incarnation, ..Default::default() }];
-            v1::Topology { nodes, ..topology(version, 7) }
-        };
         assert_eq!(
             [2, 3].map(|start| is_news(&with_start(9, 2), &with_start(5, start))),
             [true, false]

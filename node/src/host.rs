@@ -106,7 +106,8 @@ impl Host {
 
     async fn follow_topology(&mut self) {
         let topology = self.topology.borrow_and_update().clone();
-        let amended = hearsay::with_settings(&topology, &self.hearsay.borrow_and_update());
+        let heard = self.hearsay.borrow_and_update().clone();
+        let amended = hearsay::with_settings(&topology, &heard);
         self.bring_limits_to_the_log(&amended);
         self.follow_persistence(&amended);
         self.transport.set_founding(topology.founding());
@@ -116,17 +117,17 @@ impl Host {
         let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
         self.transport.set_last_starts(starts.collect());
         spread(&self.node, &amended);
-        self.sync_for_rules(&topology).await;
+        self.sync_for_rules([&topology, &amended]).await;
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         let is_saved = self.keep_topology(&topology).await;
-        self.keep_hearsay(&topology, is_saved).await;
+        self.keep_hearsay(heard, &topology, is_saved).await;
         self.kept.send_replace(topology);
         self.step(hosting::Input::Topology(amended));
     }
 
     /// For as long as it is newer than the sentinels' topology: the next start may find nobody to ask.
-    async fn keep_hearsay(&mut self, own: &v1::Topology, is_own_saved: bool) {
-        let heard = Some(self.hearsay.borrow().clone()).filter(|it| hearsay::is_news(it, own));
+    async fn keep_hearsay(&mut self, heard: v1::Topology, own: &v1::Topology, is_own_saved: bool) {
+        let heard = Some(heard).filter(|it| hearsay::is_news(it, own));
         let rank = heard.as_ref().map(v1::Topology::rank);
         if rank == self.kept_hearsay || heard.is_none() && !is_own_saved {
             return;
@@ -146,8 +147,9 @@ impl Host {
 
     /// Co-location rules change when the keys that they concern are deleted. Those must not come back after a loss of
     /// power: nobody would look for them here.
-    async fn sync_for_rules(&self, topology: &v1::Topology) {
-        let are_new = placement::text_in(topology) != placement::text_in(&self.kept.borrow());
+    async fn sync_for_rules(&self, to_keep: [&v1::Topology; 2]) {
+        let kept = Arc::clone(&self.kept.borrow());
+        let are_new = to_keep.iter().any(|it| placement::text_in(it) != placement::text_in(&kept));
         if are_new && !bugs::active(Bug::RulesOutliveDeletions) {
             let log = self.node.log.clone();
             // It fails only when the runtime ends.
