@@ -153,7 +153,9 @@ pub(crate) async fn watch_nodes(
                 },
                 late = beats.next() => {
                     sight.note(|heard, now| heard.tick(now, late));
-                    sight.beat.send_replace(());
+                    if !sight.lock().skip_beat(clock::monotonic(), clock::wall_us()) {
+                        sight.beat.send_replace(());
+                    }
                 }
             }
         }

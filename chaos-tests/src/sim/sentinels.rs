@@ -341,6 +341,8 @@ impl World {
                 nodes.iter().copied().map(NodeId),
                 p.published.topology.sentinels.len(),
             );
+            let skips = late < HEARTBEAT_INTERVAL && p.heard.skip_beat(now.monotonic, unix_us);
+            let nodes = if skips { Vec::new() } else { nodes };
             (late, p.ticks, nodes, p.heard.times_us(now.monotonic, unix_us))
         });
         let Some((late, sequence, nodes, times_us)) = nodes else { return };

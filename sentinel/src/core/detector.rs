@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
-/// How often every node is asked.
+/// How often every node is asked, unless the cluster is at rest ([`super::heard::Heard::skip_beat`]).
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Silence is never shorter than this: five heartbeats, and more than a TCP retransmission (200 ms).
 pub const SILENCE_MIN: Duration = Duration::from_millis(500);
@@ -80,6 +80,8 @@ struct Watched {
     heard: Duration,
     /// Last reply without any excuse; `None` before the first.
     replied: Option<Duration>,
+    /// A heartbeat was left out since.
+    skipped: bool,
     incarnation: u64,
     first_refusal: Option<Duration>,
     gaps: Gaps,
@@ -128,6 +130,23 @@ impl Detector {
         }
     }
 
+    /// Whether every node has answered the last heartbeat. If so the next one is left out, which makes no gap.
+    /// Silence still counts from the last reply, so it is noticed no later; the price is that a pause
+    /// of 300 ms may be taken for it, where otherwise it takes 400.
+    pub fn skip_beat(&mut self, now: Duration) -> bool {
+        let is_recent = |at| now < at + HEARTBEAT_INTERVAL * 3 / 2;
+        let has_answered = |watched: &Watched| {
+            watched.opinion == Opinion::Up
+                && !watched.skipped
+                && watched.replied.is_some_and(is_recent)
+        };
+        let skips = !self.is_impaired(now) && self.nodes.values().all(has_answered);
+        if skips {
+            self.nodes.values_mut().for_each(|watched| watched.skipped = true);
+        }
+        skips
+    }
+
     /// This sentinel's own timers ran late recently.
     pub fn is_impaired(&self, now: Duration) -> bool {
         now < self.impaired_until
@@ -161,6 +180,7 @@ impl Watched {
             opinion: Opinion::Unknown,
             heard: now,
             replied: None,
+            skipped: false,
             incarnation: 0,
             first_refusal: None,
             gaps: Gaps::default(),
@@ -168,8 +188,15 @@ impl Watched {
     }
 
     fn replied(&mut self, now: Duration, node: NodeId, incarnation: u64, out: &mut Vec<Change>) {
-        if let (Some(replied), Opinion::Up) = (self.replied, self.opinion) {
-            self.gaps.record(now.saturating_sub(replied));
+        if let Some(replied) = self.replied {
+            let mut gap = now.saturating_sub(replied);
+            // An earlier reply was on its way when the heartbeat was left out.
+            if self.skipped && gap >= HEARTBEAT_INTERVAL * 3 / 2 {
+                (self.skipped, gap) = (false, gap - HEARTBEAT_INTERVAL);
+            }
+            if self.opinion == Opinion::Up {
+                self.gaps.record(gap);
+            }
         }
         self.heard = now;
         self.replied = Some(now);

@@ -7,10 +7,13 @@ use std::time::Duration;
 use holdfast_proto::v1;
 
 use super::clocks::ClusterTime;
-use super::detector::{Change, Detector, Input, Opinion};
+use super::detector::{Change, Detector, HEARTBEAT_INTERVAL, Input, Opinion};
 
 /// The part of a replica's status whose change cannot wait: id, role, term, leader, serving.
 type Essence = (u64, i32, u64, u64, bool);
+
+/// For so long nothing has been written or has changed when the cluster is taken to be at rest.
+const AT_REST_AFTER: Duration = Duration::from_secs(10);
 
 /// Gathers answers beside the [`Detector`]. What is told returns true if somebody should look now.
 #[derive(Debug, Default)]
@@ -18,6 +21,10 @@ pub struct Heard {
     detector: Detector,
     fresh: BTreeMap<NodeId, (Duration, v1::HeartbeatReply)>,
     last: BTreeMap<NodeId, Vec<Essence>>,
+    /// The sum of the last indexes of each node's logs.
+    written: BTreeMap<NodeId, u64>,
+    /// When something last happened.
+    stirred: Duration,
     changes: Vec<Change>,
     time: ClusterTime,
 }
@@ -57,19 +64,32 @@ impl Heard {
         let essence =
             |r: &v1::ReplicaStatus| (r.raft_id, r.role, r.term, r.leader_raft_id, r.serving);
         let essence: Vec<Essence> = reply.replicas.iter().map(essence).collect();
+        let written = reply.replicas.iter().fold(0, |sum, r| r.last_index.wrapping_add(sum));
+        let has_written = self.written.insert(NodeId(node), written) != Some(written);
+        let is_unwell = reply.impaired || reply.replicas.iter().any(|r| r.leader_raft_id == 0);
         self.fresh.insert(NodeId(node), (now, reply));
         let same = self.last.get(&NodeId(node)) == Some(&essence);
+        if changed || !same || has_written || is_unwell {
+            self.stirred = now;
+        }
         if !same {
             self.last.insert(NodeId(node), essence);
         }
         changed || !same
     }
 
-    /// Once per [`super::detector::HEARTBEAT_INTERVAL`]. `late` is by how much the timer missed its time.
+    /// Once per [`HEARTBEAT_INTERVAL`]. `late` is by how much the timer missed its time.
     pub fn tick(&mut self, now: Duration, late: Duration) -> bool {
         let before = self.changes.len();
         self.detector.tick(now, late, &mut self.changes);
         self.changes.len() > before
+    }
+
+    /// Whether this heartbeat is left out, as every other one is while the cluster is at rest: they are two fifths of
+    /// what that costs. `wall_us` makes it the same one for all sentinels of a machine.
+    pub fn skip_beat(&mut self, now: Duration, wall_us: u64) -> bool {
+        let is_odd = u128::from(wall_us) / HEARTBEAT_INTERVAL.as_micros() % 2 == 1;
+        is_odd && now >= self.stirred + AT_REST_AFTER && self.detector.skip_beat(now)
     }
 
     /// Another sentinel's clock, with its opinion.
@@ -103,5 +123,55 @@ impl Heard {
             opinions: self.detector.opinions(now),
             impaired: self.detector.is_impaired(now),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(7);
+
+    /// Goes through `beats`, in which the node answers with this last index, or not at all. How often it was asked.
+    fn asked(heard: &mut Heard, beats: std::ops::Range<u32>, last_index: Option<u64>) -> usize {
+        let is_asked = |beat: &u32| {
+            let now = HEARTBEAT_INTERVAL * *beat;
+            heard.watch(now, [NODE].into_iter(), 3);
+            heard.tick(now, Duration::ZERO);
+            let skips = heard.skip_beat(now, now.as_micros() as u64);
+            if let (Some(last_index), false) = (last_index, skips) {
+                let replicas =
+                    vec![v1::ReplicaStatus { last_index, leader_raft_id: 1, ..Default::default() }];
+                heard.reply(
+                    now,
+                    v1::HeartbeatReply {
+                        node: NODE.0,
+                        incarnation: 1,
+                        replicas,
+                        ..Default::default()
+                    },
+                );
+            }
+            !skips
+        };
+        beats.filter(is_asked).count()
+    }
+
+    #[test]
+    fn a_cluster_at_rest_is_asked_half_as_often_until_it_writes() {
+        let mut heard = Heard::default();
+        assert_eq!(asked(&mut heard, 0..100, Some(1)), 100);
+        assert_eq!(asked(&mut heard, 100..200, Some(1)), 50);
+        assert_eq!(asked(&mut heard, 200..300, Some(2)), 100);
+    }
+
+    #[test]
+    fn silence_is_noticed_no_later_at_rest_and_the_silent_are_asked_at_each_beat() {
+        let mut heard = Heard::default();
+        asked(&mut heard, 0..201, Some(1));
+        assert_eq!(asked(&mut heard, 201..205, None), 3);
+        assert_eq!(heard.detector.opinion(NODE), Opinion::Up);
+        assert_eq!(asked(&mut heard, 205..206, None), 1);
+        assert_eq!(heard.detector.opinion(NODE), Opinion::Down { hard: false });
     }
 }
