@@ -314,6 +314,30 @@ async fn the_sentinels_go_on_from_the_nodes_when_all_their_folders_are_lost() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_knows_more_than_all_nodes_follows_sentinels_that_were_recovered() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    let set = |setting: &str| holdfast(&cluster, &["parameters", "set", setting]).status.success();
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    for len in 200..230 {
+        assert!(set(&format!("slowlog-max-len={len}")));
+    }
+    lose_disks(&cluster, &cluster.names("sentinel"));
+    cluster.signal("node-1", Signal::KILL).unwrap();
+    recoverable(&cluster, "sentinels").await;
+    assert!(!set("scripting=no"), "it would be lost");
+    recover_sentinels(&cluster).await;
+    assert!(set("scripting=no"));
+    let begun = Instant::now();
+    while client.call(&["EVAL", "return 1", "0"]).await.unwrap() == Value::Integer(1) {
+        assert!(begun.elapsed() < LIMIT / 4, "the proxy goes by what it knew");
+        tokio::time::sleep(POLL).await;
+    }
+    assert_eq!(call(&mut client, &["INCR", "key"]).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn a_group_of_sentinels_that_knows_no_shards_is_not_founded_anew() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use tokio::sync::Notify;
@@ -26,6 +27,9 @@ use crate::shared::Sentinel;
 const YOUNG_FOR: Duration = Duration::from_secs(15);
 const ASK_EVERY_YOUNG: Duration = Duration::from_millis(500);
 const ASK_EVERY: Duration = Duration::from_secs(30);
+
+/// That the sentinels had made while all nodes that are left were away.
+const UNHEARD_CHANGES_MAX: u64 = 10_000;
 
 /// What such sentinels wait for.
 pub(crate) const OPERATOR: &str = "an operator: nodes know of changes that the sentinels have lost. `holdfast recover sentinels` takes them from the nodes";
@@ -151,10 +155,20 @@ impl Inquiry {
         self.newest.filter(|newest| most_are && newest.rank().refoundings == own.rank().refoundings)
     }
 
-    /// The topology to go on from.
-    pub(crate) fn verdict(self, lost: &[String]) -> Result<v1::Topology, String> {
+    /// The topology that an operator has sentinels with `own` go on from. It outranks whatever else is left of what they have
+    /// forgotten: a proxy, or a node that was given up, may know more of that. Not so a move of slots, whose keys only its target has.
+    pub(crate) fn verdict(
+        self,
+        own: &v1::Topology,
+        lost: &[String],
+    ) -> Result<v1::Topology, String> {
         self.check_complete(&v1::Topology::default(), lost)?;
-        self.newest.ok_or_else(|| "no node answers: start them".to_owned())
+        let mut newest = self.newest.ok_or_else(|| "no node answers: start them".to_owned())?;
+        if newest.rank() > own.rank() && !bugs::active(Bug::RecalledWithoutLeap) {
+            newest.version += UNHEARD_CHANGES_MAX;
+            newest.last_raft_id += UNHEARD_CHANGES_MAX;
+        }
+        Ok(newest)
     }
 
     /// A node that is silent may know a newer topology than `own` and all answers, unless it is `lost` anyway.
@@ -198,6 +212,18 @@ mod tests {
     }
 
     #[test]
+    fn what_an_operator_has_taken_outranks_what_was_forgotten_but_for_moves() {
+        let at = |version| v1::Topology { version, ..Default::default() };
+        let taken =
+            |own| Inquiry { newest: Some(at(7)), ..Default::default() }.verdict(&at(own), &[]);
+        let forgotten = v1::Topology { last_raft_id: 9, ..at(1000) };
+        assert!(taken(5).unwrap().rank() > forgotten.rank());
+        let shards = vec![v1::ShardInfo { slots_epoch: 1, ..Default::default() }];
+        assert!(taken(5).unwrap().rank() < v1::Topology { shards, ..at(8) }.rank());
+        assert!(taken(8).unwrap().rank() < at(8).rank(), "what is older is not taken");
+    }
+
+    #[test]
     fn every_node_has_answered_or_is_given_up() {
         let node = |name: &str| v1::NodeInfo {
             link_addr: format!("{name}:1"),
@@ -209,10 +235,10 @@ mod tests {
             newest: Some(v1::Topology { nodes: nodes.clone(), ..Default::default() }),
             answered: [("a:4".to_owned(), v1::Topology::default().rank())].into(),
         };
-        assert!(inquiry().verdict(&[]).unwrap_err().ends_with("--lost b:1"));
-        assert!(inquiry().verdict(&["b:1".to_owned()]).is_ok());
-        assert!(Inquiry::default().verdict(&[]).is_err());
         let own = inquiry().newest.unwrap();
+        assert!(inquiry().verdict(&own, &[]).unwrap_err().ends_with("--lost b:1"));
+        assert!(inquiry().verdict(&own, &["b:1".to_owned()]).is_ok());
+        assert!(Inquiry::default().verdict(&own, &[]).is_err());
         assert!(Inquiry::default().check_complete(&own, &["b:1".to_owned()]).is_err());
     }
 }

@@ -217,7 +217,8 @@ impl Service {
         let brought =
             brought.ok_or_else(|| Status::aborted("no node knows more than this sentinel"))?;
         let inquiry = Inquiry::make(&self.sentinel.orders, &brought).await;
-        let newest = inquiry.verdict(&order.lost).map_err(Status::aborted)?;
+        let own = self.sentinel.group.published().topology;
+        let newest = inquiry.verdict(&own, &order.lost).map_err(Status::aborted)?;
         self.propose_for(order.author, Command::Recall(Box::new(newest))).await?;
         // It may be of a node that was given up.
         self.sentinel.reminder.forget();
@@ -383,6 +384,8 @@ impl Api for Service {
         let primary = Primary { term: request.term, node: NodeId(request.node) };
         let v1::ReportPrimaryRequest { shard, term, node, .. } = request;
         tracing::info!(shard, term, node, "primary reported");
+        // Whether the former one was lost or has handed over is told by how lately it was heard.
+        self.sentinel.step(Input::Seen(self.sentinel.sight.take(clock::monotonic())));
         self.sentinel.step(Input::Primary { shard: ShardId(request.shard), primary });
         Ok(Response::new(v1::ReportPrimaryReply {}))
     }
@@ -557,6 +560,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
+        self.check_memory(None)?;
         let (reply, topology) = {
             let observer = self.sentinel.observer();
             (checks::plan(observer.view(), &request), Arc::clone(&observer.view().topology))
@@ -660,6 +664,8 @@ impl Api for Service {
                     .map_err(Status::invalid_argument)?;
             }
         }
+        // The nodes would not hear of them, and theirs will take their place.
+        self.check_memory(None)?;
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
         if let Some(basis) = request.basis {
             // A resharding that begins from here on has the record refused.

@@ -136,7 +136,9 @@ async fn wait_for_mode(access: &ClusterAccess, mode: PersistenceMode) -> anyhow:
         topology.spec.get_or_insert_default().set_persistence(mode);
         let Some(node) = awaited_for_persistence(&status, &topology).next() else { return Ok(()) };
         if Instant::now() > deadline {
-            bail!("node {node} is not known to go by it yet: it will when it runs and hears of it");
+            bail!(
+                "the plan is changed, but node {node} is not known to go by it yet: it will when it runs and hears of it"
+            );
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
