@@ -315,6 +315,11 @@ impl Engine {
         self.space.scripting.libraries.checksum()
     }
 
+    /// The part of [`Engine::memory_used`] that scripts and libraries take.
+    pub fn code_memory(&self) -> usize {
+        self.space.scripting.memory()
+    }
+
     /// From now on `overdue` may cut the reads of a transaction short.
     pub fn heed(&mut self, overdue: Arc<Overdue>) {
         self.space.overdue = Some(Arc::clone(&overdue));

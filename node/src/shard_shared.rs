@@ -64,6 +64,7 @@ pub(crate) struct ShardShared {
     pub(crate) databases_used: AtomicU64,
     /// Of the libraries of functions; `u64::MAX` likewise.
     pub(crate) libraries_checksum: AtomicU64,
+    pub(crate) code_bytes: AtomicU64,
     pub(crate) used_memory: AtomicU64,
     /// See [`Engine::uncounted_memory`].
     pub(crate) uncounted_memory: AtomicU64,
@@ -196,6 +197,7 @@ impl ShardShared {
             keys: AtomicU64::new(0),
             databases_used: AtomicU64::new(u64::MAX),
             libraries_checksum: AtomicU64::new(u64::MAX),
+            code_bytes: AtomicU64::new(0),
             used_memory: AtomicU64::new(0),
             uncounted_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
@@ -402,6 +404,7 @@ impl ShardShared {
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
         status.clogged = self.is_clogged.load(Ordering::Relaxed);
         status.refuses_writes = self.is_out_of_room();
+        status.code_bytes = self.code_bytes.load(Ordering::Relaxed);
         status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);

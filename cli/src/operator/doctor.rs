@@ -131,18 +131,32 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
     }
     let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
     let primaries = up.flat_map(|node| &node.replicas).filter(|replica| replica.serving);
-    let used: u64 = primaries.map(|replica| replica.used_memory).sum();
+    let used: u64 = primaries.clone().map(|replica| replica.used_memory).sum();
+    let code: u64 = primaries.map(|replica| replica.code_bytes).sum();
+    let mut found = Vec::new();
+    if code > limit / 2 {
+        let text = format!(
+            "scripts and libraries take {} of {}: each shard has all of them",
+            HumanBytes(code),
+            HumanBytes(limit)
+        );
+        found.push(advice(
+            text,
+            "raise maxmemory, or `SCRIPT FLUSH` and `FUNCTION DELETE` what is not needed",
+        ));
+    }
     let evicts = spec.settings.get("maxmemory-policy").is_some_and(|policy| policy != "noeviction");
     if used as f64 > MEMORY_PART * limit as f64 && !evicts {
         let text = format!(
-            "{} of {} are used: soon writes will be refused",
+            "{} of {} are used: {}",
             HumanBytes(used),
-            HumanBytes(limit)
+            HumanBytes(limit),
+            if used < limit { "soon writes will be refused" } else { "writes are refused" }
         );
         let remedy = "`holdfast bigkeys` shows what takes it; raise maxmemory, or choose a maxmemory-policy that evicts";
-        return vec![advice(text, remedy)];
+        found.push(advice(text, remedy));
     }
-    Vec::new()
+    found
 }
 
 fn examine_min_replicas(spec: &ClusterSpec) -> Option<Advice> {

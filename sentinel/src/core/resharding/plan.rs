@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::{self, SlotSet};
 use holdfast_proto::parameters::EvictPolicy;
@@ -206,14 +207,31 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     let share = settings.maxmemory / after.len().max(1) as u64;
     // A cache is full all the time, and no plan is quite even.
     let slack = if settings.maxmemory_policy == EvictPolicy::NoEviction { 0 } else { share / 10 };
-    match after.iter().find(|(_, bytes)| share > 0 && **bytes > share + slack) {
-        Some((shard, bytes)) => Err(format!(
-            "shard {shard:#} would hold {} MiB, and its share of maxmemory would be {}: raise it first with `holdfast plan set --memory`",
-            bytes >> 20,
-            share >> 20
-        )),
-        None => Ok(after.len() as u32),
+    let overfull = after.iter().find_map(|(&shard, keys)| {
+        let gains = moves.values().any(|(_, to)| *to == shard);
+        let code = code_bytes(view, after.len(), gains);
+        (share > 0 && keys + code > share + slack).then_some((shard, keys + code, code))
+    });
+    let Some((shard, bytes, code)) = overfull else { return Ok(after.len() as u32) };
+    let of_which = match code >> 20 {
+        0 => String::new(),
+        mib => format!(" ({mib} of scripts and libraries, which each shard has whole)"),
+    };
+    Err(format!(
+        "shard {shard:#} would hold {} MiB{of_which}, and its share of maxmemory would be {}: raise it first with `holdfast plan set --memory`",
+        bytes >> 20,
+        share >> 20
+    ))
+}
+
+/// What one of so many `shards` holds besides its keys. It counts only where things get worse: if the share shrinks, or
+/// stays while the shard `gains` slots.
+fn code_bytes(view: &ClusterView, shards: usize, gains: bool) -> u64 {
+    let owners = || view.topology.shards.iter().filter(|shard| !shard.slots.is_empty());
+    if shards + usize::from(gains) <= owners().count() || bugs::active(Bug::CodeNotPlanned) {
+        return 0;
     }
+    owners().filter_map(|shard| Some(view.leading(shard.id())?.1.code_bytes)).max().unwrap_or(0)
 }
 
 /// Whether a plan that was made earlier still fits into the shards' memory.

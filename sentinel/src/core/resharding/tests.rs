@@ -125,6 +125,16 @@ fn a_rebalance_goes_by_bytes() {
 }
 
 #[test]
+fn more_shards_need_room_for_more_copies_of_the_scripts() {
+    let mut view = cluster(1);
+    set(&mut view, "maxmemory", 32 * MIB);
+    status_mut(&mut view, 1).code_bytes = 7 * MIB;
+    let add = |more| planned(&view, Order::AddShards(more), &[2 * MIB]);
+    assert!(add(2).is_ok());
+    assert!(add(3).unwrap_err().contains("9 MiB (7 of scripts and libraries"));
+}
+
+#[test]
 fn what_cannot_work_is_refused() {
     let refusal =
         |view: &ClusterView| planned(view, Order::AddShards(1), &[600 * MIB]).unwrap_err();
