@@ -736,6 +736,20 @@ fn a_copy_of_a_number_counts_alike_however_it_is_kept() {
 }
 
 #[test]
+fn the_slots_and_what_is_common_weigh_what_maxmemory_counts() {
+    let mut client = Client::new();
+    for key in 0..5000 {
+        client.run(&format!("SET {key} x EX 1000"));
+    }
+    client.run(&format!("EVAL return--{} 0", "x".repeat(100_000)));
+    let step = holdfast_proto::v1::MoveStep { last: 16_383, ..Default::default() };
+    let engine = &client.engine;
+    let slots: u64 = engine.weigh(&step).unwrap().iter().map(|slot| slot.bytes).sum();
+    let counted = engine.memory_used() - engine.clients_memory();
+    assert!(counted.abs_diff(slots as usize + engine.common_memory()) < 5000, "{counted} {slots}");
+}
+
+#[test]
 fn a_slot_weighs_its_few_large_values_among_many_small_ones() {
     let mut client = Client::new();
     for key in 0..1000 {

@@ -94,7 +94,7 @@ async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result
     for question in Weights::questions(view, measure)? {
         let addr = sentinel.control_addr(question.node).unwrap_or_default();
         let reply = sentinel.orders.order(&addr, &question).await.ok().filter(|reply| reply.done);
-        weights.hear(&question, &reply.ok_or(question.shard)?.weights);
+        weights.hear(&question, &reply.ok_or(question.shard)?);
     }
     Ok(weights)
 }

@@ -31,6 +31,8 @@ pub(crate) use view::{Clock, Keys, NewExpiry};
 
 /// Counters that WATCH compares; see [`Keyspace::version`].
 pub(crate) const WATCH_COUNTERS: usize = 65_536;
+/// What an empty keyspace takes.
+pub(crate) const FIXED_BYTES: usize = WATCH_COUNTERS * 8;
 /// In place of a counter's index, once for each WATCH: its version is the time at which the first of the keys expires. No counter
 /// changes before that key is deleted.
 pub(crate) const WATCHED_DEADLINE: u32 = u32::MAX;
@@ -179,7 +181,7 @@ impl Keyspace {
 
     /// Bytes used by data, tables and counters.
     pub(crate) fn memory(&self) -> usize {
-        self.dbs.iter().map(|db| db.memory + db.dated.memory()).sum::<usize>() + WATCH_COUNTERS * 8
+        self.dbs.iter().map(|db| db.memory + db.dated.memory()).sum::<usize>() + FIXED_BYTES
     }
 
     pub(crate) fn seed(&self) -> u64 {
@@ -675,7 +677,8 @@ impl SlotKeys {
 
     /// Bytes of the tables. 0 while there are no keys, so that the first insertion accounts for
     /// the structure itself.
-    fn memory(&self) -> usize {
+    /// Of the tables.
+    pub(crate) fn memory(&self) -> usize {
         let tables = self.entries.memory() + self.expires.memory();
         if self.entries.is_empty() { tables } else { tables + allocated(size_of::<Self>()) }
     }

@@ -3,13 +3,12 @@
 use super::{Move, MoveError, Selection};
 use crate::engine::Engine;
 use crate::entry::Entry;
+use crate::keyspace::FIXED_BYTES;
 use crate::table::Keyed;
 use holdfast_proto::v1;
 
 /// Keys looked at in each table.
 const SAMPLES: usize = 8;
-/// What a key takes in its table.
-const TABLE_BYTES: usize = 12;
 
 impl Engine {
     /// The weight of each slot of the step.
@@ -27,12 +26,17 @@ impl Engine {
                 let slot = selection.rules.slot_of(db, entry.key());
                 if selection.slots.contains(slot) {
                     let weight = &mut weights[slot.index() - step.first as usize];
-                    let share = keys.data_bytes as u128 * size(entry) as u128 / sampled as u128;
+                    let bytes = (keys.data_bytes + keys.memory()) as u128;
                     weight.keys += stands_for as u64;
-                    weight.bytes += share as u64 + (stands_for * TABLE_BYTES) as u64;
+                    weight.bytes += (bytes * size(entry) as u128 / sampled as u128) as u64;
                 }
             }
         }
         Ok(weights)
+    }
+
+    /// The part of [`Engine::memory_used`] that a shard has whatever its slots are, and passes on to those that it gives any.
+    pub fn common_memory(&self) -> usize {
+        FIXED_BYTES + self.lanes.memory() - self.lanes.kept_bytes() + self.code_memory()
     }
 }

@@ -51,7 +51,8 @@ impl Executor {
         {
             weight.busy_us = busy_us;
         }
-        Ok(v1::OrderReply { weights, ..Default::default() })
+        let common_bytes = self.engine.common_memory() as u64;
+        Ok(v1::OrderReply { weights, common_bytes, ..Default::default() })
     }
 
     fn propose_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {

@@ -5,7 +5,7 @@ use holdfast_proto::v1;
 use super::settings;
 use crate::core::view::ClusterView;
 
-/// What a shard may hold besides its keys, which no plan weighs.
+/// What a shard may hold for its clients, which no plan weighs; at most a quarter of the room for keys.
 const BESIDE_KEYS_BYTES: u64 = 8 << 20;
 
 /// Without the end of one shard's log, the last minute before the resharding could be restored for none.
@@ -34,12 +34,20 @@ pub(super) fn overfull(view: &ClusterView, job: &v1::Resharding) -> Option<Strin
     {
         return Some(format!("shard {} has no primary", shard.id));
     }
-    // A cache that is full gives keys up anyway.
-    if !shrinks || shards.iter().map(|shard| size(view, shard)).sum::<u64>() >= max {
+    // A cache that is full gives keys up anyway. One that only the new shards' copies of the scripts fill does not.
+    let code =
+        |shard: &v1::ShardInfo| view.leading(shard.id()).map_or(0, |(_, leader)| leader.code_bytes);
+    let more = job.memory_shares.saturating_sub(view.topology.spec.as_ref()?.memory_divisor());
+    let copied: u64 = shards.iter().rev().take(more as usize).map(code).sum();
+    if !shrinks || shards.iter().map(|shard| size(view, shard)).sum::<u64>() >= max + copied {
         return None;
     }
     let share = max / u64::from(job.memory_shares);
-    let shard = shards.iter().find(|it| size(view, it) > share + share / 10 + BESIDE_KEYS_BYTES)?;
+    let borne = |shard| {
+        let room = share.saturating_sub(code(shard));
+        share + room / 10 + BESIDE_KEYS_BYTES.min(room / 4)
+    };
+    let shard = shards.iter().find(|it| size(view, it) > borne(it))?;
     Some(format!(
         "shard {} has outgrown its coming share of maxmemory, {} MiB: `holdfast plan set --memory` raises it, \
          `holdfast shard abort` imposes it",

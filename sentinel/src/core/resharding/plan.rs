@@ -206,32 +206,26 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     let settings = settings(&view.topology);
     let share = settings.maxmemory / after.len().max(1) as u64;
     // A cache is full all the time, and no plan is quite even.
-    let slack = if settings.maxmemory_policy == EvictPolicy::NoEviction { 0 } else { share / 10 };
+    let room = share.saturating_sub(weights.common_bytes);
+    let slack = if settings.maxmemory_policy == EvictPolicy::NoEviction { 0 } else { room / 10 };
+    let before = view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()).count();
     let overfull = after.iter().find_map(|(&shard, keys)| {
+        // It counts only where things get worse: the share shrinks, or stays while the shard gains slots.
         let gains = moves.values().any(|(_, to)| *to == shard);
-        let code = code_bytes(view, after.len(), gains);
-        (share > 0 && keys + code > share + slack).then_some((shard, keys + code, code))
+        let counts =
+            after.len() + usize::from(gains) > before && !bugs::active(Bug::CodeNotPlanned);
+        let common = if counts { weights.common_bytes } else { 0 };
+        (share > 0 && keys + common > share + slack).then_some((shard, keys + common, common))
     });
-    let Some((shard, bytes, code)) = overfull else { return Ok(after.len() as u32) };
-    let of_which = match code >> 20 {
-        0 => String::new(),
-        mib => format!(" ({mib} of scripts and libraries, which each shard has whole)"),
+    let Some((shard, bytes, common)) = overfull else { return Ok(after.len() as u32) };
+    let [bytes, common, share] = [bytes, common, share].map(|it| it as f64 / f64::from(1 << 20));
+    let of_which = match common > share / 10.0 {
+        true => format!(" ({common:.1} of scripts, libraries and tables that each shard has)"),
+        false => String::new(),
     };
     Err(format!(
-        "shard {shard:#} would hold {} MiB{of_which}, and its share of maxmemory would be {}: raise it first with `holdfast plan set --memory`",
-        bytes >> 20,
-        share >> 20
+        "shard {shard:#} would hold {bytes:.1} MiB{of_which}, and its share of maxmemory would be {share:.1}: raise it first with `holdfast plan set --memory`"
     ))
-}
-
-/// What one of so many `shards` holds besides its keys. It counts only where things get worse: if the share shrinks, or
-/// stays while the shard `gains` slots.
-fn code_bytes(view: &ClusterView, shards: usize, gains: bool) -> u64 {
-    let owners = || view.topology.shards.iter().filter(|shard| !shard.slots.is_empty());
-    if shards + usize::from(gains) <= owners().count() || bugs::active(Bug::CodeNotPlanned) {
-        return 0;
-    }
-    owners().filter_map(|shard| Some(view.leading(shard.id())?.1.code_bytes)).max().unwrap_or(0)
 }
 
 /// Whether a plan that was made earlier still fits into the shards' memory.

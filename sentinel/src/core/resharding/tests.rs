@@ -52,7 +52,10 @@ fn planned(
     let mut weights = Weights::default();
     let first: Vec<_> =
         first.iter().map(|&bytes| v1::SlotWeight { bytes, keys: 1, busy_us: 0 }).collect();
-    weights.hear(&Weights::questions(view, false).unwrap()[0], &first);
+    let common_bytes =
+        view.leading(view.topology.shards[0].id()).map_or(0, |(_, it)| it.code_bytes);
+    let reply = v1::OrderReply { weights: first, common_bytes, ..Default::default() };
+    weights.hear(&Weights::questions(view, false).unwrap()[0], &reply);
     plan(view, &v1::ReshardRequest { order: Some(order), ..Default::default() }, &weights)
 }
 
@@ -131,7 +134,7 @@ fn more_shards_need_room_for_more_copies_of_the_scripts() {
     status_mut(&mut view, 1).code_bytes = 7 * MIB;
     let add = |more| planned(&view, Order::AddShards(more), &[2 * MIB]);
     assert!(add(2).is_ok());
-    assert!(add(3).unwrap_err().contains("9 MiB (7 of scripts and libraries"));
+    assert!(add(3).unwrap_err().contains("9.0 MiB (7.0 of scripts"));
 }
 
 #[test]
@@ -297,7 +300,11 @@ fn a_rebalance_by_load_moves_few_slots_and_only_where_it_helps() {
         let mut weights = Weights::default();
         for (question, loads) in [(&questions[0], one), (&questions[8], two)] {
             let weight = |&busy_us| v1::SlotWeight { busy_us, ..Default::default() };
-            weights.hear(question, &loads.iter().map(weight).collect::<Vec<_>>());
+            let reply = v1::OrderReply {
+                weights: loads.iter().map(weight).collect(),
+                ..Default::default()
+            };
+            weights.hear(question, &reply);
         }
         Vec::from_iter(load::spread(&view.topology.shards, &weights).keys().map(|slot| slot.get()))
     };
@@ -333,6 +340,20 @@ fn the_end_waits_for_a_shard_that_has_outgrown_its_share() {
     assert_eq!(waits, [false, true, false]);
     status_mut(&mut view, 1).serving = false;
     assert!(ending::overfull(&view, &job).is_some(), "its size is not known");
+}
+
+#[test]
+fn the_end_waits_where_only_the_copies_of_scripts_have_filled_the_cluster() {
+    let (mut view, job) = (cluster(4), v1::Resharding { memory_shares: 4, ..Default::default() });
+    topology_mut(&mut view).spec.as_mut().unwrap().memory_shares = 1;
+    set(&mut view, "maxmemory", 32 * MIB);
+    let waits = [0, 7].map(|code| {
+        for replica in &mut view.nodes.get_mut(&NodeId(1)).unwrap().replicas {
+            (replica.used_memory, replica.code_bytes) = (12 * MIB, code * MIB);
+        }
+        ending::overfull(&view, &job).is_some()
+    });
+    assert_eq!(waits, [false, true]);
 }
 
 #[test]

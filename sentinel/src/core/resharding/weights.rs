@@ -23,12 +23,16 @@ const MOVE_BYTES_MAX: u64 = 4 << 20;
 /// Counted for each slot besides its bytes, 64 MiB for all: with little data shards get equal numbers of slots.
 const SLOT_BYTES: u64 = 4096;
 
-/// Of each slot.
-pub struct Weights(Vec<v1::SlotWeight>);
+/// What the primaries have said.
+pub struct Weights {
+    slots: Vec<v1::SlotWeight>,
+    /// The most that a shard holds whatever its slots are.
+    pub(super) common_bytes: u64,
+}
 
 impl Default for Weights {
     fn default() -> Self {
-        Self(vec![v1::SlotWeight::default(); SLOT_COUNT.into()])
+        Self { slots: vec![v1::SlotWeight::default(); SLOT_COUNT.into()], common_bytes: 0 }
     }
 }
 
@@ -60,20 +64,21 @@ impl Weights {
     }
 
     /// Takes the answer to one of them.
-    pub fn hear(&mut self, question: &NodeOrder, weights: &[v1::SlotWeight]) {
+    pub fn hear(&mut self, question: &NodeOrder, reply: &v1::OrderReply) {
         let Order::MoveSlots(step) = &question.order else { return };
-        for (known, weight) in self.0.iter_mut().skip(step.first as usize).zip(weights) {
+        for (known, weight) in self.slots.iter_mut().skip(step.first as usize).zip(&reply.weights) {
             *known = *weight;
         }
+        self.common_bytes = self.common_bytes.max(reply.common_bytes);
     }
 
     pub(super) fn bytes(&self, slot: Slot) -> u64 {
-        self.0[slot.index()].bytes
+        self.slots[slot.index()].bytes
     }
 
     /// Turns the primaries' counts of time into rates, by what the same primaries said `period` before.
     pub fn since(mut self, earlier: &Self, period: Duration) -> Self {
-        for (weight, earlier) in self.0.iter_mut().zip(&earlier.0) {
+        for (weight, earlier) in self.slots.iter_mut().zip(&earlier.slots) {
             let busy_us = weight.busy_us.saturating_sub(earlier.busy_us);
             weight.busy_us = (busy_us as f64 / period.as_secs_f64()) as u64;
         }
@@ -82,7 +87,7 @@ impl Weights {
 
     /// In each second, after [`Weights::since`].
     pub(super) fn busy_us(&self, slot: Slot) -> u64 {
-        self.0[slot.index()].busy_us
+        self.slots[slot.index()].busy_us
     }
 
     fn weight(&self, slot: Slot) -> i64 {
