@@ -427,6 +427,8 @@ async fn sentinels_that_no_node_follows_any_more_ask_for_an_operator() {
     while !text(&holdfast(&cluster, &["status"]).stdout).contains("recover sentinels") {
         assert!(begun.elapsed() < LIMIT, "the operator is not told");
     }
+    let refused = holdfast(&cluster, &["parameters", "set", "scripting=no"]);
+    assert!(text(&refused.stderr).contains("recover sentinels"), "{refused:?}");
     recover(&cluster).await;
     let mut client = cluster.connect().await.unwrap();
     assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));

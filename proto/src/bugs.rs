@@ -254,11 +254,13 @@ pub enum Bug {
     RecalledWithoutLeap = 166,
     /// The plan of a resharding weighs keys only, though each shard gets all scripts and libraries.
     CodeNotPlanned = 167,
+    /// Sentinels that wait for an operator go on deciding by what they know to be outdated.
+    ForgetfulSentinelsAct = 168,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 68] = [
+    const OF_TESTS: [Self; 69] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -327,6 +329,7 @@ impl Bug {
         Self::RestartAwaitsSentinels,
         Self::RecalledWithoutLeap,
         Self::CodeNotPlanned,
+        Self::ForgetfulSentinelsAct,
     ];
 
     /// All others.

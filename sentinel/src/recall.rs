@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordEvent;
+use crate::core::metadata::resharding::ReshardStep;
 use crate::orders::Orders;
 use crate::shared::Sentinel;
 
@@ -44,6 +45,8 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
         }
         sleep(ASK_EVERY_YOUNG).await;
         if !sentinel.group.leads() {
+            // Another leader may be told by an operator that the node is given up.
+            reminder.forget();
             // It may have waited long for the others.
             if sentinel.group.watch().wait_for(|group| group.leads).await.is_err() {
                 return;
@@ -96,6 +99,27 @@ impl Reminder {
     /// What a cluster like `own` has forgotten.
     pub(crate) fn beside(&self, own: &v1::Topology) -> Option<v1::Topology> {
         self.lock().as_ref().filter(|kept| kept.rank() > own.rank()).cloned()
+    }
+
+    /// Sentinels that know that they have forgotten something decide nothing that costs data if it is wrong, and accept
+    /// nothing that the nodes would not follow and a recovery would take back.
+    pub(crate) fn forbids(&self, command: &Command, own: &v1::Topology) -> bool {
+        let is_grave = match command {
+            Command::GoOnAlone(_)
+            | Command::AddReserve(_)
+            | Command::DropReserve(_)
+            | Command::TakePlace(_)
+            | Command::GiveUpPlace(_)
+            | Command::ReturnPlace(_)
+            | Command::ReplaceReplica(_)
+            | Command::RecoverShard(_)
+            | Command::RefoundShard(_)
+            | Command::SetSettings(_)
+            | Command::SetPlan(_) => true,
+            Command::Reshard(change) => matches!(change.step, Some(ReshardStep::Begin(_))),
+            _ => false,
+        };
+        is_grave && self.beside(own).is_some() && !bugs::active(Bug::ForgetfulSentinelsAct)
     }
 
     pub(crate) fn forget(&self) {
@@ -221,6 +245,16 @@ mod tests {
         let shards = vec![v1::ShardInfo { slots_epoch: 1, ..Default::default() }];
         assert!(taken(5).unwrap().rank() < v1::Topology { shards, ..at(8) }.rank());
         assert!(taken(8).unwrap().rank() < at(8).rank(), "what is older is not taken");
+    }
+
+    #[test]
+    fn sentinels_that_know_that_they_have_forgotten_give_no_copy_up() {
+        let at = |version| v1::Topology { version, ..Default::default() };
+        let reminder = Reminder::default();
+        reminder.keep(&at(7), &at(5));
+        let alone = Command::GoOnAlone(Default::default());
+        assert!(reminder.forbids(&alone, &at(5)) && !reminder.forbids(&alone, &at(7)));
+        assert!(!reminder.forbids(&Command::Recall(Box::new(at(7))), &at(5)));
     }
 
     #[test]

@@ -124,6 +124,10 @@ async fn begin(sentinel: &Sentinel, request: &v1::ReshardRequest) -> Result<(), 
         return Ok(());
     }
     let Some(plan) = plan::plan(&view, request, &weights)? else { return Ok(()) };
-    let recorded = sentinel.group.propose(ReshardStep::Begin(plan).into()).await;
+    let command = ReshardStep::Begin(plan).into();
+    if sentinel.awaits_operator(&command) {
+        return Ok(());
+    }
+    let recorded = sentinel.group.propose(command).await;
     recorded.map(drop).map_err(|error| error.to_string())
 }

@@ -108,6 +108,9 @@ impl Service {
 
     /// By order of an operator.
     async fn propose_for(&self, author: String, command: Command) -> Result<Outcome, Status> {
+        if self.sentinel.awaits_operator(&command) {
+            return Err(Status::unavailable(format!("the sentinels wait for {OPERATOR}")));
+        }
         self.sentinel.group.propose_for(author, command).await.map_err(|error| match error {
             ProposeError::NotLeader => self.not_leader(),
             ProposeError::Busy | ProposeError::Unknown => Status::unavailable(error.to_string()),
@@ -560,7 +563,6 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        self.check_memory(None)?;
         let (reply, topology) = {
             let observer = self.sentinel.observer();
             (checks::plan(observer.view(), &request), Arc::clone(&observer.view().topology))
@@ -664,8 +666,6 @@ impl Api for Service {
                     .map_err(Status::invalid_argument)?;
             }
         }
-        // The nodes would not hear of them, and theirs will take their place.
-        self.check_memory(None)?;
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
         if let Some(basis) = request.basis {
             // A resharding that begins from here on has the record refused.

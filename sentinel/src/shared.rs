@@ -145,6 +145,8 @@ impl Sentinel {
         match effect {
             Effect::Share { opinion, with } => self.share(&opinion, &with),
             Effect::Order(order) => self.order(order),
+            // It is asked for again.
+            Effect::Propose(command) if self.awaits_operator(&command) => {}
             Effect::Propose(command) => self.record(command),
             Effect::HandedOver { ticket, result } => {
                 if let Some(operator) = lock(&self.operators).remove(&ticket) {
@@ -208,6 +210,11 @@ impl Sentinel {
                 tracing::info!(%error, "change not made");
             }
         });
+    }
+
+    /// See [`Reminder::forbids`].
+    pub(crate) fn awaits_operator(&self, command: &Command) -> bool {
+        self.reminder.forbids(command, &self.group.published().topology)
     }
 
     /// Where a node takes orders.

@@ -253,6 +253,9 @@ const ALL_LOST: &str = "The nodes know more than that: the folders of all sentin
     Shards, nodes and settings can be taken from the nodes. Users, operators, credentials and events stay as the sentinels\n\
     have them now: on empty folders, none but the password of their configuration.";
 
+const LOST_NODES: &str = "A node that is named with --lost must never start on its folder again. With two copies it may have gone on\n\
+    alone: what it has acknowledged since is lost.";
+
 /// What the sentinels say, by address.
 type Asked = Vec<(String, Option<SentinelIntroduction>)>;
 
@@ -267,6 +270,9 @@ async fn recover_sentinels(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow:
         print_sentinels(&asked);
         if order.as_ref().is_ok_and(|(_, order)| order.from_nodes) {
             say!("\n{ALL_LOST}");
+        }
+        if order.is_ok() && !args.lost.is_empty() {
+            say!("\n{LOST_NODES}");
         }
     }
     let done = match &order {
