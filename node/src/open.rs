@@ -526,6 +526,8 @@ fn find(
     }
     if let Some(former) = &stored
         && former.raft_id == RaftId(replica.continues)
+        // If it has gone on alone too, by a decision that the sentinels have forgotten, the logs have parted for good.
+        && (!is_only_voter(&*reader, shard, former).context("read who votes")? || bugs::active(Bug::LoneLogContinued))
     {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "the replica learns again, from its own log on");
         disk.pass_mark_on(shard, former.raft_id, raft_id);
@@ -713,6 +715,29 @@ mod tests {
         // Its successor takes the place.
         assert!(found(9).unwrap().stored.is_none());
         assert!(disk.load_log(SHARD).unwrap().0.is_none());
+    }
+
+    #[test]
+    fn a_copy_that_had_gone_on_alone_does_not_learn_again_from_its_own_log() {
+        let continues = |voters: &[u64]| {
+            let disk = Logs(MemoryStore::new());
+            let membership = v1::Membership { voters: voters.to_vec(), ..Default::default() };
+            let reset =
+                Some(holdfast_consensus::CheckpointMeta { membership, ..Default::default() });
+            disk.write_log(LogWrite {
+                shard: SHARD,
+                raft_id: RaftId(1),
+                reset,
+                ..LogWrite::default()
+            })
+            .unwrap();
+            let replica = v1::ReplicaInfo { raft_id: 3, continues: 1, ..Default::default() };
+            find(&disk, &info(0), &replica, false, EngineConfig::default())
+                .unwrap()
+                .stored
+                .is_some()
+        };
+        assert!(continues(&[1, 2]) && !continues(&[1]));
     }
 
     #[test]

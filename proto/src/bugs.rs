@@ -256,11 +256,13 @@ pub enum Bug {
     CodeNotPlanned = 167,
     /// Sentinels that wait for an operator go on deciding by what they know to be outdated.
     ForgetfulSentinelsAct = 168,
+    /// A copy that is given up learns again from its own log, also if it had gone on alone.
+    LoneLogContinued = 169,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 69] = [
+    const OF_TESTS: [Self; 70] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -330,6 +332,7 @@ impl Bug {
         Self::RecalledWithoutLeap,
         Self::CodeNotPlanned,
         Self::ForgetfulSentinelsAct,
+        Self::LoneLogContinued,
     ];
 
     /// All others.
