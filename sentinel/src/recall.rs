@@ -116,6 +116,11 @@ impl Reminder {
             | Command::RefoundShard(_)
             | Command::SetSettings(_)
             | Command::SetPlan(_) => true,
+            // It may get the id of a forgotten one.
+            Command::RegisterNode(register) => register
+                .node
+                .as_ref()
+                .is_some_and(|new| own.nodes.iter().all(|it| it.instance != new.instance)),
             Command::Reshard(change) => matches!(change.step, Some(ReshardStep::Begin(_))),
             _ => false,
         };
@@ -254,6 +259,12 @@ mod tests {
         reminder.keep(&at(7), &at(5));
         let alone = Command::GoOnAlone(Default::default());
         assert!(reminder.forbids(&alone, &at(5)) && !reminder.forbids(&alone, &at(7)));
+        let node = v1::NodeInfo::default();
+        let register = Command::RegisterNode(crate::core::metadata::command::RegisterNode {
+            node: Some(node.clone()),
+        });
+        assert!(reminder.forbids(&register, &at(5)));
+        assert!(!reminder.forbids(&register, &v1::Topology { nodes: vec![node], ..at(5) }));
         assert!(!reminder.forbids(&Command::Recall(Box::new(at(7))), &at(5)));
     }
 
