@@ -677,7 +677,6 @@ impl SlotKeys {
 
     /// Bytes of the tables. 0 while there are no keys, so that the first insertion accounts for
     /// the structure itself.
-    /// Of the tables.
     pub(crate) fn memory(&self) -> usize {
         let tables = self.entries.memory() + self.expires.memory();
         if self.entries.is_empty() { tables } else { tables + allocated(size_of::<Self>()) }

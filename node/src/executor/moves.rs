@@ -52,7 +52,8 @@ impl Executor {
             weight.busy_us = busy_us;
         }
         let common_bytes = self.engine.common_memory() as u64;
-        Ok(v1::OrderReply { weights, common_bytes, ..Default::default() })
+        let evaluated_bytes = (self.engine.code_memory() - self.engine.loaded_code_memory()) as u64;
+        Ok(v1::OrderReply { weights, common_bytes, evaluated_bytes, ..Default::default() })
     }
 
     fn propose_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {

@@ -1,6 +1,6 @@
 //! What an order about shards would do, and what is in its way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
@@ -205,22 +205,23 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     }
     let settings = settings(&view.topology);
     let share = settings.maxmemory / after.len().max(1) as u64;
-    // A cache is full all the time, and no plan is quite even.
-    let room = share.saturating_sub(weights.common_bytes);
-    let slack = if settings.maxmemory_policy == EvictPolicy::NoEviction { 0 } else { room / 10 };
     let before = view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()).count();
     let overfull = after.iter().find_map(|(&shard, keys)| {
+        let sources = moves.values().filter(|(_, to)| *to == shard).map(|(from, _)| *from);
+        let givers: BTreeSet<ShardId> = sources.chain([shard]).collect();
         // It counts only where things get worse: the share shrinks, or stays while the shard gains slots.
-        let gains = moves.values().any(|(_, to)| *to == shard);
-        let counts =
-            after.len() + usize::from(gains) > before && !bugs::active(Bug::CodeNotPlanned);
-        let common = if counts { weights.common_bytes } else { 0 };
+        let counts = after.len() + usize::from(givers.len() > 1) > before
+            && !bugs::active(Bug::CodeNotPlanned);
+        let common = if counts { weights.beside_keys(&givers) } else { 0 };
+        // A cache is full all the time, and no plan is quite even.
+        let evicts = settings.maxmemory_policy != EvictPolicy::NoEviction;
+        let slack = if evicts { share.saturating_sub(common) / 10 } else { 0 };
         (share > 0 && keys + common > share + slack).then_some((shard, keys + common, common))
     });
     let Some((shard, bytes, common)) = overfull else { return Ok(after.len() as u32) };
     let [bytes, common, share] = [bytes, common, share].map(|it| it as f64 / f64::from(1 << 20));
     let of_which = match common > share / 10.0 {
-        true => format!(" ({common:.1} of scripts, libraries and tables that each shard has)"),
+        true => format!(" ({common:.1} of scripts, libraries and tables that it has or gets)"),
         false => String::new(),
     };
     Err(format!(

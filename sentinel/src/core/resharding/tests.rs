@@ -138,6 +138,37 @@ fn more_shards_need_room_for_more_copies_of_the_scripts() {
 }
 
 #[test]
+fn a_new_shard_gets_the_scripts_of_all_that_give_it_slots() {
+    let mut view = cluster(3);
+    set(&mut view, "maxmemory", 36 * MIB);
+    let fits = |bytes| {
+        let mut weights = Weights::default();
+        let reply =
+            v1::OrderReply { common_bytes: bytes, evaluated_bytes: bytes, ..Default::default() };
+        Weights::questions(&view, false).unwrap().iter().for_each(|it| weights.hear(it, &reply));
+        let request = v1::ReshardRequest { order: Some(Order::AddShards(1)), ..Default::default() };
+        plan(&view, &request, &weights).is_ok()
+    };
+    assert!(fits(2 * MIB) && !fits(4 * MIB));
+}
+
+#[test]
+fn a_target_evicts_for_a_move_only_if_the_whole_cache_is_nearly_full() {
+    let part = v1::SlotTransfer { from: 2, to: 1, bytes: 4 * MIB, ..Default::default() };
+    let mut view = cluster(2);
+    set(&mut view, "maxmemory", 100 * MIB);
+    let settings = &mut topology_mut(&mut view).spec.as_mut().unwrap().settings;
+    settings.insert("maxmemory-policy".to_owned(), "allkeys-lru".to_owned());
+    view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 1_000 * MIB);
+    status_mut(&mut view, 1).used_memory = 48 * MIB;
+    let waits = [20, 45].map(|other| {
+        view.nodes.get_mut(&NodeId(1)).unwrap().replicas[1].used_memory = other * MIB;
+        obstacle(&view, &part).is_some()
+    });
+    assert_eq!(waits, [true, false]);
+}
+
+#[test]
 fn what_cannot_work_is_refused() {
     let refusal =
         |view: &ClusterView| planned(view, Order::AddShards(1), &[600 * MIB]).unwrap_err();

@@ -1,6 +1,6 @@
 //! How much slots hold, and what follows from it: which of them even the shards out, and how many make one move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::ids::ShardId;
@@ -23,16 +23,25 @@ const MOVE_BYTES_MAX: u64 = 4 << 20;
 /// Counted for each slot besides its bytes, 64 MiB for all: with little data shards get equal numbers of slots.
 const SLOT_BYTES: u64 = 4096;
 
+/// About as much as a shard keeps of scripts that came with EVAL.
+const EVALUATED_BYTES_MAX: u64 = 32 << 20;
+
 /// What the primaries have said.
 pub struct Weights {
     slots: Vec<v1::SlotWeight>,
-    /// The most that a shard holds whatever its slots are.
-    pub(super) common_bytes: u64,
+    /// The most that a shard holds whatever its slots are, without scripts of EVAL.
+    common_bytes: u64,
+    /// Those.
+    evaluated_bytes: BTreeMap<ShardId, u64>,
 }
 
 impl Default for Weights {
     fn default() -> Self {
-        Self { slots: vec![v1::SlotWeight::default(); SLOT_COUNT.into()], common_bytes: 0 }
+        Self {
+            slots: vec![v1::SlotWeight::default(); SLOT_COUNT.into()],
+            common_bytes: 0,
+            evaluated_bytes: BTreeMap::new(),
+        }
     }
 }
 
@@ -69,7 +78,16 @@ impl Weights {
         for (known, weight) in self.slots.iter_mut().skip(step.first as usize).zip(&reply.weights) {
             *known = *weight;
         }
-        self.common_bytes = self.common_bytes.max(reply.common_bytes);
+        self.common_bytes =
+            self.common_bytes.max(reply.common_bytes.saturating_sub(reply.evaluated_bytes));
+        self.evaluated_bytes.insert(question.shard, reply.evaluated_bytes);
+    }
+
+    /// What a shard holds besides keys when it has the scripts of all these. They are taken to have none in common.
+    pub(super) fn beside_keys(&self, shards: &BTreeSet<ShardId>) -> u64 {
+        let each = || shards.iter().filter_map(|shard| self.evaluated_bytes.get(shard)).copied();
+        let most = each().fold(EVALUATED_BYTES_MAX, u64::max);
+        self.common_bytes + each().sum::<u64>().min(most)
     }
 
     pub(super) fn bytes(&self, slot: Slot) -> u64 {
@@ -184,7 +202,10 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     let (target, settings) = (view.shard(part.to())?, settings(&view.topology));
     let share = settings.maxmemory / u64::from(view.topology.spec.as_ref()?.memory_divisor());
     let evicts = settings.maxmemory_policy != holdfast_proto::parameters::EvictPolicy::NoEviction;
-    if share > 0 && !evicts && size(view, target) + part.bytes > share {
+    // A cache that is nearly full gives keys up anyway.
+    let used: u64 = view.topology.shards.iter().map(|shard| size(view, shard)).sum();
+    let makes_room = evicts && used >= settings.maxmemory / 5 * 4;
+    if share > 0 && !makes_room && size(view, target) + part.bytes > share {
         return Some(format!(
             "shard {:#} has used its share of maxmemory: `holdfast plan set --memory` raises it",
             part.to()
