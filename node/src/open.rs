@@ -22,7 +22,7 @@ use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_consensus::log::{is_only_voter, newest_data};
+use holdfast_consensus::log::{is_only_voter, is_surely_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
@@ -527,7 +527,7 @@ fn find(
     if let Some(former) = &stored
         && former.raft_id == RaftId(replica.continues)
         // If it has gone on alone too, by a decision that the sentinels have forgotten, the logs have parted for good.
-        && (!is_only_voter(&*reader, shard, former).context("read who votes")? || bugs::active(Bug::LoneLogContinued))
+        && (!is_surely_only_voter(&*reader, shard, former) || bugs::active(Bug::LoneLogContinued))
     {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "the replica learns again, from its own log on");
         disk.pass_mark_on(shard, former.raft_id, raft_id);

@@ -175,17 +175,33 @@ pub fn is_only_voter(
             }
             return Ok::<(), LogError>(());
         }
-        for change in decode_change(&entry.data).unwrap_or_default().get_changes() {
-            match change.get_change_type() {
-                raft::eraftpb::ConfChangeType::AddNode => voters.insert(change.node_id),
-                _ => voters.remove(&change.node_id),
-            };
-        }
+        change_voters(&mut voters, entry);
         Ok(())
     });
     match read {
         Err(LogError::Io(error)) => Err(error),
         _ => Ok(voters == own),
+    }
+}
+
+/// As [`is_only_voter`], but false in doubt.
+pub fn is_surely_only_voter(reader: &dyn LogReader, shard: ShardId, stored: &StoredState) -> bool {
+    let mut voters = stored.checkpoint.membership.voters.iter().copied().collect();
+    let read = visit_after_checkpoint(reader, shard, stored, |entry| {
+        if entry.get_entry_type() != raft::eraftpb::EntryType::EntryNormal {
+            change_voters(&mut voters, entry);
+        }
+        Ok::<(), LogError>(())
+    });
+    read.is_ok() && voters == BTreeSet::from([stored.raft_id.0])
+}
+
+fn change_voters(voters: &mut BTreeSet<u64>, entry: &Entry) {
+    for change in decode_change(&entry.data).unwrap_or_default().get_changes() {
+        match change.get_change_type() {
+            raft::eraftpb::ConfChangeType::AddNode => voters.insert(change.node_id),
+            _ => voters.remove(&change.node_id),
+        };
     }
 }
 

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::{self, SlotSet};
-use holdfast_proto::parameters::EvictPolicy;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::weights::Weights;
+use super::weights::{Weights, is_full_cache};
 use super::{load, settings};
 use crate::core::metadata::command::PlacedShard;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
@@ -213,15 +212,14 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
         let counts = after.len() + usize::from(givers.len() > 1) > before
             && !bugs::active(Bug::CodeNotPlanned);
         let common = if counts { weights.beside_keys(&givers) } else { 0 };
-        // A cache is full all the time, and no plan is quite even.
-        let evicts = settings.maxmemory_policy != EvictPolicy::NoEviction;
-        let slack = if evicts { share.saturating_sub(common) / 10 } else { 0 };
+        // No plan is quite even.
+        let slack = if is_full_cache(view) { share.saturating_sub(common) / 10 } else { 0 };
         (share > 0 && keys + common > share + slack).then_some((shard, keys + common, common))
     });
     let Some((shard, bytes, common)) = overfull else { return Ok(after.len() as u32) };
     let [bytes, common, share] = [bytes, common, share].map(|it| it as f64 / f64::from(1 << 20));
     let of_which = match common > share / 10.0 {
-        true => format!(" ({common:.1} of scripts, libraries and tables that it has or gets)"),
+        true => format!(" ({common:.1} of scripts, libraries and tables that it has or may get)"),
         false => String::new(),
     };
     Err(format!(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::migration::SlotSet;
+use holdfast_proto::parameters::EvictPolicy;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -193,6 +194,13 @@ pub(super) fn first_part(
     part
 }
 
+/// It gives keys up anyway, so a resharding may cost it some.
+pub(super) fn is_full_cache(view: &ClusterView) -> bool {
+    let settings = settings(&view.topology);
+    let used: u64 = view.topology.shards.iter().map(|shard| size(view, shard)).sum();
+    settings.maxmemory_policy != EvictPolicy::NoEviction && used >= settings.maxmemory / 5 * 4
+}
+
 /// Why a move has to wait.
 pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<String> {
     if let Some(shard) = [part.from(), part.to()].into_iter().find(|id| view.serving(*id).is_none())
@@ -201,11 +209,7 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     }
     let (target, settings) = (view.shard(part.to())?, settings(&view.topology));
     let share = settings.maxmemory / u64::from(view.topology.spec.as_ref()?.memory_divisor());
-    let evicts = settings.maxmemory_policy != holdfast_proto::parameters::EvictPolicy::NoEviction;
-    // A cache that is nearly full gives keys up anyway.
-    let used: u64 = view.topology.shards.iter().map(|shard| size(view, shard)).sum();
-    let makes_room = evicts && used >= settings.maxmemory / 5 * 4;
-    if share > 0 && !makes_room && size(view, target) + part.bytes > share {
+    if share > 0 && !is_full_cache(view) && size(view, target) + part.bytes > share {
         return Some(format!(
             "shard {:#} has used its share of maxmemory: `holdfast plan set --memory` raises it",
             part.to()
