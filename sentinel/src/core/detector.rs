@@ -136,9 +136,7 @@ impl Detector {
     pub fn skip_beat(&mut self, now: Duration) -> bool {
         let is_recent = |at| now < at + HEARTBEAT_INTERVAL * 3 / 2;
         let has_answered = |watched: &Watched| {
-            watched.opinion == Opinion::Up
-                && !watched.skipped
-                && watched.replied.is_some_and(is_recent)
+            watched.opinion == Opinion::Up && watched.replied.is_some_and(is_recent)
         };
         let skips = !self.is_impaired(now) && self.nodes.values().all(has_answered);
         if skips {
@@ -345,6 +343,16 @@ mod tests {
         let restarted = Change::Restarted { node: NODE, former: 1 };
         assert_eq!(input(&mut d, 1100, Input::Replied { incarnation: 2 }), [restarted]);
         assert_eq!(d.opinion(NODE), Opinion::Up);
+    }
+
+    #[test]
+    fn one_late_reply_does_not_end_the_skipping() {
+        let (mut d, reply) = (watching(), Input::Replied { incarnation: 1 });
+        input(&mut d, 60, reply);
+        assert!(d.skip_beat(ms(100)));
+        input(&mut d, 200, reply);
+        assert!(d.skip_beat(ms(300)));
+        assert!(!d.skip_beat(ms(400)), "never two in a row");
     }
 
     #[test]
