@@ -4,10 +4,9 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{
-    RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, SentinelStanding, ShardCopy,
-    Topology,
+    RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, ShardCopy, Topology,
 };
-use holdfast_sentinel::core::entrance::{WAY_OUT, are_two_foundings};
+use holdfast_sentinel::core::entrance::{WAY_OUT, are_two_foundings, has_metadata};
 use holdfast_sentinel::core::metadata::state::date_and_time;
 use holdfast_sentinel::reports::names;
 use std::io::{BufRead, IsTerminal, Write};
@@ -324,11 +323,8 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
              restart one node: it tells them so"
         ));
     }
-    let has_data = |said: &SentinelIntroduction| {
-        said.standing() == SentinelStanding::Member && said.last_index > 0
-    };
     let members = asked.iter().filter_map(|(addr, said)| Some((addr, said.as_ref()?)));
-    let members: Vec<_> = members.filter(|(_, said)| has_data(said)).collect();
+    let members: Vec<_> = members.filter(|(_, said)| has_metadata(said)).collect();
     for (addr, said) in &members {
         let is_other =
             |other: &SentinelIntroduction| are_two_foundings(said.founded_ms, other.founded_ms);
@@ -416,7 +412,7 @@ mod tests {
     }
 
     fn member(raft_id: u64, last_index: u64) -> Option<SentinelIntroduction> {
-        let standing = SentinelStanding::Member.into();
+        let standing = holdfast_proto::v1::SentinelStanding::Member.into();
         Some(SentinelIntroduction { standing, raft_id, last_index, ..Default::default() })
     }
 
@@ -436,5 +432,9 @@ mod tests {
         let two = asked([member(1, 50), member(2, 40), empty()]);
         assert!(best_sentinel(&two, &[]).unwrap_err().contains("by themselves"));
         assert!(best_sentinel(&asked([empty(), empty(), empty()]), &[]).is_err());
+        let founding = asked([empty(), empty(), member(3, 1)]);
+        assert!(
+            best_sentinel(&founding, &[]).unwrap_err().contains("no sentinel that answers has")
+        );
     }
 }

@@ -20,6 +20,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_consensus::StoredState;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
@@ -58,6 +59,11 @@ pub fn sentinel_of(raft_id: RaftId) -> SentinelId {
 /// Whether two sentinels' logs are known to be of different groups, by when those were founded (0: not known).
 pub fn are_two_foundings(one_ms: u64, other_ms: u64) -> bool {
     one_ms != 0 && other_ms != 0 && one_ms != other_ms
+}
+
+/// Whether its log has anything to go on from. Not so that of the first who has entered a group that is being founded.
+pub fn has_metadata(said: &v1::SentinelIntroduction) -> bool {
+    said.standing() == Standing::Member && said.last_index > StoredState::GENESIS.0
 }
 
 /// What a data folder says; durable before anybody hears of it.
