@@ -114,15 +114,36 @@ impl Reminder {
             | Command::ReplaceReplica(_)
             | Command::RecoverShard(_)
             | Command::RefoundShard(_)
+            | Command::RemoveNode(_)
             | Command::SetSettings(_)
             | Command::SetPlan(_) => true,
+            // A node that restarts says so itself, and goes in any case.
+            Command::SetDuty(change) => change.incarnation == 0,
             // It may get the id of a forgotten one.
             Command::RegisterNode(register) => register
                 .node
                 .as_ref()
                 .is_some_and(|new| own.nodes.iter().all(|it| it.instance != new.instance)),
             Command::Reshard(change) => matches!(change.step, Some(ReshardStep::Begin(_))),
-            _ => false,
+            // What is only noted, what ends a change that is under way, and what a recovery keeps.
+            Command::Found(_)
+            | Command::LeaderIs(_)
+            | Command::CreateShards(_)
+            | Command::PrimaryIs(_)
+            | Command::SetHealth(_)
+            | Command::SetClock(_)
+            | Command::SetLevel(_)
+            | Command::RegisterProxy(_)
+            | Command::RetireProxy(_)
+            | Command::PromoteReplica(_)
+            | Command::ReleaseReplica(_)
+            | Command::RecordFailover(_)
+            | Command::AmendFailover(_)
+            | Command::RecordEvent(_)
+            | Command::ChangeUsers(_)
+            | Command::ChangeAccess(_)
+            | Command::Backup(_)
+            | Command::Recall(_) => false,
         };
         is_grave && self.beside(own).is_some() && !bugs::active(Bug::ForgetfulSentinelsAct)
     }

@@ -109,7 +109,12 @@ impl Service {
     /// By order of an operator.
     async fn propose_for(&self, author: String, command: Command) -> Result<Outcome, Status> {
         if self.sentinel.awaits_operator(&command) {
-            return Err(Status::unavailable(format!("the sentinels wait for {OPERATOR}")));
+            let text = format!("the sentinels wait for {OPERATOR}");
+            return Err(match command {
+                // A node that is refused ends.
+                Command::RegisterNode(_) => Status::unavailable(text),
+                _ => Status::aborted(text),
+            });
         }
         self.sentinel.group.propose_for(author, command).await.map_err(|error| match error {
             ProposeError::NotLeader => self.not_leader(),

@@ -141,7 +141,7 @@ impl Sentinel {
         done.await.unwrap_or_else(|_| Err("the sentinel ends".to_owned()))
     }
 
-    fn perform(self: &Arc<Self>, effect: Effect) {
+    pub(crate) fn perform(self: &Arc<Self>, effect: Effect) {
         match effect {
             Effect::Share { opinion, with } => self.share(&opinion, &with),
             Effect::Order(order) => self.order(order),

@@ -22,7 +22,9 @@ use crate::config::Config;
 use crate::control;
 use crate::core::detector::HEARTBEAT_INTERVAL;
 use crate::core::group::Published;
-use crate::core::metadata::{LogRecord, Metadata};
+use crate::core::metadata::command::{RecordEvent, SetSettings};
+use crate::core::metadata::{Command, LogRecord, Metadata};
+use crate::core::observer::Effect;
 use crate::group::{INPUTS_MAX, Input, MetadataGroup};
 use crate::orders::Orders;
 use crate::service::Service;
@@ -422,4 +424,28 @@ async fn a_node_can_tell_of_megabytes_of_users() {
     until("the node is known", Duration::from_secs(3), || node().is_some()).await;
     let known = sentinel.orders.known_topology(&node().unwrap().control_addr).await.unwrap();
     assert!(known.encoded_len() > 5 << 20);
+}
+
+#[tokio::test]
+async fn sentinels_that_wait_for_an_operator_refuse_his_changes_and_drop_their_own() {
+    let (sentinel, service) = start_sentinel();
+    let own = || sentinel.group.published().topology;
+    until("it leads", Duration::from_secs(10), || own().sentinel_leader == 1).await;
+    sentinel.reminder.keep(&v1::Topology { version: 1000, ..Default::default() }, &own());
+
+    let (secret, setting) = (vec![11; 32].into(), ("scripting".to_owned(), "no".to_owned()));
+    let settings = [setting.clone()].into();
+    let request = v1::SetSettingsRequest { secret, settings, ..Default::default() };
+    let refused = service.set_settings(Request::new(request)).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::Aborted, "asking again does not help");
+
+    let before = own().spec.clone();
+    let change = Command::SetSettings(SetSettings { settings: [setting].into() });
+    let later = RecordEvent { kind: "later".to_owned(), ..Default::default() };
+    sentinel.perform(Effect::Propose(change));
+    sentinel.perform(Effect::Propose(Command::RecordEvent(later)));
+    let metadata = || sentinel.group.published().metadata;
+    let noted = || metadata().events_after(0, 0).any(|event| event.kind == "later");
+    until("what came later is noted", Duration::from_secs(10), noted).await;
+    assert_eq!(own().spec, before);
 }
