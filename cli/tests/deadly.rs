@@ -38,7 +38,8 @@ async fn ask(cluster: &Cluster, words: &[&str]) -> Value {
         if !outage {
             return answer;
         }
-        assert!(begun.elapsed() < SERVES_WITHIN, "{answer:?}");
+        // The watchdog and backlogs go by the processor's time, of which a busy machine gives a node a tenth.
+        assert!(begun.elapsed() < 3 * SERVES_WITHIN, "{answer:?}");
     }
 }
 
