@@ -118,7 +118,9 @@ impl Reminder {
             | Command::SetSettings(_)
             | Command::SetPlan(_) => true,
             // A node that restarts says so itself, and goes in any case.
-            Command::SetDuty(change) => change.incarnation == 0,
+            Command::SetDuty(change) => {
+                change.incarnation == 0 && change.duty() != v1::NodeDuty::Serves
+            }
             // It may get the id of a forgotten one.
             Command::RegisterNode(register) => register
                 .node

@@ -113,7 +113,7 @@ impl Service {
             return Err(match command {
                 // A node that is refused ends.
                 Command::RegisterNode(_) => Status::unavailable(text),
-                _ => Status::aborted(text),
+                _ => Status::failed_precondition(text),
             });
         }
         self.sentinel.group.propose_for(author, command).await.map_err(|error| match error {

@@ -437,7 +437,7 @@ async fn sentinels_that_wait_for_an_operator_refuse_his_changes_and_drop_their_o
     let settings = [setting.clone()].into();
     let request = v1::SetSettingsRequest { secret, settings, ..Default::default() };
     let refused = service.set_settings(Request::new(request)).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::Aborted, "asking again does not help");
+    assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "asking again does not help");
 
     let before = own().spec.clone();
     let change = Command::SetSettings(SetSettings { settings: [setting].into() });
