@@ -565,13 +565,36 @@ fn who_waits_is_told_when_its_session_ends() {
 
 #[test]
 fn code_that_a_transaction_loads_is_seen_before_the_log() {
-    let commands = ["SET script load", "script load 12345", "EVAL 12345 0", "FUNCTION RESTORE 12"];
+    let commands = [
+        "SET script load",
+        "script load 12345",
+        "EVAL 12345 0",
+        "FUNCTION RESTORE 12",
+        "FUNCTION LOAD 12",
+        "FUNCTION LOAD REPLACE 123",
+    ];
     let mut body = vec![0, 0, commands.len() as u8, 0, 0, 0];
     commands.iter().for_each(|command| body.extend_from_slice(&encode(command)));
     body.extend_from_slice(&holdfast_proto::migration::stamp(1));
-    let mut len = 0;
-    visit_loaded_code(RecordOp::Exec, &body, |code| len += code.len());
-    assert_eq!(len, 7);
+    let mut seen = Vec::new();
+    visit_loaded_code(RecordOp::Exec, &body, |code, bytes| seen.push((code.len(), bytes)));
+    assert_eq!(seen, [(5, 5), (2, 0), (2, 2), (3, 3 + 64 * 1024)]);
+}
+
+#[test]
+fn a_dump_of_libraries_counts_as_it_will_be_unpacked() {
+    let mut dump = Vec::new();
+    for _ in 0..2 {
+        dump.push(crate::rdb::opcode::FUNCTION_2);
+        crate::rdb::encode::StringWriter::compressing().string(&[b'-'; 100_000], &mut dump);
+    }
+    dump.extend_from_slice(&[0; crate::rdb::DUMP_FOOTER_LEN]);
+    assert!(dump.len() < 10_000);
+    let (words, mut body, mut seen) =
+        ([b"FUNCTION", &b"RESTORE"[..], &dump, b"FLUSH"], Vec::new(), 0);
+    holdfast_proto::resp::encode::command(&mut body, words.into_iter());
+    visit_loaded_code(RecordOp::Command, &body, |_, bytes| seen += bytes);
+    assert_eq!(seen, 200_000 + 64 * 1024);
 }
 
 #[test]

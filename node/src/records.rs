@@ -194,8 +194,8 @@ fn loads_too_much(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHe
     }
     let header = RecordHeader::decode(record)?;
     let mut fits = true;
-    visit_loaded_code(header.op, &record[RECORD_HEADER_LEN..], |code| {
-        fits = fits && shared.admit_code(code);
+    visit_loaded_code(header.op, &record[RECORD_HEADER_LEN..], |code, bytes| {
+        fits = fits && shared.admit_code(code, bytes);
     });
     Ok((!fits).then_some(header))
 }

@@ -285,14 +285,14 @@ impl ShardShared {
         self.out_of_memory.store(out, Ordering::Relaxed);
     }
 
-    /// Takes the room for a script or library, unless the same has it already: all processes of an application load
+    /// Takes so many bytes of the room for a script or library, unless the same has it already: all processes of an application load
     /// theirs when they start. False: there is none.
-    pub(crate) fn admit_code(&self, code: &[u8]) -> bool {
+    pub(crate) fn admit_code(&self, code: &[u8], bytes: usize) -> bool {
         /// To name longer code would hold the links up.
         const NAMED_BYTES_MAX: usize = 4 << 20;
         let name = (code.len() <= NAMED_BYTES_MAX).then(|| holdfast_proto::sha1::digest(code));
         let mut known = lock(&self.known_code);
-        let take = |room: usize| room.checked_sub(code.len());
+        let take = |room: usize| room.checked_sub(bytes);
         let fits = name.is_some_and(|name| known.contains(&name))
             || self.code_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         known.extend(name.filter(|_| fits));

@@ -215,3 +215,21 @@ fn loaded_scripts_do_not_push_the_keys_out() {
     client.write(&[b"SCRIPT", b"FLUSH"]);
     assert_eq!(client.write(&load_library), "$1\r\nl\r\n");
 }
+
+#[test]
+fn code_beyond_its_part_costs_no_keys() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    let script = |number: usize| format!("return {number} {}", "-".repeat(1_000_000)).into_bytes();
+    for number in 0..30 {
+        assert!(client.write(&[b"SCRIPT", b"LOAD", &script(number)]).starts_with(b"$40"));
+    }
+    limit(&mut cluster, "allkeys-lru");
+    let mut numbers = 30..;
+    wait_until("the limit to hold", Duration::from_secs(10), || {
+        client.write(&[b"SCRIPT", b"LOAD", &script(numbers.next().unwrap())]).starts_with(b"-OOM ")
+    });
+    assert_eq!(load(&mut client, 0, 5000, false), [""; 0]);
+    assert_eq!(client.read(&[b"DBSIZE"]), ":5000\r\n");
+}

@@ -11,6 +11,7 @@ use crate::outcome::Outcomes;
 use crate::overdue::LEFT_OUT;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
+use crate::script::{GENERATED_BYTES_MAX, lengths_in_dump};
 use holdfast_proto::acl;
 use holdfast_proto::frame::{
     AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags,
@@ -409,14 +410,22 @@ impl Engine {
     }
 }
 
-/// Shows the scripts and libraries that a record loads ([`Engine::loaded_code_memory`]).
-pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8])) {
-    let mut of_command = |args: &[&[u8]]| {
-        let [name, sub, rest @ ..] = args else { return };
-        let is = command::is_option;
-        if (is(name, "SCRIPT") || is(name, "FUNCTION")) && (is(sub, "LOAD") || is(sub, "RESTORE")) {
-            rest.iter().filter(|arg| !is(arg, "REPLACE")).for_each(|arg| visit(arg));
+/// Shows the scripts, libraries and dumps of libraries that a record loads, and how much each may add to
+/// [`Engine::loaded_code_memory`].
+pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8], usize)) {
+    // What a library registers is known only when it has run. What one has made counts before many more can come.
+    let mut generated = 0;
+    let mut of_library = |len: usize| len + std::mem::replace(&mut generated, GENERATED_BYTES_MAX);
+    let is = command::is_option;
+    let mut of_command = |args: &[&[u8]]| match args {
+        [name, sub, body] if is(name, "SCRIPT") && is(sub, "LOAD") => visit(body, body.len()),
+        [name, sub, .., code] if is(name, "FUNCTION") && is(sub, "LOAD") => {
+            visit(code, of_library(code.len()));
         }
+        [name, sub, dump, ..] if is(name, "FUNCTION") && is(sub, "RESTORE") => {
+            visit(dump, lengths_in_dump(dump).map(&mut of_library).sum());
+        }
+        _ => {}
     };
     let mut args = SmallVec::new();
     match op {

@@ -172,6 +172,18 @@ impl<S: Source> Decoder<S> {
         self.string_within(STRING_LEN_MAX * if self.level < 5 { 1 } else { 3 })
     }
 
+    /// Goes past a string without unpacking it, and says how long it claims to be. A number counts as none.
+    pub(crate) fn skip_string(&mut self) -> Result<usize, Error> {
+        let (stored, len) = match self.head()? {
+            Head::Length(len) => (len, len),
+            Head::Special(3) => (self.length()?, self.length()?),
+            Head::Special(form @ 0..3) => (1 << form, 0),
+            Head::Special(_) => return Err(Error::Corrupt("unknown form of string")),
+        };
+        self.source.take(string_len(stored, STRING_LEN_MAX)?)?;
+        string_len(len, STRING_LEN_MAX)
+    }
+
     fn string_within(&mut self, len_max: usize) -> Result<&[u8], Error> {
         match self.head()? {
             Head::Length(len) if self.is_own => self.source.take(len as usize),
@@ -329,7 +341,10 @@ mod tests {
             for bytes in [&plain, &packed] {
                 let mut from_slice = Decoder::new(Slice(bytes));
                 let mut from_stream = Decoder::new(Stream::new(&bytes[..]));
+                let mut skipping = Decoder::new(Slice(bytes));
                 for string in &strings {
+                    let len = skipping.skip_string().unwrap();
+                    prop_assert!(len == string.len() || len == 0 && string.len() < 12);
                     prop_assert_eq!(from_slice.string().unwrap(), &string[..]);
                     prop_assert_eq!(from_stream.string().unwrap(), &string[..]);
                 }

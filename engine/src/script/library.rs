@@ -176,6 +176,16 @@ pub(crate) fn parse_dump(payload: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     Ok(codes)
 }
 
+/// How long they are, as far as the payload makes sense. Nothing is unpacked.
+pub(crate) fn lengths_in_dump(payload: &[u8]) -> impl Iterator<Item = usize> {
+    let body = &payload[..payload.len().saturating_sub(DUMP_FOOTER_LEN)];
+    let mut input = Decoder::new(Slice(body));
+    std::iter::from_fn(move || {
+        input.byte().ok().filter(|byte| *byte == opcode::FUNCTION_2)?;
+        input.skip_string().ok()
+    })
+}
+
 fn text(bytes: &[u8]) -> String {
     text::of(bytes).into_owned()
 }

@@ -56,7 +56,7 @@ use std::sync::Arc;
 
 pub use busy::{BusyScript, Kill};
 pub(crate) use cache::Cache;
-pub(crate) use library::{Function, Libraries};
+pub(crate) use library::{Function, Libraries, lengths_in_dump};
 use meter::Meter;
 use queue::Queue;
 pub use queue::{may_run_script, reads_by_script};
@@ -65,7 +65,7 @@ pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;
 
 /// Of names and descriptions of functions, beyond the length of their library.
-const GENERATED_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const GENERATED_BYTES_MAX: usize = 64 * 1024;
 /// Part of the budget that loading a library may use: it only registers functions.
 const LOAD_SHARE: u64 = 10;
 

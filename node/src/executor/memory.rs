@@ -72,6 +72,11 @@ impl MemoryLimit {
         Self { max: max.map(|bytes| (bytes / shards.max(1)) as usize), eviction, ..Self::default() }
     }
 
+    /// For scripts of SCRIPT LOAD and libraries.
+    fn code_max(&self) -> usize {
+        self.max.map_or(usize::MAX, |max| (max / CODE_PART).max(CODE_MIN))
+    }
+
     /// Bytes too many, of `used` ones with [`holdfast_engine::Engine::clients_memory`] among them.
     fn excess(&self, used: usize, of_clients: usize) -> usize {
         let Some(max) = self.max else { return 0 };
@@ -146,9 +151,8 @@ impl Executor {
 
     /// Says how much code may be loaded. Links take off what they let pass.
     fn limit_code(&self) {
-        let room = self.memory.max.map_or(usize::MAX, |max| {
-            (max / CODE_PART).max(CODE_MIN).saturating_sub(self.engine.loaded_code_memory())
-        });
+        let loaded = if self.memory.max.is_some() { self.engine.loaded_code_memory() } else { 0 };
+        let room = self.memory.code_max().saturating_sub(loaded);
         let before = self.memory.code_room.replace(room);
         if room > before {
             self.renew_code_room();
@@ -166,7 +170,9 @@ impl Executor {
 
     /// Says what may be proposed from now on; returns the bytes that eviction has to free.
     pub(super) fn note_memory(&self) -> usize {
-        let used = self.engine.memory_used();
+        // Code may have turned out larger than it looked, or the limit was lowered. No more is loaded then; keys do not pay for it.
+        let beyond = self.engine.loaded_code_memory().saturating_sub(self.memory.code_max());
+        let used = self.engine.memory_used() - beyond;
         self.limit_code();
         let of_clients = self.engine.clients_memory();
         let excess = self.memory.excess(used, of_clients);
