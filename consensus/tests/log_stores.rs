@@ -350,6 +350,40 @@ fn damage_at_the_end_of_an_older_file_is_no_error_of_the_system() {
 }
 
 #[test]
+fn files_that_are_deleted_under_an_open_log_are_put_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = || std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+    let logs = || files().filter(|path| path.extension().is_some_and(|end| end == "raftlog"));
+    let delete = || logs().for_each(|path| std::fs::remove_file(path).unwrap());
+    let write = |store: &mut RaftEngineStore, numbers: std::ops::Range<u64>| {
+        numbers.for_each(|number| store.write(&[small_write(number, false)], false).unwrap());
+    };
+    let assert_whole = |dir: &Path, end: u64| {
+        let entries = read(&*open(dir).reader(), ShardId(1), 2, end, u64::MAX);
+        assert!(entries.iter().map(|entry| entry.index).eq(2..end));
+    };
+    let mut store = open(dir.path());
+    store.write(&[start(ShardId(1), 5)], true).unwrap();
+    write(&mut store, 2..150);
+    assert!(logs().count() > 1);
+    delete();
+    write(&mut store, 150..160);
+    store.purger()().unwrap();
+    write(&mut store, 160..170);
+    // What a process that is killed now would leave.
+    let left = tempfile::tempdir().unwrap();
+    for path in logs() {
+        std::fs::copy(&path, left.path().join(path.file_name().unwrap())).unwrap();
+    }
+    assert_whole(left.path(), 170);
+
+    delete();
+    write(&mut store, 170..180);
+    drop(store);
+    assert_whole(dir.path(), 180);
+}
+
+#[test]
 fn a_few_files_with_large_dead_entries_are_freed() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());

@@ -25,6 +25,7 @@ use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryM
 
 use self::purge::Purge;
 use super::files::{APPENDED, LogFiles};
+use super::open_files::OpenFiles;
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
@@ -145,6 +146,7 @@ pub struct RaftEngineStore {
     end: Arc<AtomicU64>,
     file_bytes: u64,
     purge: Arc<Purge>,
+    open: Arc<OpenFiles>,
     /// A log's last entry may be damaged then; it has the term 0.
     given_up: bool,
 }
@@ -178,7 +180,7 @@ impl RaftEngineStore {
         let checked: Vec<_> = log_files(dir)?.iter().map(|path| check_header(path)).collect();
         checked.into_iter().collect::<Result<(), _>>()?;
         let files = LogFiles::expecting(log_files(dir)?);
-        let end = Arc::clone(&files.end);
+        let (end, open) = (Arc::clone(&files.end), Arc::clone(&files.open));
         let old_one_cut = Arc::clone(&files.old_one_cut);
         let engine = noting_damage(dir, || Engine::open_with_file_system(config, Arc::new(files)));
         if old_one_cut.load(Ordering::Relaxed) {
@@ -189,7 +191,7 @@ impl RaftEngineStore {
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
         let RaftEngineOptions { file_bytes, purge_bytes } = *options;
         let purge = Arc::new(Purge::new(Arc::clone(&engine), dir.clone(), purge_bytes));
-        Ok(Self { dir, engine, groups, end, file_bytes, purge, given_up: false })
+        Ok(Self { dir, engine, groups, end, file_bytes, purge, open, given_up: false })
     }
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
@@ -228,7 +230,11 @@ impl RaftEngineStore {
                 std::fs::remove_file(aside.join(REASON))?;
                 Ok(None)
             }
-            opened => opened.map(|store| Some(Self { given_up: true, ..store })),
+            Err(error) => Err(error),
+            Ok(mut store) => {
+                store.given_up = true;
+                Ok(Some(store))
+            }
         }
     }
 
@@ -465,8 +471,20 @@ impl LogStore for RaftEngineStore {
     }
 
     fn purger(&self) -> Purger {
-        let purge = Arc::clone(&self.purge);
-        Box::new(move || purge.run())
+        let (purge, open) = (Arc::clone(&self.purge), Arc::clone(&self.open));
+        Box::new(move || {
+            open.put_back_deleted();
+            purge.run()
+        })
+    }
+}
+
+impl Drop for RaftEngineStore {
+    fn drop(&mut self) {
+        // Operators delete those that were given up.
+        if !self.given_up {
+            self.open.put_back_deleted();
+        }
     }
 }
 

@@ -3,19 +3,20 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::io::{Error, Read, Result, Seek, SeekFrom, Write};
+use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
+use super::open_files::{OpenFile, OpenFiles};
 use holdfast_platform::durable;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::power;
 use holdfast_platform::room;
 
-type File = <DefaultFileSystem as FileSystem>::Handle;
+type Writer = <DefaultFileSystem as FileSystem>::Writer;
 
 /// The extension of files that entries are appended to.
 pub(super) const APPENDED: &str = "raftlog";
@@ -39,6 +40,7 @@ pub(super) struct LogFiles {
     read_failed: Arc<AtomicBool>,
     /// It has tried to cut a damaged end off a file that is not the newest, which is no error of the system.
     pub(super) old_one_cut: Arc<AtomicBool>,
+    pub(super) open: Arc<OpenFiles>,
     /// The file that entries are appended to.
     newest: Mutex<Option<Arc<LogHandle>>>,
     /// It opens all files before it reads or makes any, but passes over one that it fails to look at.
@@ -67,8 +69,7 @@ impl LogFiles {
 }
 
 pub(super) struct LogHandle {
-    file: Arc<File>,
-    path: PathBuf,
+    file: Arc<OpenFile>,
     read_failed: Arc<AtomicBool>,
     /// [`LogFiles::old_one_cut`], for such a file.
     old_one_cut: Option<Arc<AtomicBool>>,
@@ -80,13 +81,24 @@ pub(super) struct LogFileReader {
 }
 
 pub(super) struct LogFileWriter {
-    writer: <DefaultFileSystem as FileSystem>::Writer,
-    path: PathBuf,
+    file: Arc<OpenFile>,
+    position: u64,
     /// [`LogFiles::end`], for such a file.
     end: Option<Arc<AtomicU64>>,
 }
 
 impl LogFileWriter {
+    /// Does something at its position, which that may move.
+    fn change<T>(&mut self, change: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
+        self.file.change(|file| {
+            let mut writer = DefaultFileSystem.new_writer(Arc::clone(file))?;
+            writer.seek(SeekFrom::Start(self.position))?;
+            let done = change(&mut writer)?;
+            self.position = writer.stream_position()?;
+            Ok(done)
+        })
+    }
+
     fn note_end(&self, end: u64) {
         if let Some(noted) = &self.end {
             noted.store(end, Ordering::Relaxed);
@@ -107,23 +119,20 @@ impl FileSystem for LogFiles {
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<LogHandle> {
         self.check_all_open()?;
         room::guard(path.as_ref());
-        let file = Arc::new(room::insist(path.as_ref(), || {
-            DefaultFileSystem.create(&path).map_err(with_number)
-        })?);
+        let file =
+            room::insist(path.as_ref(), || DefaultFileSystem.create(&path).map_err(with_number))?;
         Ok(LogHandle {
-            file,
-            path: path.as_ref().to_owned(),
+            file: self.open.add(path.as_ref(), Permission::ReadWrite, file),
             read_failed: Arc::clone(&self.read_failed),
             old_one_cut: None,
         })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<LogHandle> {
-        let file = Arc::new(DefaultFileSystem.open(&path, perm).map_err(with_number)?);
+        let file = DefaultFileSystem.open(&path, perm).map_err(with_number)?;
         self.unopened().remove(path.as_ref());
         Ok(LogHandle {
-            file,
-            path: path.as_ref().to_owned(),
+            file: self.open.add(path.as_ref(), perm, file),
             read_failed: Arc::clone(&self.read_failed),
             old_one_cut: (perm == Permission::ReadOnly).then(|| Arc::clone(&self.old_one_cut)),
         })
@@ -134,29 +143,33 @@ impl FileSystem for LogFiles {
         // A term and vote in that file are not copied if they were written again since, synced or not.
         let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         newest.map_or(Ok(()), |newest| newest.sync())?;
-        DefaultFileSystem.delete(path)
+        self.open.forget(path.as_ref());
+        match DefaultFileSystem.delete(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            deleted => deleted,
+        }
     }
 
     fn rename<P: AsRef<Path>>(&self, src_path: P, dst_path: P) -> Result<()> {
+        self.open.forget(src_path.as_ref());
         DefaultFileSystem.rename(src_path, dst_path)
     }
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> Result<LogFileReader> {
         self.check_all_open()?;
-        LAST_READ.set(number_of(&handle.path));
-        let reader = DefaultFileSystem.new_reader(Arc::clone(&handle.file))?;
+        LAST_READ.set(number_of(&handle.file.path));
+        let reader = DefaultFileSystem.new_reader(handle.file.get())?;
         Ok(LogFileReader { reader, failed: Arc::clone(&self.read_failed) })
     }
 
     fn new_writer(&self, handle: Arc<LogHandle>) -> Result<LogFileWriter> {
-        let writer = DefaultFileSystem.new_writer(Arc::clone(&handle.file))?;
-        let path = handle.path.clone();
-        let appended = path.extension().is_some_and(|end| end == APPENDED);
+        let file = Arc::clone(&handle.file);
+        let appended = file.path.extension().is_some_and(|end| end == APPENDED);
         let end = appended.then(|| Arc::clone(&self.end));
         if appended {
             *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         }
-        Ok(LogFileWriter { writer, path, end })
+        Ok(LogFileWriter { file, position: 0, end })
     }
 }
 
@@ -165,22 +178,22 @@ impl Handle for LogHandle {
         if self.read_failed.load(Ordering::Relaxed) {
             return Err(Error::other(format!(
                 "{} could not be read; it is left as it is",
-                self.path.display()
+                self.file.path.display()
             )));
         }
         if let Some(tried) = &self.old_one_cut {
             tried.store(true, Ordering::Relaxed);
         }
-        Handle::truncate(&*self.file, offset)
+        self.file.change(|file| Handle::truncate(&**file, offset))
     }
 
     fn file_size(&self) -> Result<usize> {
-        self.file.file_size()
+        self.file.get().file_size()
     }
 
     fn sync(&self) -> Result<()> {
         let synced = faults::before_sync();
-        let synced = synced.and_then(|()| power::sync(&self.path, || self.file.sync()));
+        let synced = synced.and_then(|()| power::sync(&self.file.path, || self.file.get().sync()));
         match synced {
             Ok(()) => faults::reach(Point::AfterFsync),
             Err(error) => durable::fail("sync the log", error),
@@ -191,20 +204,18 @@ impl Handle for LogHandle {
 
 impl Write for LogFileWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
-        let begin = self.writer.stream_position()?;
-        let start = SeekFrom::Start(begin);
-        let written = room::insist(&self.path, || {
-            self.writer.seek(start)?;
-            match faults::before_write() {
-                Ok(()) => self.writer.write(bytes).map_err(with_number),
-                // A disk fills up in the middle of a write.
-                Err(full) => self.writer.write(&bytes[..bytes.len() / 2]).and(Err(full)),
+        let file = Arc::clone(&self.file);
+        let written = room::insist(&file.path, || match faults::before_write() {
+            Ok(()) => self.change(|writer| writer.write(bytes).map_err(with_number)),
+            // A disk fills up in the middle of a write.
+            Err(full) => {
+                self.change(|writer| writer.write(&bytes[..bytes.len() / 2]).and(Err(full)))
             }
         });
         match written {
             Ok(count) => {
-                power::written(&self.path, || self.writer.stream_position())?;
-                self.note_end(begin + count as u64);
+                power::written(&file.path, || Ok(self.position))?;
+                self.note_end(self.position);
                 faults::reach(Point::AfterAppend);
                 Ok(count)
             }
@@ -213,13 +224,13 @@ impl Write for LogFileWriter {
     }
 
     fn flush(&mut self) -> Result<()> {
-        self.writer.flush()
+        Ok(())
     }
 }
 
 impl Seek for LogFileWriter {
     fn seek(&mut self, to: SeekFrom) -> Result<u64> {
-        let end = self.writer.seek(to)?;
+        let end = self.change(|writer| writer.seek(to))?;
         self.note_end(end);
         Ok(end)
     }
@@ -227,11 +238,11 @@ impl Seek for LogFileWriter {
 
 impl WriteExt for LogFileWriter {
     fn truncate(&mut self, offset: usize) -> Result<()> {
-        self.writer.truncate(offset)
+        self.change(|writer| writer.truncate(offset))
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
-        self.writer.allocate(offset, size)
+        self.change(|writer| writer.allocate(offset, size))
     }
 }
 

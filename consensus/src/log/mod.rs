@@ -12,6 +12,7 @@ use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 pub mod engine;
 mod files;
 pub mod memory;
+mod open_files;
 pub mod side_record;
 pub mod votes;
 pub mod writer;

@@ -1,0 +1,100 @@
+//! Files of the log that somebody deletes while they are open are put back.
+//!
+//! To who looks for room they may look like files of messages. The process would go on writing into what has no name any
+//! more, and all of it would be gone at its end. Until then it can still read them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use holdfast_platform::{durable, room};
+use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
+
+pub(super) type File = <DefaultFileSystem as FileSystem>::Handle;
+
+/// A start removes what is left under this name.
+const COPY: &str = "put-back.tmp";
+
+/// One file of the log, whichever descriptor it has now.
+pub(super) struct OpenFile {
+    pub(super) path: PathBuf,
+    permission: Permission,
+    file: Mutex<Arc<File>>,
+}
+
+impl OpenFile {
+    /// For reading and syncing: a copy that takes its place has all that was written, and is synced.
+    pub(super) fn get(&self) -> Arc<File> {
+        Arc::clone(&lock(&self.file))
+    }
+
+    /// No copy is made meanwhile.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&Arc<File>) -> T) -> T {
+        change(&lock(&self.file))
+    }
+
+    fn put_back(&self) -> io::Result<()> {
+        room::guard(&self.path);
+        // A copy that fails would take the last room of the log, again and again.
+        let needed = 2 * self.get().file_size()? as u64;
+        let disk = self.path.parent().and_then(room::on_disk_of);
+        if disk.is_some_and(|(left, _)| left < needed) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let (mut file, temporary) = (lock(&self.file), self.path.with_file_name(COPY));
+        let copy_and_rename = || {
+            let mut copy = fs::File::create(&temporary)?;
+            let reader = DefaultFileSystem.new_reader(Arc::clone(&file))?;
+            io::copy(&mut io::BufReader::with_capacity(1 << 20, reader), &mut copy)?;
+            copy.sync_all()?;
+            // Once it has the name, nothing may keep it from being the one that is written.
+            let opened = DefaultFileSystem.open(&temporary, self.permission)?;
+            fs::rename(&temporary, &self.path).map(|()| opened)
+        };
+        *file = Arc::new(copy_and_rename().inspect_err(|_| drop(fs::remove_file(&temporary)))?);
+        durable::sync_folder_of(&self.path)
+    }
+}
+
+/// Those that a log has open, and has not deleted itself.
+#[derive(Default)]
+pub(super) struct OpenFiles(Mutex<BTreeMap<PathBuf, Weak<OpenFile>>>);
+
+impl OpenFiles {
+    pub(super) fn add(&self, path: &Path, permission: Permission, file: File) -> Arc<OpenFile> {
+        let (path, file) = (path.to_owned(), Mutex::new(Arc::new(file)));
+        let file = Arc::new(OpenFile { path: path.clone(), permission, file });
+        lock(&self.0).insert(path, Arc::downgrade(&file));
+        file
+    }
+
+    /// Before the log removes its name.
+    pub(super) fn forget(&self, path: &Path) {
+        lock(&self.0).remove(path);
+    }
+
+    /// What fails, as for want of room, is tried again at the next call.
+    pub(super) fn put_back_deleted(&self) {
+        let all = lock(&self.0);
+        let is_gone =
+            |path: &Path| fs::metadata(path).is_err_and(|it| it.kind() == ErrorKind::NotFound);
+        // Who removes the whole folder means it.
+        let is_deleted =
+            |file: &Arc<OpenFile>| is_gone(&file.path) && !file.path.parent().is_some_and(is_gone);
+        for file in all.values().filter_map(Weak::upgrade).filter(is_deleted) {
+            let path = file.path.display();
+            match file.put_back() {
+                Ok(()) => tracing::error!("{path} was deleted, and is put back: it holds data"),
+                Err(error) => tracing::error!(
+                    "{path} was deleted, and cannot be put back ({error}): what it holds is lost when this process ends"
+                ),
+            }
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
