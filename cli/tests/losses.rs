@@ -256,6 +256,33 @@ async fn an_only_copy_outlives_the_record_of_its_log() {
 }
 
 #[tokio::test]
+async fn a_shard_whose_logs_were_all_deleted_goes_on_from_a_checkpoint() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    // One replica takes a checkpoint for it.
+    assert!(holdfast(&cluster, &["backup", "create"]).status.success());
+    let nodes = cluster.names("node");
+    for node in &nodes {
+        cluster.signal(node, Signal::STOP).unwrap();
+        let log = cluster.folder.join(node).join("raft/0000000000000001.raftlog");
+        std::fs::remove_file(log).unwrap();
+    }
+    nodes.iter().for_each(|node| cluster.signal(node, Signal::KILL).unwrap());
+    assert_eq!(recoverable(&cluster, "1").await["from_backups"], true, "the log is archived");
+    let done = holdfast(&cluster, &["recover", "1", "--from-checkpoint", "--yes", "shard-1"]);
+    assert!(done.status.success() && text(&done.stdout).contains("first copy above"), "{done:?}");
+    cluster.wait_healthy(LIMIT).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(2));
+
+    let cluster = Cluster::start(&cluster.kill_all(), &options(1, 3)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(3));
+    assert_eq!(call(&mut client, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
+#[tokio::test]
 async fn the_sentinels_go_on_from_one_folder_when_an_operator_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

@@ -1,6 +1,7 @@
 //! Checkpoints on disk: `checkpoint-<index>.rdb`, and beside it `checkpoint-<index>.json`, which is
 //! written last and says what the file is. A checkpoint without it does not exist.
 
+use holdfast_engine::CheckpointSummary;
 use holdfast_platform::durable::{self, DurableFile};
 use holdfast_platform::room::{self, Room};
 use holdfast_proto::ids::LogIndex;
@@ -294,6 +295,22 @@ pub(crate) fn is_whole(folder: &Path, index: LogIndex) -> io::Result<bool> {
         Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(false),
     }
+}
+
+/// The one of those with the latest write, and when that was (ms). One with a higher index may be left of a history that was given up.
+pub(crate) fn newest_whole(folder: &Path) -> io::Result<Option<(LogIndex, u64)>> {
+    let mut by_time = Vec::new();
+    for CheckpointFile { index, .. } in list(folder)? {
+        let summary = CheckpointSummary::read(File::open(rdb_path(folder, index))?);
+        by_time.extend(summary.map(|summary| (summary.unix_ms, index)));
+    }
+    by_time.sort_unstable();
+    for (unix_ms, index) in by_time.into_iter().rev() {
+        if is_whole(folder, index)? {
+            return Ok(Some((index, unix_ms)));
+        }
+    }
+    Ok(None)
 }
 
 impl CheckedReader {

@@ -91,6 +91,11 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         config: EngineConfig,
     ) -> std::io::Result<bool>;
 
+    /// The newest checkpoint that reads back as it was written, and the time of its last write (ms), whatever the log records.
+    fn newest_checkpoint(&self, _shard: ShardId) -> std::io::Result<Option<(LogIndex, u64)>> {
+        Ok(None)
+    }
+
     /// See [`Mark::pass_on`].
     fn pass_mark_on(&self, _shard: ShardId, _former: RaftId, _raft_id: RaftId) {}
 
@@ -295,6 +300,10 @@ impl ReplicaDisk for DataDisk {
         _: EngineConfig,
     ) -> std::io::Result<bool> {
         checkpoint_files::is_whole(&self.folder(shard), index)
+    }
+
+    fn newest_checkpoint(&self, shard: ShardId) -> std::io::Result<Option<(LogIndex, u64)>> {
+        checkpoint_files::newest_whole(&self.folder(shard))
     }
 
     fn pass_mark_on(&self, shard: ShardId, former: RaftId, raft_id: RaftId) {

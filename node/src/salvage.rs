@@ -1,5 +1,5 @@
 //! What a shard can go on from when none of its replicas may run: what is offered to the operator (`holdfast recover`), and
-//! how the chosen log comes back from where [`crate::damaged_log`] has put it.
+//! how the chosen log comes back from where [`crate::damaged_log`] has put it. Where no log is left, a checkpoint alone will do.
 
 use crate::core::hosting::{OpenError, Opening};
 use crate::open::{ReplicaDisk, engine_config_of, has_run, last_entry_ms};
@@ -8,7 +8,7 @@ use holdfast_consensus::log::{readable_part, visit_after_checkpoint};
 use holdfast_consensus::state::HardState;
 use holdfast_consensus::{LogReader, LogWrite, StoredState};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::ids::{LogIndex, RaftId, Term};
+use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 
 /// What is left of a replica that must not run, if its shard could be founded anew from that. Blocks on the disk.
@@ -19,6 +19,7 @@ pub(crate) fn remains(
 ) -> anyhow::Result<Option<v1::ShardCopy>> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
     let (present, log) = disk.load_log(shard)?;
+    let has_log = present.is_some();
     let present = present.filter(|stored| stored.raft_id == raft_id);
     let mut found = None;
     let mut look = |stored: &StoredState, log: &dyn LogReader| {
@@ -37,6 +38,9 @@ pub(crate) fn remains(
         }
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
+    if found.is_none() && !has_log {
+        found = checkpoint_alone(disk, shard, raft_id)?;
+    }
     let Some((last_entry_ms, stored)) = found else { return Ok(None) };
     let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
     let is_usable = last_index > StoredState::GENESIS
@@ -47,6 +51,21 @@ pub(crate) fn remains(
     let (raft_id, node, last_term, last_index) =
         (raft_id.0, node.node.0, last_term.0, last_index.0);
     Ok(is_usable.then_some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }))
+}
+
+/// The time of the newest checkpoint, and a log that has nothing after it. Its term was in the log: with the first of all, any
+/// copy that has a log is preferred.
+fn checkpoint_alone(
+    disk: &dyn ReplicaDisk,
+    shard: ShardId,
+    raft_id: RaftId,
+) -> std::io::Result<Option<(u64, StoredState)>> {
+    Ok(disk.newest_checkpoint(shard)?.map(|(index, last_write_ms)| {
+        let mut stored = StoredState::founding(raft_id, &[raft_id]);
+        (stored.checkpoint.index, stored.hard_state.commit) = (index, index);
+        (stored.truncated.0, stored.last.0) = (index, index);
+        (last_write_ms, stored)
+    }))
 }
 
 /// Brings the log of the replica that a shard is to go on from back, if that was given up: up to where the operator was told.
@@ -90,6 +109,22 @@ pub(crate) fn bring_back_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> Resul
             anyhow::Ok(())
         })
     })?;
+    if disk.load_log(shard)?.0.is_none()
+        && let Some((_, stored)) =
+            checkpoint_alone(disk, shard, raft_id).map_err(anyhow::Error::from)?
+        && stored.last.0 == end.0
+    {
+        tracing::warn!(%shard, %raft_id, end = %end.0, "no log is left: going on from the checkpoint");
+        let (reset, hard_state) = (Some(stored.checkpoint), Some(stored.hard_state));
+        disk.write_log(LogWrite {
+            shard,
+            raft_id,
+            reset,
+            hard_state,
+            sync: true,
+            ..Default::default()
+        })?;
+    }
     // An operator decides again.
     let is_gone = || {
         "the log that it was to go on from has changed, or is gone (`raft.damaged-N`)".to_owned()

@@ -3,6 +3,7 @@
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, ShardCopy, Topology,
 };
@@ -24,6 +25,9 @@ pub(crate) struct RecoverArgs {
     /// For a shard of which only damaged copies are left: go on from its backups instead.
     #[arg(long)]
     from_backups: bool,
+    /// For a shard of which only a checkpoint is left: go on from that, though the log is archived.
+    #[arg(long, conflicts_with = "from_backups")]
+    from_checkpoint: bool,
     /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.
     #[arg(long, value_name = "HOST:PORT")]
     lost: Vec<String>,
@@ -32,6 +36,7 @@ pub(crate) struct RecoverArgs {
 pub(super) async fn run(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     if args.what == SENTINELS {
         anyhow::ensure!(!args.from_backups, "--from-backups is for a shard");
+        anyhow::ensure!(!args.from_checkpoint, "--from-checkpoint is for a shard");
         return recover_sentinels(args, cluster).await;
     }
     let number = args.what.strip_prefix("shard-").unwrap_or(&args.what);
@@ -86,8 +91,19 @@ async fn recover_shard(
         }
         found.copies.clear();
     }
+    let checkpoint = outdone_checkpoint(&found, &topology).filter(|_| !args.from_checkpoint);
+    if checkpoint.is_some() {
+        found.copies.clear();
+    }
     if !cluster.json {
         print_shard(shard, &found, &topology);
+        if let Some(ShardCopy { node, last_entry_ms, .. }) = checkpoint {
+            say!(
+                "{} has a checkpoint of {}, without a log. If `holdfast backup log` does not reach as far: holdfast recover {shard} --from-checkpoint",
+                names::name(&topology, node),
+                time(last_entry_ms)
+            );
+        }
     }
     let name = format!("shard-{shard}");
     if found.refusal.is_empty() && confirmed(args, cluster, &name)? {
@@ -106,12 +122,33 @@ async fn recover_shard(
         match found.done {
             true => say!("{name} is founded anew; `holdfast status` shows when it serves"),
             false => {
-                let how = if args.from_backups { " --from-backups" } else { "" };
+                let how = match (args.from_backups, args.from_checkpoint) {
+                    (true, _) => " --from-backups",
+                    (_, true) => " --from-checkpoint",
+                    _ => "",
+                };
                 say!("\nNothing was done yet. To go on: holdfast recover {shard}{how} --yes {name}")
             }
         }
     }
     Ok(())
+}
+
+/// The best that is left, if it has no log and the archive has one: that is seconds old as a rule, and a checkpoint hours.
+fn outdone_checkpoint(found: &RecoverShardReply, topology: &Topology) -> Option<ShardCopy> {
+    /// No primary is elected for it: see `checkpoint_alone` of the nodes.
+    const UNKNOWN_TERM: u64 = 1;
+    let mut settings = ClusterSettings::default();
+    // What is not understood keeps its default.
+    let _ = settings.take(&topology.spec.clone().unwrap_or_default());
+    let is_archived = found.restore_epoch > 0 && settings.backup_log_interval > 0;
+    let is_bare =
+        |best: &ShardCopy| best.last_term == UNKNOWN_TERM && found.damaged.contains(&best.node);
+    found
+        .copies
+        .first()
+        .copied()
+        .filter(|best| is_archived && found.refusal.is_empty() && is_bare(best))
 }
 
 /// The shard has all it needs but a decision about one record.
