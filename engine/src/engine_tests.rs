@@ -578,7 +578,7 @@ fn code_that_a_transaction_loads_is_seen_before_the_log() {
     body.extend_from_slice(&holdfast_proto::migration::stamp(1));
     let mut seen = Vec::new();
     visit_loaded_code(RecordOp::Exec, &body, |code, bytes| seen.push((code.len(), bytes)));
-    assert_eq!(seen, [(5, 5), (2, 0), (2, 2), (3, 3 + 64 * 1024)]);
+    assert_eq!(seen, [(5, 5), (2, 0), (2, 2), (3, 3)]);
 }
 
 #[test]
@@ -594,7 +594,7 @@ fn a_dump_of_libraries_counts_as_it_will_be_unpacked() {
         ([b"FUNCTION", &b"RESTORE"[..], &dump, b"FLUSH"], Vec::new(), 0);
     holdfast_proto::resp::encode::command(&mut body, words.into_iter());
     visit_loaded_code(RecordOp::Command, &body, |_, bytes| seen += bytes);
-    assert_eq!(seen, 200_000 + 64 * 1024);
+    assert_eq!(seen, 200_000);
 }
 
 #[test]

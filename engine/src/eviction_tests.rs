@@ -220,6 +220,30 @@ fn a_script_is_not_torn_for_what_is_under_way() {
 }
 
 #[test]
+fn what_libraries_register_counts_as_they_are_loaded() {
+    let mut client = Client::new();
+    let load = |client: &mut Client, words: [&[u8]; 3]| {
+        let (header, mut body) = (client.header(RecordOp::Command, client.next), Vec::new());
+        holdfast_proto::resp::encode::command(&mut body, words.into_iter());
+        client.next += 1;
+        client.send(header, &body).remove(0).2
+    };
+    let library = |name: &str| {
+        let each = format!("redis.register_function('{name}' .. i, function() end)");
+        format!("#!lua name={name}\nfor i = 1, 100 do {each} end").into_bytes()
+    };
+    client.grow_to = client.engine.growth() + 60_000;
+    let loaded = ["a", "b", "c"].map(|it| load(&mut client, [b"FUNCTION", b"LOAD", &library(it)]));
+    assert_eq!(loaded.map(|reply| reply.starts_with("-OOM")), [false, false, true]);
+
+    let dump = client.engine.space.scripting.libraries.dump();
+    client.run("FUNCTION FLUSH");
+    client.grow_to = client.engine.growth() + 30_000;
+    assert!(load(&mut client, [b"FUNCTION", b"RESTORE", &dump]).starts_with("-OOM"));
+    assert_eq!(client.engine.loaded_code_memory(), 0);
+}
+
+#[test]
 fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
     let mut client = Client::new();
     client.run(&format!("SADD all {}", "x".repeat(1000)));

@@ -44,6 +44,7 @@
 //! | 13 | naming a stream again and again has a bound |
 //! | 14 | scripts pay for going through values that may be packed (`cost::of_packed`) |
 //! | 15 | `PFMERGE` without a source names its destination: in scripts it is checked and paid for like any key |
+//! | 16 | what a library registers counts towards `maxmemory` when it is loaded (`growth`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -55,7 +56,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 15;
+pub const LEVEL: u16 = 16;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -145,6 +145,8 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
             "raise maxmemory, or `SCRIPT FLUSH` and `FUNCTION DELETE` what is not needed",
         ));
     }
+    // What code takes beyond its quarter does not count.
+    let used = used.saturating_sub(code.saturating_sub(limit / 4));
     let evicts = spec.settings.get("maxmemory-policy").is_some_and(|policy| policy != "noeviction");
     if used as f64 > MEMORY_PART * limit as f64 && !evicts {
         let text = format!(

@@ -11,7 +11,7 @@ use crate::outcome::Outcomes;
 use crate::overdue::LEFT_OUT;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
-use crate::script::{GENERATED_BYTES_MAX, lengths_in_dump};
+use crate::script::lengths_in_dump;
 use holdfast_proto::acl;
 use holdfast_proto::frame::{
     AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags,
@@ -410,20 +410,15 @@ impl Engine {
     }
 }
 
-/// Shows the scripts, libraries and dumps of libraries that a record loads, and how much each may add to
-/// [`Engine::loaded_code_memory`].
+/// Shows the scripts, libraries and dumps of libraries that a record loads, and how long each is when unpacked
+/// ([`Engine::loaded_code_memory`]). What a library registers is known only when it has run, and counts as growth then.
 pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8], usize)) {
-    // What a library registers is known only when it has run. What one has made counts before many more can come.
-    let mut generated = 0;
-    let mut of_library = |len: usize| len + std::mem::replace(&mut generated, GENERATED_BYTES_MAX);
     let is = command::is_option;
     let mut of_command = |args: &[&[u8]]| match args {
         [name, sub, body] if is(name, "SCRIPT") && is(sub, "LOAD") => visit(body, body.len()),
-        [name, sub, .., code] if is(name, "FUNCTION") && is(sub, "LOAD") => {
-            visit(code, of_library(code.len()));
-        }
+        [name, sub, .., code] if is(name, "FUNCTION") && is(sub, "LOAD") => visit(code, code.len()),
         [name, sub, dump, ..] if is(name, "FUNCTION") && is(sub, "RESTORE") => {
-            visit(dump, lengths_in_dump(dump).map(&mut of_library).sum());
+            visit(dump, lengths_in_dump(dump).sum());
         }
         _ => {}
     };

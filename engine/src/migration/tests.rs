@@ -216,7 +216,7 @@ fn libraries_arrive_without_being_run() {
     let mut pair = Pair::with(&[]);
     let code =
         b"#!lua name=slow\nfor i = 1, 1e5 do end redis.register_function('f', function() end)";
-    pair.source.engine.space.scripting.load_library(code, false, LEVEL).unwrap();
+    pair.source.engine.space.scripting.restore_library(code, None).unwrap();
     pair.target.engine = Engine::new(EngineConfig { script_budget: 10_000, ..Default::default() });
     pair.seal().unwrap();
     pair.target.settle(1, true);

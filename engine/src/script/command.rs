@@ -4,7 +4,7 @@ use super::busy::Busy;
 use super::cache::{EVALUATED_BYTES_MAX, Sha};
 use super::convert::{self, Writer};
 use super::host::Failure;
-use super::library::{self, Libraries};
+use super::library::{self, Function, Libraries};
 use super::meter::Stop;
 use super::shebang::{self, Flags};
 use super::vm::{Code, Vm};
@@ -219,9 +219,7 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                 }
                 replace = true;
             }
-            let level = ctx.keys.level();
-            let name =
-                ctx.keys.space().scripting.load_library(code, replace, level).map_err(error)?;
+            let name = load_library(ctx, code, replace)?;
             ctx.reply.bulk(&name);
         }
         (b"DELETE", [name]) => {
@@ -253,6 +251,20 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         _ => return Err(subcommand_error("function", args)),
     }
     Ok(())
+}
+
+/// Adds a library, and gives its name.
+fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>, CommandError> {
+    let level = ctx.keys.level();
+    let space = ctx.keys.space();
+    let (name, functions) =
+        space.scripting.register_library(code, replace, level).map_err(error)?;
+    // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
+    if level >= 16 {
+        space.growth.add(functions.iter().map(Function::memory).sum())?;
+    }
+    space.scripting.libraries.insert(&name, code, functions, replace).map_err(error)?;
+    Ok(name)
 }
 
 /// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE].
@@ -342,7 +354,6 @@ fn restore_functions(ctx: &mut Ctx<'_>, payload: &[u8], policy: &[u8]) -> Comman
             ));
         }
     };
-    let level = ctx.keys.level();
     let codes = library::parse_dump(payload).map_err(error)?;
     let scripting = &mut ctx.keys.space().scripting;
     let before = scripting.libraries.clone();
@@ -350,10 +361,13 @@ fn restore_functions(ctx: &mut Ctx<'_>, payload: &[u8], policy: &[u8]) -> Comman
         scripting.libraries = Libraries::default();
     }
     for code in codes {
-        if let Err(text) = scripting.load_library(&code, replace, level) {
-            scripting.libraries = before;
-            // Here Redis names the library without quotes.
-            return Err(error(text.replace('\'', "")));
+        if let Err(refusal) = load_library(ctx, &code, replace) {
+            ctx.keys.space().scripting.libraries = before;
+            return Err(match refusal {
+                // Here Redis names the library without quotes.
+                CommandError::Owned(text) => CommandError::Owned(text.replace('\'', "")),
+                other => other,
+            });
         }
     }
     ctx.reply.ok();

@@ -32,13 +32,15 @@ impl Function {
     pub(super) fn len_bytes(&self) -> usize {
         self.name.len() + self.description.as_ref().map_or(0, Vec::len)
     }
+
+    pub(super) fn memory(&self) -> usize {
+        self.len_bytes() + 256
+    }
 }
 
 impl Library {
     fn memory(&self) -> usize {
-        self.code.len()
-            + 256
-            + self.functions.iter().map(|function| function.len_bytes() + 256).sum::<usize>()
+        self.code.len() + 256 + self.functions.iter().map(Function::memory).sum::<usize>()
     }
 }
 

@@ -65,7 +65,7 @@ pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;
 
 /// Of names and descriptions of functions, beyond the length of their library.
-pub(crate) const GENERATED_BYTES_MAX: usize = 64 * 1024;
+const GENERATED_BYTES_MAX: usize = 64 * 1024;
 /// Part of the budget that loading a library may use: it only registers functions.
 const LOAD_SHARE: u64 = 10;
 
@@ -248,13 +248,13 @@ impl Scripting {
         }
     }
 
-    /// Adds a library with this text; the error is the text of the reply. Gives its name.
-    pub(crate) fn load_library(
+    /// Runs a library that may be added, and gives its name and functions; the error is the text of the reply.
+    fn register_library(
         &mut self,
         code: &[u8],
         replace: bool,
         level: u16,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<(Vec<u8>, Vec<Function>), String> {
         let (name, body) = shebang::of_library(code)?;
         if !replace && self.libraries.get(&name).is_some() {
             let name = text::of(&name);
@@ -265,8 +265,7 @@ impl Scripting {
         let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
         self.put_vm_back(vm);
-        self.libraries.insert(&name, code, registered?, replace)?;
-        Ok(name)
+        Ok((name, registered?))
     }
 
     /// Adds a library that was accepted before. It is run only if it is not known what it registers.
@@ -275,10 +274,11 @@ impl Scripting {
         code: &[u8],
         functions: Option<Vec<Function>>,
     ) -> Result<(), String> {
-        match functions {
-            Some(known) => self.libraries.insert(&shebang::of_library(code)?.0, code, known, false),
-            None => self.load_library(code, false, crate::level::FIRST).map(drop),
-        }
+        let (name, functions) = match functions {
+            Some(known) => (shebang::of_library(code)?.0, known),
+            None => self.register_library(code, false, crate::level::FIRST)?,
+        };
+        self.libraries.insert(&name, code, functions, false)
     }
 
     /// The interpreter, a new one if the last is used up. To be put back.
