@@ -1,4 +1,4 @@
-//! Files of the log that somebody deletes while they are open are put back.
+//! Files of the log that somebody deletes, or replaces by a copy, while they are open are put back.
 //!
 //! To who looks for room they may look like files of messages. The process would go on writing into what has no name any
 //! more, and all of it would be gone at its end. Until then it can still read them.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -22,6 +23,13 @@ pub(super) struct OpenFile {
     pub(super) path: PathBuf,
     permission: Permission,
     file: Mutex<Arc<File>>,
+    /// See [`identity`]; `None`: it is not known.
+    identity: Mutex<Option<(u64, u64)>>,
+}
+
+/// Device and inode of what has this name.
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|file| (file.dev(), file.ino()))
 }
 
 impl OpenFile {
@@ -33,6 +41,16 @@ impl OpenFile {
     /// No copy is made meanwhile.
     pub(super) fn change<T>(&self, change: impl FnOnce(&Arc<File>) -> T) -> T {
         change(&lock(&self.file))
+    }
+
+    fn has_lost_its_name(&self) -> bool {
+        match identity(&self.path) {
+            Ok(named) => lock(&self.identity).is_some_and(|own| own != named),
+            // Who removes the whole folder means it.
+            Err(error) => {
+                error.kind() == ErrorKind::NotFound && self.path.parent().is_some_and(Path::exists)
+            }
+        }
     }
 
     fn put_back(&self) -> io::Result<()> {
@@ -54,6 +72,7 @@ impl OpenFile {
             fs::rename(&temporary, &self.path).map(|()| opened)
         };
         *file = Arc::new(copy_and_rename().inspect_err(|_| drop(fs::remove_file(&temporary)))?);
+        *lock(&self.identity) = identity(&self.path).ok();
         durable::sync_folder_of(&self.path)
     }
 }
@@ -65,7 +84,8 @@ pub(super) struct OpenFiles(Mutex<BTreeMap<PathBuf, Weak<OpenFile>>>);
 impl OpenFiles {
     pub(super) fn add(&self, path: &Path, permission: Permission, file: File) -> Arc<OpenFile> {
         let (path, file) = (path.to_owned(), Mutex::new(Arc::new(file)));
-        let file = Arc::new(OpenFile { path: path.clone(), permission, file });
+        let identity = Mutex::new(identity(&path).ok());
+        let file = Arc::new(OpenFile { path: path.clone(), permission, file, identity });
         lock(&self.0).insert(path, Arc::downgrade(&file));
         file
     }
@@ -78,17 +98,14 @@ impl OpenFiles {
     /// What fails, as for want of room, is tried again at the next call.
     pub(super) fn put_back_deleted(&self) {
         let all = lock(&self.0);
-        let is_gone =
-            |path: &Path| fs::metadata(path).is_err_and(|it| it.kind() == ErrorKind::NotFound);
-        // Who removes the whole folder means it.
-        let is_deleted =
-            |file: &Arc<OpenFile>| is_gone(&file.path) && !file.path.parent().is_some_and(is_gone);
-        for file in all.values().filter_map(Weak::upgrade).filter(is_deleted) {
+        for file in all.values().filter_map(Weak::upgrade).filter(|file| file.has_lost_its_name()) {
             let path = file.path.display();
             match file.put_back() {
-                Ok(()) => tracing::error!("{path} was deleted, and is put back: it holds data"),
+                Ok(()) => tracing::error!(
+                    "{path} was deleted or replaced, and is put back: it holds data"
+                ),
                 Err(error) => tracing::error!(
-                    "{path} was deleted, and cannot be put back ({error}): what it holds is lost when this process ends"
+                    "{path} was deleted or replaced, and cannot be put back ({error}): what it holds is lost when this process ends"
                 ),
             }
         }
