@@ -105,6 +105,27 @@ fn a_checkpoint_that_was_deleted_is_taken_again() {
 }
 
 #[test]
+fn a_checkpoint_that_nobody_asks_for_is_missed() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    client.write(&[b"SET", b"k", b"v"]);
+    let path = cluster.checkpoint_path(1, 1, cluster.checkpoint(1, 1));
+    let description = path.with_extension("json");
+    std::fs::remove_file(&description).unwrap();
+    std::fs::remove_file(&path).unwrap();
+    wait_until("it is taken again", Duration::from_secs(30), || {
+        cluster.logs().matches("checkpoint taken").count() > 1
+    });
+    // If that is of a later entry, the log records it ahead of this write.
+    client.write(&[b"SET", b"later", b"v"]);
+    cluster.kill(1);
+    cluster.start_node(1);
+    client.link = None;
+    assert_eq!(client.read(&[b"GET", b"k"]), "$1\r\nv\r\n");
+}
+
+#[test]
 fn a_checkpoint_that_cannot_be_read_is_taken_again() {
     replace_a_lost_replica(Some(|path| {
         // It opens, and every read fails. Its description is made to fit.
