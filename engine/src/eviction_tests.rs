@@ -222,9 +222,9 @@ fn a_script_is_not_torn_for_what_is_under_way() {
 #[test]
 fn what_libraries_register_counts_as_they_are_loaded() {
     let mut client = Client::new();
-    let load = |client: &mut Client, words: [&[u8]; 3]| {
+    let load = |client: &mut Client, words: &[&[u8]]| {
         let (header, mut body) = (client.header(RecordOp::Command, client.next), Vec::new());
-        holdfast_proto::resp::encode::command(&mut body, words.into_iter());
+        holdfast_proto::resp::encode::command(&mut body, words.iter().copied());
         client.next += 1;
         client.send(header, &body).remove(0).2
     };
@@ -233,13 +233,15 @@ fn what_libraries_register_counts_as_they_are_loaded() {
         format!("#!lua name={name}\nfor i = 1, 100 do {each} end").into_bytes()
     };
     client.grow_to = client.engine.growth() + 60_000;
-    let loaded = ["a", "b", "c"].map(|it| load(&mut client, [b"FUNCTION", b"LOAD", &library(it)]));
+    let loaded = ["a", "b", "c"].map(|it| load(&mut client, &[b"FUNCTION", b"LOAD", &library(it)]));
     assert_eq!(loaded.map(|reply| reply.starts_with("-OOM")), [false, false, true]);
+    let again = load(&mut client, &[b"FUNCTION", b"LOAD", b"REPLACE", &library("a")]);
+    assert_eq!(again, "$1\r\na\r\n");
 
     let dump = client.engine.space.scripting.libraries.dump();
     client.run("FUNCTION FLUSH");
     client.grow_to = client.engine.growth() + 30_000;
-    assert!(load(&mut client, [b"FUNCTION", b"RESTORE", &dump]).starts_with("-OOM"));
+    assert!(load(&mut client, &[b"FUNCTION", b"RESTORE", &dump]).starts_with("-OOM"));
     assert_eq!(client.engine.loaded_code_memory(), 0);
 }
 

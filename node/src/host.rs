@@ -244,12 +244,6 @@ impl Host {
             if let Err(error) = removed {
                 tracing::warn!(%shard, %error, "removing old checkpoints failed");
             }
-            // Who removes the node's whole folder means it.
-            if self.old_checkpoints.has_vanished(&handle.shared, &folder)
-                && self.data.raft_dir().exists()
-            {
-                handle.executor.send(ToExecutor::Scrub);
-            }
         }
     }
 

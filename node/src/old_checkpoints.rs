@@ -3,7 +3,6 @@
 
 use crate::checkpoint_files;
 use crate::shard_shared::ShardShared;
-use holdfast_consensus::StoredState;
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId};
@@ -21,27 +20,12 @@ const DISK_PART: u64 = 4;
 pub(crate) struct OldCheckpoints {
     /// What is done, so that no folder is read in vain: before which one they were removed, and whether a spare one stayed.
     removed: BTreeMap<ShardId, (LogIndex, bool)>,
-    /// Recorded ones that are known to be gone.
-    missed: BTreeMap<ShardId, LogIndex>,
 }
 
 impl OldCheckpoints {
     /// The replica was closed: what its folder has is not known any more.
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.removed.remove(&shard);
-        self.missed.remove(&shard);
-    }
-
-    /// Whether somebody has deleted the one that is needed, since this was asked last. The next start would lack all that is in it.
-    pub(crate) fn has_vanished(&mut self, replica: &ShardShared, folder: &Path) -> bool {
-        let recorded = LogIndex(replica.checkpoint_recorded.load(Ordering::Relaxed));
-        let is_gone =
-            || matches!(checkpoint_files::rdb_path(folder, recorded).try_exists(), Ok(false));
-        if recorded > StoredState::GENESIS && is_gone() {
-            return self.missed.insert(replica.shard, recorded) != Some(recorded);
-        }
-        self.missed.remove(&replica.shard);
-        false
     }
 
     /// Removes what is due.

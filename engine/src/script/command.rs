@@ -261,7 +261,9 @@ fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>
         space.scripting.register_library(code, replace, level).map_err(error)?;
     // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
     if level >= 16 {
-        space.growth.add(functions.iter().map(Function::memory).sum())?;
+        let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
+        let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
+        space.growth.add(memory(&functions).saturating_sub(freed))?;
     }
     space.scripting.libraries.insert(&name, code, functions, replace).map_err(error)?;
     Ok(name)
