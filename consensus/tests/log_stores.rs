@@ -388,6 +388,18 @@ fn files_that_are_deleted_under_an_open_log_are_put_back() {
 }
 
 #[test]
+fn a_log_that_has_taken_the_place_of_an_open_one_is_left_alone() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("raft");
+    let mut former = open(&dir);
+    former.write(&[start(ShardId(1), 5)], true).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
+    open(&dir).write(&[start(ShardId(2), 6)], true).unwrap();
+    drop(former);
+    assert_eq!(open(&dir).shards(), [ShardId(2)]);
+}
+
+#[test]
 fn a_few_files_with_large_dead_entries_are_freed() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());

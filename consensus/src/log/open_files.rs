@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use holdfast_platform::{durable, room};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
@@ -17,6 +17,9 @@ pub(super) type File = <DefaultFileSystem as FileSystem>::Handle;
 
 /// A start removes what is left under this name.
 const COPY: &str = "put-back.tmp";
+
+/// raft-engine holds this file before it opens any other.
+const LOCK: &str = "LOCK";
 
 /// One file of the log, whichever descriptor it has now.
 pub(super) struct OpenFile {
@@ -43,9 +46,10 @@ impl OpenFile {
         change(&lock(&self.file))
     }
 
-    fn has_lost_its_name(&self) -> bool {
+    /// `is_own_folder`: no other log has taken the place of the whole, whose files have the same names.
+    fn has_lost_its_name(&self, is_own_folder: bool) -> bool {
         match identity(&self.path) {
-            Ok(named) => lock(&self.identity).is_some_and(|own| own != named),
+            Ok(named) => is_own_folder && lock(&self.identity).is_some_and(|own| own != named),
             // Who removes the whole folder means it.
             Err(error) => {
                 error.kind() == ErrorKind::NotFound && self.path.parent().is_some_and(Path::exists)
@@ -79,26 +83,34 @@ impl OpenFile {
 
 /// Those that a log has open, and has not deleted itself.
 #[derive(Default)]
-pub(super) struct OpenFiles(Mutex<BTreeMap<PathBuf, Weak<OpenFile>>>);
+pub(super) struct OpenFiles {
+    all: Mutex<BTreeMap<PathBuf, Weak<OpenFile>>>,
+    /// The [`identity`] of the folder's [`LOCK`] when the log was opened.
+    lock: OnceLock<Option<(u64, u64)>>,
+}
 
 impl OpenFiles {
     pub(super) fn add(&self, path: &Path, permission: Permission, file: File) -> Arc<OpenFile> {
+        self.lock.get_or_init(|| identity(&path.with_file_name(LOCK)).ok());
         let (path, file) = (path.to_owned(), Mutex::new(Arc::new(file)));
         let identity = Mutex::new(identity(&path).ok());
         let file = Arc::new(OpenFile { path: path.clone(), permission, file, identity });
-        lock(&self.0).insert(path, Arc::downgrade(&file));
+        lock(&self.all).insert(path, Arc::downgrade(&file));
         file
     }
 
     /// Before the log removes its name.
     pub(super) fn forget(&self, path: &Path) {
-        lock(&self.0).remove(path);
+        lock(&self.all).remove(path);
     }
 
     /// What fails, as for want of room, is tried again at the next call.
     pub(super) fn put_back_deleted(&self) {
-        let all = lock(&self.0);
-        for file in all.values().filter_map(Weak::upgrade).filter(|file| file.has_lost_its_name()) {
+        let all = lock(&self.all);
+        let lock_now = all.keys().next().map(|path| identity(&path.with_file_name(LOCK)).ok());
+        let is_own_folder = lock_now.as_ref() == self.lock.get();
+        let files = all.values().filter_map(Weak::upgrade);
+        for file in files.filter(|file| file.has_lost_its_name(is_own_folder)) {
             let path = file.path.display();
             match file.put_back() {
                 Ok(()) => tracing::error!(
