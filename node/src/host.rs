@@ -1,6 +1,7 @@
 //! Carries out what [`Hosting`] decides about the replicas on this node, each with a thread of its
 //! own, and does what takes them time: fetching checkpoints, telling the sentinels.
 
+use crate::checkpoint_files;
 use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::executor::Executor;
@@ -18,6 +19,7 @@ use crate::shared::NodeShared;
 use crate::turns::Turns;
 use crate::{hearsay, topology_cache};
 use anyhow::Context;
+use holdfast_consensus::StoredState;
 use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EncodingLimits;
 use holdfast_platform::beats::Alarm;
@@ -44,7 +46,7 @@ pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(700);
 /// An error of the system may pass.
 const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Between two looks for checkpoints that can go.
+/// Between two looks for checkpoints that can go, or have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
 
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
@@ -96,7 +98,10 @@ impl Host {
                 },
                 Some(Ok((shard, result))) = self.loading.join_next() => self.loaded(shard, result),
                 event = events.recv() => if let Some(event) = event { self.handle(event) },
-                () = tidy.until_next(TIDY_EVERY) => self.remove_old_checkpoints(),
+                () = tidy.until_next(TIDY_EVERY) => {
+                    self.remove_old_checkpoints();
+                    self.miss_checkpoints();
+                }
                 () = tokio::time::sleep(wake.unwrap_or_default()), if wake.is_some() => {
                     self.step(hosting::Input::Wake);
                 }
@@ -243,6 +248,21 @@ impl Host {
             let removed = self.old_checkpoints.remove(&handle.shared, &folder, &self.node.room);
             if let Err(error) = removed {
                 tracing::warn!(%shard, %error, "removing old checkpoints failed");
+            }
+        }
+    }
+
+    /// If somebody has deleted one that is recorded, the next start would lack all that is in it.
+    fn miss_checkpoints(&self) {
+        for handle in self.node.shards.all() {
+            let recorded = LogIndex(handle.shared.checkpoint_recorded.load(Ordering::Relaxed));
+            let path = checkpoint_files::rdb_path(&self.disk.folder(handle.shared.shard), recorded);
+            if recorded > StoredState::GENESIS
+                && matches!(path.try_exists(), Ok(false))
+                // Who removes the node's whole folder means it.
+                && self.data.raft_dir().exists()
+            {
+                handle.executor.send(ToExecutor::CheckpointGone(recorded));
             }
         }
     }

@@ -120,6 +120,8 @@ pub(crate) enum ToExecutor {
     CheckpointEnded(Result<CheckpointFile, String>),
     /// The file of this checkpoint is not what was written: another one must take its place.
     CheckpointDamaged(LogIndex),
+    /// The file of the recorded checkpoint is not there. Said again and again.
+    CheckpointGone(LogIndex),
     /// The newest checkpoint is to be read back.
     Scrub,
     /// These read tokens get no point: the leadership went.

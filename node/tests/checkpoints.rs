@@ -117,8 +117,10 @@ fn a_checkpoint_that_nobody_asks_for_is_missed() {
     wait_until("it is taken again", Duration::from_secs(30), || {
         cluster.logs().matches("checkpoint taken").count() > 1
     });
-    // If that is of a later entry, the log records it ahead of this write.
-    client.write(&[b"SET", b"later", b"v"]);
+    // If that is of a later entry, the log has to record it first.
+    wait_until("it is recorded", Duration::from_secs(30), || {
+        client.write(&[b"INCR", b"later"]) == ":10\r\n"
+    });
     cluster.kill(1);
     cluster.start_node(1);
     client.link = None;

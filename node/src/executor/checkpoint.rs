@@ -146,6 +146,13 @@ impl CheckpointJob {
         self.wanted = true;
     }
 
+    /// The same if it was deleted, unless another one is coming or has come.
+    pub(super) fn gone(&mut self, index: LogIndex) {
+        if index == self.last_index && !self.wanted && !self.is_running() {
+            self.damaged(index);
+        }
+    }
+
     /// What the newest one is a state of.
     pub(super) fn last_index(&self) -> LogIndex {
         self.last_index

@@ -315,6 +315,7 @@ impl Executor {
                 self.effort.trust_what_was_found();
                 self.checkpoint.damaged(index);
             }
+            ToExecutor::CheckpointGone(index) => self.checkpoint.gone(index),
             ToExecutor::Scrub => self.scrub(),
             ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
             ToExecutor::Restore(index) => self.restore(index),
