@@ -269,7 +269,11 @@ async fn a_shard_whose_logs_were_all_deleted_goes_on_from_a_checkpoint() {
         std::fs::remove_file(log).unwrap();
     }
     nodes.iter().for_each(|node| cluster.signal(node, Signal::KILL).unwrap());
-    assert_eq!(recoverable(&cluster, "1").await["from_backups"], true, "the log is archived");
+    let begun = Instant::now();
+    while !text(&holdfast(&cluster, &["recover", "1"]).stderr).contains("--from-checkpoint") {
+        assert!(begun.elapsed() < LIMIT, "the log is archived, so the operator has to choose");
+        tokio::time::sleep(POLL).await;
+    }
     let done = holdfast(&cluster, &["recover", "1", "--from-checkpoint", "--yes", "shard-1"]);
     assert!(done.status.success() && text(&done.stdout).contains("first copy above"), "{done:?}");
     cluster.wait_healthy(LIMIT).await.unwrap();

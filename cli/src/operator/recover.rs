@@ -91,19 +91,14 @@ async fn recover_shard(
         }
         found.copies.clear();
     }
-    let checkpoint = outdone_checkpoint(&found, &topology).filter(|_| !args.from_checkpoint);
-    if checkpoint.is_some() {
-        found.copies.clear();
+    if !args.from_checkpoint && is_checkpoint_beside_archive(&found, &topology) {
+        found.refusal = format!(
+            "the best copy is a checkpoint without a log. If `holdfast backup log` reaches further: holdfast recover {shard} \
+             --from-backups. Otherwise: holdfast recover {shard} --from-checkpoint"
+        );
     }
     if !cluster.json {
         print_shard(shard, &found, &topology);
-        if let Some(ShardCopy { node, last_entry_ms, .. }) = checkpoint {
-            say!(
-                "{} has a checkpoint of {}, without a log. If `holdfast backup log` does not reach as far: holdfast recover {shard} --from-checkpoint",
-                names::name(&topology, node),
-                time(last_entry_ms)
-            );
-        }
     }
     let name = format!("shard-{shard}");
     if found.refusal.is_empty() && confirmed(args, cluster, &name)? {
@@ -134,8 +129,8 @@ async fn recover_shard(
     Ok(())
 }
 
-/// The best that is left, if it has no log and the archive has one: that is seconds old as a rule, and a checkpoint hours.
-fn outdone_checkpoint(found: &RecoverShardReply, topology: &Topology) -> Option<ShardCopy> {
+/// The archive is seconds old as a rule, and a checkpoint hours; but the store may have been away for longer.
+fn is_checkpoint_beside_archive(found: &RecoverShardReply, topology: &Topology) -> bool {
     /// No primary is elected for it: see `checkpoint_alone` of the nodes.
     const UNKNOWN_TERM: u64 = 1;
     let mut settings = ClusterSettings::default();
@@ -144,11 +139,7 @@ fn outdone_checkpoint(found: &RecoverShardReply, topology: &Topology) -> Option<
     let is_archived = found.restore_epoch > 0 && settings.backup_log_interval > 0;
     let is_bare =
         |best: &ShardCopy| best.last_term == UNKNOWN_TERM && found.damaged.contains(&best.node);
-    found
-        .copies
-        .first()
-        .copied()
-        .filter(|best| is_archived && found.refusal.is_empty() && is_bare(best))
+    is_archived && found.refusal.is_empty() && found.copies.first().is_some_and(is_bare)
 }
 
 /// The shard has all it needs but a decision about one record.
