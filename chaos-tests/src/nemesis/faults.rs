@@ -324,7 +324,9 @@ impl Lane {
                 // The sentinels move primaries too, and refuse an order for a shard that is between two.
                 let deadline = Instant::now() + self.shared.plan.recovery_limit;
                 while let Err(error) = target.hand_over(shard) {
-                    let is_between = format!("{error:#}").contains("has no primary now");
+                    let text = format!("{error:#}");
+                    let is_between =
+                        ["has no primary now", "is under way"].iter().any(|why| text.contains(why));
                     if !is_between || Instant::now() > deadline {
                         return Err(error);
                     }
