@@ -261,6 +261,7 @@ impl Host {
                 && matches!(path.try_exists(), Ok(false))
                 // Who removes the node's whole folder means it.
                 && self.data.raft_dir().exists()
+                && !bugs::active(Bug::DeletedCheckpointUnnoticed)
             {
                 handle.executor.send(ToExecutor::CheckpointGone(recorded));
             }

@@ -30,6 +30,7 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -446,7 +447,7 @@ pub(crate) fn open(
     let shared = Arc::new(ShardShared::new(shard, raft_id, found.last_entry_ms));
     shared.checkpoint_recorded.store(found.applied.0, Ordering::Relaxed);
     shared.engine.get_or_init(|| engine_config);
-    if disk.has_store() && restore::is_archived(&what.spec) {
+    if disk.has_store() && ClusterSettings::of(&what.spec).backup_log_interval > 0 {
         // Until it hears how far the archive is: it may be the next one to be asked.
         shared.note_archived(LogIndex(0));
     }

@@ -14,7 +14,6 @@ use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
-use holdfast_proto::v1;
 use std::path::Path;
 
 /// Nobody here can tell a store that is away from a file that is damaged for good.
@@ -66,7 +65,9 @@ pub(crate) fn run(
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
-            !backups.is_empty() || !is_archived(&what.spec) || shard.slots.is_empty(),
+            !backups.is_empty()
+                || ClusterSettings::of(&what.spec).backup_log_interval == 0
+                || shard.slots.is_empty(),
             "the store has nothing of it. To go on without its keys: `holdfast parameters set backup-log-interval=0`"
         );
         Replay::new(Engine::new(empty))
@@ -123,14 +124,6 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 
 fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
     backups.last().is_some_and(|last| backups.iter().any(|other| other.begun_ms > last.begun_ms))
-}
-
-/// Whether the cluster has its logs archived, where there is a store.
-pub(crate) fn is_archived(spec: &v1::ClusterSpec) -> bool {
-    let mut settings = ClusterSettings::default();
-    // The executors say what is not understood.
-    let _ = settings.take(spec);
-    settings.backup_log_interval > 0
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub(crate) fn remains(
         }
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
-    if found.is_none() && !has_log {
+    if found.is_none() && !has_log && !bugs::active(Bug::CheckpointAloneWorthless) {
         found = checkpoint_alone(disk, shard, raft_id)?;
     }
     let Some((last_entry_ms, stored)) = found else { return Ok(None) };

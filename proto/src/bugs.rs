@@ -258,11 +258,21 @@ pub enum Bug {
     ForgetfulSentinelsAct = 168,
     /// A copy that is given up learns again from its own log, also if it had gone on alone.
     LoneLogContinued = 169,
+    /// Files of the log that are deleted while they are open stay without a name.
+    DeletedLogLost = 170,
+    /// A checkpoint whose log is gone is not offered for a recovery.
+    CheckpointAloneWorthless = 171,
+    /// A checkpoint that is deleted is not taken again.
+    DeletedCheckpointUnnoticed = 172,
+    /// What a library registers does not count as growth.
+    RegistrationsFree = 173,
+    /// Keys are evicted for code that is beyond its part of the memory.
+    KeysPayForCode = 174,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 70] = [
+    const OF_TESTS: [Self; 75] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -333,6 +343,11 @@ impl Bug {
         Self::CodeNotPlanned,
         Self::ForgetfulSentinelsAct,
         Self::LoneLogContinued,
+        Self::DeletedLogLost,
+        Self::CheckpointAloneWorthless,
+        Self::DeletedCheckpointUnnoticed,
+        Self::RegistrationsFree,
+        Self::KeysPayForCode,
     ];
 
     /// All others.

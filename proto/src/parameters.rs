@@ -23,7 +23,7 @@ use crate::command::Edition;
 use crate::events::EventClasses;
 use crate::networks::Networks;
 use crate::placement::{self, Placement};
-use crate::v1::ClusterSpec;
+use crate::v1::{ClusterSpec, Topology};
 use Kind::{
     BufferLimits as Limits, Choice, Events, Integer, Memory, MemoryOrPercent, Percentiles, Rules,
 };
@@ -115,6 +115,22 @@ macro_rules! settings {
             }
         }
     };
+}
+
+impl ClusterSettings {
+    /// What is set in a cluster. A value that only a newer build understands counts as the default; nodes and proxies say so.
+    pub fn of(spec: &ClusterSpec) -> Self {
+        let mut settings = Self::default();
+        let _ = settings.take(spec);
+        settings
+    }
+}
+
+impl Topology {
+    /// [`ClusterSettings::of`] its specification; the defaults before the cluster is founded.
+    pub fn settings(&self) -> ClusterSettings {
+        self.spec.as_ref().map(ClusterSettings::of).unwrap_or_default()
+    }
 }
 
 const INT_MAX: i64 = i32::MAX as i64;

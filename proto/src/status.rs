@@ -1,7 +1,14 @@
 //! What follows from what replicas say of themselves, and from what is recorded of a shard.
 
 use crate::ids::NodeId;
-use crate::v1::{ReplicaStatus, ShardInfo};
+use crate::v1::{ReplicaStatus, ShardCopy, ShardInfo};
+
+impl ShardCopy {
+    /// Nothing but a checkpoint is left of it. Its term was in the log, so it has that of the founding, in which no primary is elected.
+    pub fn is_checkpoint_alone(&self) -> bool {
+        self.last_term == 1 && self.last_index > 1
+    }
+}
 
 impl ShardInfo {
     /// The node that was told to restore it from its backups, until a primary has been recorded since.

@@ -8,7 +8,7 @@ use holdfast_proto::v1;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::backups::{has_store, settings, unix_ms};
+use crate::backups::{has_store, unix_ms};
 use crate::core::archive::{Archivist, Order};
 use crate::core::group::Published;
 use crate::shared::Sentinel;
@@ -35,7 +35,7 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
 }
 
 fn step(sentinel: &Arc<Sentinel>, group: &Published) {
-    let settings = settings(&group.topology);
+    let settings = group.topology.settings();
     let interval = Some(settings.backup_log_interval).filter(|seconds| *seconds > 0);
     let interval = interval.map(Duration::from_secs);
     let orders = {

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_platform::clock;
-use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use tokio::time::sleep;
 use tonic::{Code, Status};
@@ -47,13 +46,6 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     }
 }
 
-pub(crate) fn settings(topology: &v1::Topology) -> ClusterSettings {
-    let mut settings = ClusterSettings::default();
-    // The nodes say what they do not understand.
-    let _ = settings.take(&topology.spec.clone().unwrap_or_default());
-    settings
-}
-
 /// What the cluster's clocks show; `None` while they do not agree.
 pub(crate) fn unix_ms(sentinel: &Sentinel) -> Option<u64> {
     Some(sentinel.sight.time_us() / 1000).filter(|ms| *ms > 0)
@@ -65,7 +57,7 @@ pub(crate) fn has_store(topology: &v1::Topology) -> bool {
 
 fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
-    let settings = settings(&group.topology);
+    let settings = group.topology.settings();
     let (backups, gap_ms) = (group.metadata.backups(), sentinel.archivist().gap_ms());
     // Neither the archived log nor a shard's last backup leads across a resharding.
     let is_kept =
@@ -131,7 +123,7 @@ fn reader(sentinel: &Sentinel, topology: &v1::Topology) -> Option<String> {
 /// `None`: there is nowhere to store any.
 pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
     let group = sentinel.group.published();
-    let settings = settings(&group.topology);
+    let settings = group.topology.settings();
     let now_ms = unix_ms(sentinel).unwrap_or_else(clock::wall_ms);
     let (log_until_ms, log_trouble) = sentinel.archivist().status();
     has_store(&group.topology).then(|| {
@@ -194,7 +186,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
         }
         Task::Manifest { backup, databases } => {
             let node = address(order.node)?;
-            let settings = settings(&sentinel.group.published().topology);
+            let settings = sentinel.group.published().topology.settings();
             let keep = v1::KeepBackups {
                 days: settings.backup_keep_days,
                 weeks: settings.backup_keep_weeks,

@@ -74,7 +74,7 @@ fn write_backups(page: &mut Page, published: &Published, until_ms: u64) {
     let help = "Up to when the archived log leads; 0: not known here, as on all but the leader.";
     page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
         .is(format_args!("{:.3}", until_ms as f64 / 1e3));
-    let keep_days = crate::backups::settings(&published.topology).backup_keep_days;
+    let keep_days = published.topology.settings().backup_keep_days;
     let help = "The oldest backup within backup-keep-days; the store may have older ones. 0: none.";
     page.gauge("holdfast_backup_restorable_from_timestamp_seconds", help)
         .is(backups.kept_from_ms(keep_days) as f64 / 1e3);

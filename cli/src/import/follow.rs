@@ -15,8 +15,8 @@ use crate::load::Target;
 use crate::operator::present_spec;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement::{Placement, SETTING};
-use holdfast_sentinel::core::plans::settings_of;
 use indicatif::{MultiProgress, ProgressBar};
 use std::path::Path;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
             source,
             target,
             placement: Placement::parse(rules).map_err(anyhow::Error::msg)?,
-            databases: u16::try_from(spec.databases_for_clients(&settings_of(&spec)))?,
+            databases: u16::try_from(spec.databases_for_clients(&ClusterSettings::of(&spec)))?,
             folder: folder.path().join(state.stream.0.to_string()),
             options: args.options.clone(),
         };

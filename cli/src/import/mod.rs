@@ -31,7 +31,7 @@ use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use caller::Caller;
 use file::Options;
-use holdfast_sentinel::core::plans::settings_of;
+use holdfast_proto::parameters::ClusterSettings;
 use indicatif::{HumanBytes, HumanCount};
 use state::{Phase, State};
 use std::path::PathBuf;
@@ -113,7 +113,7 @@ async fn load_files(
 ) -> anyhow::Result<()> {
     let found = file::check(files, options).await?;
     let spec = present_spec(cluster).await?;
-    let databases = spec.databases_for_clients(&settings_of(&spec));
+    let databases = spec.databases_for_clients(&ClusterSettings::of(&spec));
     ensure!(
         found.databases <= databases,
         "there are keys in database {}, this cluster has only {databases}",

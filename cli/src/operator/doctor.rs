@@ -6,8 +6,8 @@ use crate::fill::MARK;
 use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::{clock, tls};
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
-use holdfast_sentinel::core::plans::settings_of;
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::{Condition, examine};
 use indicatif::HumanBytes;
@@ -162,7 +162,7 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
 }
 
 fn examine_min_replicas(spec: &ClusterSpec) -> Option<Advice> {
-    let settings = settings_of(spec);
+    let settings = ClusterSettings::of(spec);
     let (wanted, copies) = (settings.min_replicas_to_write, spec.replicas as usize);
     (wanted >= copies.max(1) && settings.min_replicas_max_lag > 0).then(|| {
         let text = format!(

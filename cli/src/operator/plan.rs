@@ -4,6 +4,7 @@ use super::node::print;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::parameters::Kind;
 use holdfast_proto::v1::{ClusterSpec, PersistenceMode, SetPlanRequest, StatusReply};
 use holdfast_sentinel::core::metadata::copies::mode_name;
@@ -145,7 +146,7 @@ async fn wait_for_mode(access: &ClusterAccess, mode: PersistenceMode) -> anyhow:
 }
 
 fn show(cluster: &ClusterArgs, status: &StatusReply, spec: &ClusterSpec) {
-    let settings = plans::settings_of(spec);
+    let settings = ClusterSettings::of(spec);
     let name = Named::of(spec).map(|plan| plan.name);
     let (databases, days) = (spec.databases_for_clients(&settings), plans::backup_days(&settings));
     if cluster.json {

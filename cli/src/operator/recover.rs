@@ -3,7 +3,6 @@
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, ShardCopy, Topology,
 };
@@ -131,15 +130,10 @@ async fn recover_shard(
 
 /// The archive is seconds old as a rule, and a checkpoint hours; but the store may have been away for longer.
 fn is_checkpoint_beside_archive(found: &RecoverShardReply, topology: &Topology) -> bool {
-    /// No primary is elected for it: see `checkpoint_alone` of the nodes.
-    const UNKNOWN_TERM: u64 = 1;
-    let mut settings = ClusterSettings::default();
-    // What is not understood keeps its default.
-    let _ = settings.take(&topology.spec.clone().unwrap_or_default());
-    let is_archived = found.restore_epoch > 0 && settings.backup_log_interval > 0;
-    let is_bare =
-        |best: &ShardCopy| best.last_term == UNKNOWN_TERM && found.damaged.contains(&best.node);
-    is_archived && found.refusal.is_empty() && found.copies.first().is_some_and(is_bare)
+    let is_archived = found.restore_epoch > 0 && topology.settings().backup_log_interval > 0;
+    is_archived
+        && found.refusal.is_empty()
+        && found.copies.first().is_some_and(ShardCopy::is_checkpoint_alone)
 }
 
 /// The shard has all it needs but a decision about one record.
@@ -178,6 +172,8 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
         let mut name = names::name(topology, copy.node);
         if found.put_back.contains(&copy.node) {
             name += " (old folder)";
+        } else if copy.is_checkpoint_alone() {
+            name += " (checkpoint without a log)";
         } else if found.damaged.contains(&copy.node) {
             name += " (damaged)";
         }
@@ -193,8 +189,9 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
         if found.put_back.contains(&best.node) {
             say!("{PUT_BACK}");
         } else if found.damaged.contains(&best.node) {
+            let lost = if best.is_checkpoint_alone() { "all" } else { "the end" };
             say!(
-                "The shard would go on from the first copy above, which has lost the end of its log. Lost would be all that \
+                "The shard would go on from the first copy above, which has lost {lost} of its log. Lost would be all that \
                  was written after {}.",
                 time(best.last_entry_ms)
             );

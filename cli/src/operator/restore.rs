@@ -53,9 +53,7 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let state = State::find(&source, args.backup.as_deref(), &args.moment).await?;
     state.check_keys(&source).await?;
     let spec = super::parameters::present(cluster).await?;
-    let mut settings = ClusterSettings::default();
-    // What this build does not understand is not among what it asks for.
-    let _ = settings.take(&spec);
+    let settings = ClusterSettings::of(&spec);
     ensure!(
         settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,
         "proto-max-bulk-len would refuse large values: for the restore, `holdfast parameters set proto-max-bulk-len=512mb`"

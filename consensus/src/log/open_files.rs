@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use holdfast_platform::{durable, room};
+use holdfast_proto::bugs::{self, Bug};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
 
 pub(super) type File = <DefaultFileSystem as FileSystem>::Handle;
@@ -106,6 +107,9 @@ impl OpenFiles {
 
     /// What fails, as for want of room, is tried again at the next call.
     pub(super) fn put_back_deleted(&self) {
+        if bugs::active(Bug::DeletedLogLost) {
+            return;
+        }
         let all = lock(&self.all);
         let lock_now = all.keys().next().map(|path| identity(&path.with_file_name(LOCK)).ok());
         let is_own_folder = lock_now.as_ref() == self.lock.get();

@@ -12,6 +12,7 @@ use crate::command::scan::Search;
 use crate::command::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::num::int_arg;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::{sha1, text};
 use std::sync::Arc;
 
@@ -260,7 +261,7 @@ fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>
     let (name, functions) =
         space.scripting.register_library(code, replace, level).map_err(error)?;
     // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
-    if level >= 16 {
+    if level >= 16 && !bugs::active(Bug::RegistrationsFree) {
         let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
         let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
         space.growth.add(memory(&functions).saturating_sub(freed))?;

@@ -12,6 +12,7 @@ use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::{EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -172,6 +173,7 @@ impl Executor {
     pub(super) fn note_memory(&self) -> usize {
         // Code may have turned out larger than it looked, or the limit was lowered. No more is loaded then; keys do not pay for it.
         let beyond = self.engine.loaded_code_memory().saturating_sub(self.memory.code_max());
+        let beyond = if bugs::active(Bug::KeysPayForCode) { 0 } else { beyond };
         let used = self.engine.memory_used() - beyond;
         self.limit_code();
         let of_clients = self.engine.clients_memory();

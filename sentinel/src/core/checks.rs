@@ -2,6 +2,7 @@
 //! An order that could not be carried out is refused at once, with what would help.
 
 use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{
     DrainNodeReply, NodeDuty, PersistenceMode, ReplicaRole, SetPlanReply, SetPlanRequest,
@@ -9,7 +10,7 @@ use holdfast_proto::v1::{
 
 use super::memory;
 use super::metadata::copies::{COPIES, places};
-use super::plans::{Wanted, settings_of};
+use super::plans::Wanted;
 use super::quorum::Verdict;
 use super::sites::{choose, size, zone, zones};
 use super::view::{ClusterView, quorum};
@@ -203,7 +204,7 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
 
 /// Fewer copies than clients ask for would refuse every write.
 fn keep_writable(spec: &v1::ClusterSpec, copies: u32, reply: &mut SetPlanReply) {
-    let settings = settings_of(spec);
+    let settings = ClusterSettings::of(spec);
     let wanted = settings.min_replicas_to_write;
     if copies < spec.replicas && wanted >= copies as usize && settings.min_replicas_max_lag > 0 {
         reply.obstacles.push(format!(
@@ -220,7 +221,7 @@ fn bear_data(
     reply: &mut SetPlanReply,
 ) {
     let Some(bearable) = memory::limit_with(&view.topology, wanted.copies) else { return };
-    let (present, mib) = (settings_of(spec).maxmemory, bearable >> 20);
+    let (present, mib) = (ClusterSettings::of(spec).maxmemory, bearable >> 20);
     // Who has set more than the nodes bear as they are has decided so.
     let is_borne = memory::limit_with(&view.topology, 0).is_some_and(|now| present <= now);
     if wanted.memory_bytes > bearable {
@@ -251,7 +252,7 @@ fn limit_databases(
         );
         return reply.obstacles.push(text);
     }
-    let present = spec.databases_for_clients(&settings_of(spec));
+    let present = spec.databases_for_clients(&ClusterSettings::of(spec));
     for shard in view.topology.shards.iter().filter(|_| count < present) {
         let primary = view.serving(shard.id()).map(|primary| primary.node);
         let replica = shard.replicas.iter().find(|replica| Some(replica.node()) == primary);
@@ -281,7 +282,7 @@ fn limit_data(
     is_named: bool,
     reply: &mut SetPlanReply,
 ) {
-    if is_named && bytes != settings_of(spec).maxmemory {
+    if is_named && bytes != ClusterSettings::of(spec).maxmemory {
         reply.steps.push(format!("the data may take {} MiB", bytes >> 20));
     }
     // Each shard has an equal part.

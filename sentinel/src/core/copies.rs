@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
@@ -90,11 +89,7 @@ struct Round<'a> {
 impl Copies {
     /// The changes that are due.
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Vec<Command> {
-        let mut settings = ClusterSettings::default();
-        // A newer sentinel may have let in what this one does not understand: then it goes by the defaults.
-        if let Some(spec) = &view.topology.spec {
-            let _ = settings.take(spec);
-        }
+        let settings = view.topology.settings();
         self.look(now, view);
         let mut changes: Vec<Command> = self.end_restarts(now, view).collect();
         let mut round = Round {

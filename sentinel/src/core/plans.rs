@@ -40,7 +40,7 @@ impl Named {
 
     /// The one whose copies and backups a cluster has.
     pub fn of(spec: &v1::ClusterSpec) -> Option<&'static Self> {
-        let days = backup_days(&settings_of(spec))?;
+        let days = backup_days(&ClusterSettings::of(spec))?;
         NAMED.iter().find(|plan| (plan.copies, plan.backup_days) == (spec.replicas, days))
     }
 
@@ -69,13 +69,6 @@ impl Named {
         let kept = kept_text(Some(self.backup_days));
         format!("backups: {kept}; those that nothing keeps are removed after the next one")
     }
-}
-
-/// What is set in a cluster, as far as this build understands it.
-pub fn settings_of(spec: &v1::ClusterSpec) -> ClusterSettings {
-    let mut settings = ClusterSettings::default();
-    let _ = settings.take(spec);
-    settings
 }
 
 /// Days of which scheduled backups are kept. 0: only the latest, and no log; `None`: none are made.
@@ -137,7 +130,7 @@ impl Wanted {
 
     /// What makes it so. Each may be repeated: an order that was cut short is given again.
     pub fn commands(&self, spec: &v1::ClusterSpec) -> Vec<Command> {
-        let present = settings_of(spec);
+        let present = ClusterSettings::of(spec);
         let mut settings = self.named.map(|plan| plan.backups(&present)).unwrap_or_default();
         if self.memory_bytes > 0 {
             settings.push(("maxmemory", self.memory_bytes.to_string()));
@@ -195,7 +188,7 @@ mod tests {
         }
         *topology_mut(view) = metadata.topology().unwrap().clone();
         let spec = view.topology.spec.as_ref().unwrap();
-        let settings = settings_of(spec);
+        let settings = ClusterSettings::of(spec);
         let name = Named::of(spec).map_or("", |plan| plan.name);
         (name, settings.maxmemory / GIB, spec.databases_for_clients(&settings))
     }
@@ -205,7 +198,7 @@ mod tests {
     }
 
     fn settings(view: &ClusterView) -> ClusterSettings {
-        settings_of(view.topology.spec.as_ref().unwrap())
+        ClusterSettings::of(view.topology.spec.as_ref().unwrap())
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What `holdfast status` says.
 
 use holdfast_platform::config_file::to_hex;
+use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{
     ClusterSpec, NodeDuty, NodeHealth, NodeInfo, NodeStatus, PersistenceMode, ReplicaInfo,
     ReplicaRole, ReplicaStatus, SentinelStatus, ShardInfo, StatusReply, Topology,
@@ -47,7 +48,7 @@ fn spec(spec: &ClusterSpec) -> Value {
         PersistenceMode::AofEverysec => "aof-everysec",
         PersistenceMode::AofAlways => "aof-always",
     };
-    let settings = plans::settings_of(spec);
+    let settings = ClusterSettings::of(spec);
     json!({
         "shards": spec.shards,
         "replicas": spec.replicas,

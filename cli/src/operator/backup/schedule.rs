@@ -60,8 +60,7 @@ pub(super) async fn prune(
     log_before: Option<&str>,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    let mut settings = ClusterSettings::default();
-    let _ = settings.take(&present(cluster).await?);
+    let settings = ClusterSettings::of(&present(cluster).await?);
     let keep = Keep {
         days: settings.backup_keep_days,
         weeks: settings.backup_keep_weeks,
@@ -87,9 +86,7 @@ pub(super) async fn prune(
 async fn show(access: &ClusterAccess, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let status = access.status().await?;
     let spec = status.topology.and_then(|topology| topology.spec);
-    let mut settings = ClusterSettings::default();
-    // A value of a newer build is shown as this one's default.
-    let _ = settings.take(&spec.context("the cluster is not founded yet")?);
+    let settings = ClusterSettings::of(&spec.context("the cluster is not founded yet")?);
     let schedule = settings.backup_schedule.to_string();
     let (days, weeks, months) =
         (settings.backup_keep_days, settings.backup_keep_weeks, settings.backup_keep_months);

@@ -2,7 +2,6 @@
 
 use holdfast_proto::v1;
 
-use super::settings;
 use crate::core::view::ClusterView;
 
 /// What a shard may hold for its clients, which no plan weighs; at most a quarter of the room for keys.
@@ -19,13 +18,13 @@ pub(super) fn awaits_archive(view: &ClusterView) -> bool {
             && !view.ended_logs.contains(&shard.id())
     };
     topology.nodes.iter().any(|node| node.stores_backups)
-        && settings(topology).backup_log_interval > 0
+        && topology.settings().backup_log_interval > 0
         && topology.shards.iter().any(is_open)
 }
 
 /// A shard has grown since the plan, and would evict or refuse what the cluster has room for.
 pub(super) fn overfull(view: &ClusterView, job: &v1::Resharding) -> Option<String> {
-    let (shards, max) = (&view.topology.shards, settings(&view.topology).maxmemory);
+    let (shards, max) = (&view.topology.shards, view.topology.settings().maxmemory);
     let shrinks = job.memory_shares > view.topology.spec.as_ref()?.memory_divisor();
     if let Some(shard) =
         shards.iter().find(|it| !it.slots.is_empty() && view.serving(it.id()).is_none())

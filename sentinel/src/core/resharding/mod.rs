@@ -17,15 +17,3 @@ pub mod totals;
 pub mod weights;
 
 pub use mover::Mover;
-
-use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::v1;
-
-fn settings(topology: &v1::Topology) -> ClusterSettings {
-    let mut settings = ClusterSettings::default();
-    if let Some(spec) = &topology.spec {
-        // The nodes say what they do not understand.
-        let _ = settings.take(spec);
-    }
-    settings
-}

@@ -9,8 +9,8 @@ use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
+use super::load;
 use super::weights::{Weights, is_full_cache};
-use super::{load, settings};
 use crate::core::metadata::command::PlacedShard;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
 use crate::core::placement::{Site, place_beside};
@@ -91,7 +91,7 @@ pub fn plan(
                 return Err("the last shard cannot be removed: its slots would have nowhere to go"
                     .to_owned());
             }
-            let maxmemory = settings(&view.topology).maxmemory;
+            let maxmemory = view.topology.settings().maxmemory;
             if let Some(bytes) = crate::core::memory::shortfall(&view.topology, &staying, maxmemory)
             {
                 return Err(format!(
@@ -202,7 +202,7 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
         *after.entry(moves.get(&slot).map_or(owner, |(_, to)| *to)).or_default() +=
             weights.bytes(slot);
     }
-    let settings = settings(&view.topology);
+    let settings = view.topology.settings();
     let share = settings.maxmemory / after.len().max(1) as u64;
     let before = view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()).count();
     let overfull = after.iter().find_map(|(&shard, keys)| {
@@ -263,7 +263,7 @@ pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
 /// The order for an automatic rebalance, if one may begin. Repair goes before balance, and bytes before load, which has
 /// yet to be measured ([`load::is_strained`]).
 pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest> {
-    let (topology, settings) = (&view.topology, settings(&view.topology));
+    let (topology, settings) = (&view.topology, view.topology.settings());
     let hour = (unix_ms / HOUR_MS + 24 - settings.rebalance_from_hour) % 24;
     let is_allowed = settings.rebalance_rate > 0
         && hour < settings.rebalance_hours

@@ -11,7 +11,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use holdfast_proto::v1::order_request::Order;
 
-use super::{orders, settings};
+use super::orders;
 use crate::core::observer::NodeOrder;
 use crate::core::sites::{lacks_room, size};
 use crate::core::view::ClusterView;
@@ -196,7 +196,7 @@ pub(super) fn first_part(
 
 /// It gives keys up anyway, so a resharding may cost it some.
 pub(super) fn is_full_cache(view: &ClusterView) -> bool {
-    let settings = settings(&view.topology);
+    let settings = view.topology.settings();
     let used: u64 = view.topology.shards.iter().map(|shard| size(view, shard)).sum();
     settings.maxmemory_policy != EvictPolicy::NoEviction && used >= settings.maxmemory / 5 * 4
 }
@@ -207,7 +207,7 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     {
         return Some(format!("shard {shard:#} has no primary"));
     }
-    let (target, settings) = (view.shard(part.to())?, settings(&view.topology));
+    let (target, settings) = (view.shard(part.to())?, view.topology.settings());
     let share = settings.maxmemory / u64::from(view.topology.spec.as_ref()?.memory_divisor());
     if share > 0 && !is_full_cache(view) && size(view, target) + part.bytes > share {
         return Some(format!(
