@@ -379,6 +379,7 @@ fn files_that_are_deleted_under_an_open_log_are_put_back() {
 
     // Who deleted them has thought better of it.
     delete();
+    [&dir, &left].iter().for_each(|it| std::fs::remove_file(it.path().join("LOCK")).unwrap());
     for path in std::fs::read_dir(left.path()).unwrap().map(|file| file.unwrap().path()) {
         std::fs::copy(&path, dir.path().join(path.file_name().unwrap())).unwrap();
     }
@@ -388,11 +389,30 @@ fn files_that_are_deleted_under_an_open_log_are_put_back() {
 }
 
 #[test]
+fn a_log_that_is_moved_to_another_disk_while_open_is_written_there() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, other) = (root.path().join("raft"), root.path().join("other"));
+    let mut store = open(&dir);
+    store.write(&[start(ShardId(1), 5)], true).unwrap();
+    std::fs::create_dir(&other).unwrap();
+    for file in std::fs::read_dir(&dir).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), other.join(file.file_name())).unwrap();
+    }
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::os::unix::fs::symlink(&other, &dir).unwrap();
+    (2..150).for_each(|number| store.write(&[small_write(number, false)], false).unwrap());
+    drop(store);
+    let entries = read(&*open(&other).reader(), ShardId(1), 2, 150, u64::MAX);
+    assert!(entries.iter().map(|entry| entry.index).eq(2..150));
+}
+
+#[test]
 fn a_log_that_has_taken_the_place_of_an_open_one_is_left_alone() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("raft");
     let mut former = open(&dir);
     former.write(&[start(ShardId(1), 5)], true).unwrap();
+    (2..150).for_each(|number| former.write(&[small_write(number, false)], false).unwrap());
     std::fs::remove_dir_all(&dir).unwrap();
     open(&dir).write(&[start(ShardId(2), 6)], true).unwrap();
     drop(former);

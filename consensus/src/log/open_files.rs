@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use holdfast_platform::{durable, room};
+use holdfast_platform::{durable, random, room};
 use holdfast_proto::bugs::{self, Bug};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
 
@@ -19,7 +19,7 @@ pub(super) type File = <DefaultFileSystem as FileSystem>::Handle;
 /// A start removes what is left under this name.
 const COPY: &str = "put-back.tmp";
 
-/// raft-engine holds this file before it opens any other.
+/// raft-engine holds this file before it opens any other, and leaves it empty. See [`Folder`].
 const LOCK: &str = "LOCK";
 
 /// One file of the log, whichever descriptor it has now.
@@ -36,6 +36,29 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(path).map(|file| (file.dev(), file.ino()))
 }
 
+/// By what an open log knows its folder, and copies that were made of it since: a log that is moved to another disk
+/// must be written there. Any other folder has another log under the same names, which is left alone.
+struct Folder {
+    lock: PathBuf,
+    identity: Option<(u64, u64)>,
+    /// What was written into the lock.
+    token: String,
+}
+
+impl Folder {
+    fn mark(lock: PathBuf) -> Self {
+        let token = format!("{:016x}", random::number());
+        // Without room for it copies are not known.
+        let _ = fs::write(&lock, &token);
+        Self { identity: identity(&lock).ok(), lock, token }
+    }
+
+    fn is_anothers(&self) -> bool {
+        identity(&self.lock).is_ok_and(|found| Some(found) != self.identity)
+            && fs::read(&self.lock).is_ok_and(|found| found != self.token.as_bytes())
+    }
+}
+
 impl OpenFile {
     /// For reading and syncing: a copy that takes its place has all that was written, and is synced.
     pub(super) fn get(&self) -> Arc<File> {
@@ -47,10 +70,9 @@ impl OpenFile {
         change(&lock(&self.file))
     }
 
-    /// `is_own_folder`: no other log has taken the place of the whole, whose files have the same names.
-    fn has_lost_its_name(&self, is_own_folder: bool) -> bool {
+    fn has_lost_its_name(&self) -> bool {
         match identity(&self.path) {
-            Ok(named) => is_own_folder && lock(&self.identity).is_some_and(|own| own != named),
+            Ok(named) => lock(&self.identity).is_some_and(|own| own != named),
             // Who removes the whole folder means it.
             Err(error) => {
                 error.kind() == ErrorKind::NotFound && self.path.parent().is_some_and(Path::exists)
@@ -86,13 +108,12 @@ impl OpenFile {
 #[derive(Default)]
 pub(super) struct OpenFiles {
     all: Mutex<BTreeMap<PathBuf, Weak<OpenFile>>>,
-    /// The [`identity`] of the folder's [`LOCK`] when the log was opened.
-    lock: OnceLock<Option<(u64, u64)>>,
+    folder: OnceLock<Folder>,
 }
 
 impl OpenFiles {
     pub(super) fn add(&self, path: &Path, permission: Permission, file: File) -> Arc<OpenFile> {
-        self.lock.get_or_init(|| identity(&path.with_file_name(LOCK)).ok());
+        self.folder.get_or_init(|| Folder::mark(path.with_file_name(LOCK)));
         let (path, file) = (path.to_owned(), Mutex::new(Arc::new(file)));
         let identity = Mutex::new(identity(&path).ok());
         let file = Arc::new(OpenFile { path: path.clone(), permission, file, identity });
@@ -107,14 +128,12 @@ impl OpenFiles {
 
     /// What fails, as for want of room, is tried again at the next call.
     pub(super) fn put_back_deleted(&self) {
-        if bugs::active(Bug::DeletedLogLost) {
+        if self.folder.get().is_some_and(Folder::is_anothers) || bugs::active(Bug::DeletedLogLost) {
             return;
         }
         let all = lock(&self.all);
-        let lock_now = all.keys().next().map(|path| identity(&path.with_file_name(LOCK)).ok());
-        let is_own_folder = lock_now.as_ref() == self.lock.get();
         let files = all.values().filter_map(Weak::upgrade);
-        for file in files.filter(|file| file.has_lost_its_name(is_own_folder)) {
+        for file in files.filter(|file| file.has_lost_its_name()) {
             let path = file.path.display();
             match file.put_back() {
                 Ok(()) => tracing::error!(
