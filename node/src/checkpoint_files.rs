@@ -297,15 +297,27 @@ pub(crate) fn is_whole(folder: &Path, index: LogIndex) -> io::Result<bool> {
     }
 }
 
-/// The one of those with the latest write, and when that was (ms). One with a higher index may be left of a history that was given up.
-pub(crate) fn newest_whole(folder: &Path) -> io::Result<Option<(LogIndex, u64)>> {
+/// Whether the file of the checkpoint at `index` is surely gone, or not as long as it was. Nothing of it is read.
+pub(crate) fn is_missing(folder: &Path, index: LogIndex) -> bool {
+    match fs::metadata(rdb_path(folder, index)) {
+        Ok(file) => {
+            let said = fs::read_to_string(description_path(folder, index)).unwrap_or_default();
+            CheckpointFile::from_json(&said).is_some_and(|said| said.len_bytes != file.len())
+        }
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// The whole one with the latest write, and when that was (ms), unless it is of an entry before `least`. One with a higher index
+/// may be left of a history that was given up.
+pub(crate) fn newest_whole(folder: &Path, least: LogIndex) -> io::Result<Option<(LogIndex, u64)>> {
     let mut by_time = Vec::new();
     for CheckpointFile { index, .. } in list(folder)? {
         let summary = CheckpointSummary::read(File::open(rdb_path(folder, index))?);
         by_time.extend(summary.map(|summary| (summary.unix_ms, index)));
     }
     by_time.sort_unstable();
-    for (unix_ms, index) in by_time.into_iter().rev() {
+    for (unix_ms, index) in by_time.into_iter().rev().take_while(|(_, index)| *index >= least) {
         if is_whole(folder, index)? {
             return Ok(Some((index, unix_ms)));
         }

@@ -8,7 +8,7 @@ use crate::executor::Executor;
 use crate::identity::DataDir;
 use crate::lock::lock;
 use crate::mark::{self};
-use crate::messages::{HostEvent, RestartAsker, ToConsensus, ToExecutor};
+use crate::messages::{HostEvent, RestartAsker, ShardHandle, ToConsensus, ToExecutor};
 use crate::old_checkpoints::{self, OldCheckpoints};
 use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
@@ -33,6 +33,7 @@ use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -48,6 +49,10 @@ const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Between two looks for checkpoints that can go, or have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
+
+/// A replica whose checkpoint was deleted has its data only in memory: its orderly end waits so long for another one.
+pub(crate) const RETAKE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETAKE_POLL: Duration = Duration::from_millis(50);
 
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
 
@@ -252,19 +257,9 @@ impl Host {
         }
     }
 
-    /// If somebody has deleted one that is recorded, the next start would lack all that is in it.
     fn miss_checkpoints(&self) {
         for handle in self.node.shards.all() {
-            let recorded = LogIndex(handle.shared.checkpoint_recorded.load(Ordering::Relaxed));
-            let path = checkpoint_files::rdb_path(&self.disk.folder(handle.shared.shard), recorded);
-            if recorded > StoredState::GENESIS
-                && matches!(path.try_exists(), Ok(false))
-                // Who removes the node's whole folder means it.
-                && self.data.raft_dir().exists()
-                && !bugs::active(Bug::DeletedCheckpointUnnoticed)
-            {
-                handle.executor.send(ToExecutor::CheckpointGone(recorded));
-            }
+            miss_checkpoint(&handle, &self.disk.folder(handle.shared.shard), &self.data.raft_dir());
         }
     }
 
@@ -345,6 +340,7 @@ impl Host {
     fn close(&mut self, shard: ShardId, hand_over: bool) {
         let Some(executor) = self.executors.remove(&shard) else { return };
         let (node, events) = (Arc::clone(&self.node), self.events.clone());
+        let (folder, log_folder) = (self.disk.folder(shard), self.data.raft_dir());
         tokio::spawn(async move {
             if hand_over {
                 let (asker, answer) = oneshot::channel();
@@ -352,6 +348,14 @@ impl Host {
                 node.consensus.send(ToConsensus::Order { shard, order, asker });
                 // Whatever comes of it, the replica stops.
                 let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, answer).await;
+                if let Some(handle) = node.shards.get(shard) {
+                    let retaken = async {
+                        while miss_checkpoint(&handle, &folder, &log_folder) {
+                            tokio::time::sleep(RETAKE_POLL).await;
+                        }
+                    };
+                    let _ = tokio::time::timeout(RETAKE_TIMEOUT, retaken).await;
+                }
             }
             node.shards.remove(shard);
             let (done, closed) = oneshot::channel();
@@ -454,6 +458,21 @@ impl Host {
             node.consensus.send(input);
         });
     }
+}
+
+/// Asks for another checkpoint, and says so, if somebody has deleted or emptied the recorded one: the next start would lack all that is in it.
+fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bool {
+    let recorded = LogIndex(handle.shared.checkpoint_recorded.load(Ordering::Relaxed));
+    let is_missed = recorded > StoredState::GENESIS
+        && checkpoint_files::is_missing(folder, recorded)
+        // Who removes the node's whole folder means it.
+        && log_folder.exists()
+        && !bugs::active(Bug::DeletedCheckpointUnnoticed);
+    handle.shared.misses_checkpoint.store(is_missed, Ordering::Relaxed);
+    if is_missed {
+        handle.executor.send(ToExecutor::CheckpointGone(recorded));
+    }
+    is_missed
 }
 
 /// Tells the parts of this process what the cluster looks like.

@@ -8,11 +8,11 @@ use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
 use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
 use crate::damaged_log;
-use crate::host::Host;
+use crate::host::{Host, RETAKE_TIMEOUT};
 use crate::identity::{DataDir, Identity};
 use crate::links::LinkTable;
 use crate::loops::Loops;
-use crate::messages::{ToConsensus, ToExecutor};
+use crate::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::old_checkpoints::OldCheckpoints;
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
@@ -40,7 +40,7 @@ use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::AtomicI32;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -256,8 +256,15 @@ impl Node {
                 tokio::time::timeout(FAREWELL_MAX, told).await
             })
         });
-        // What does not end in time has nothing durable to lose.
-        let _ = control.block_on(async { tokio::time::timeout(STOP_GRACE, host).await });
+        control.block_on(async {
+            let mut host = std::pin::pin!(host);
+            let has_ended = tokio::time::timeout(STOP_GRACE, &mut host).await.is_ok();
+            // Whatever else does not end in time has nothing durable to lose.
+            let retakes = |it: &ShardHandle| it.shared.misses_checkpoint.load(Ordering::Relaxed);
+            if !has_ended && shared.shards.all().iter().any(retakes) {
+                let _ = tokio::time::timeout(RETAKE_TIMEOUT, host).await;
+            }
+        });
         if let Some(farewell) = farewell {
             // Without it the sentinels take the node for lost some minutes earlier.
             let _ = control.block_on(farewell);

@@ -92,8 +92,12 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         config: EngineConfig,
     ) -> std::io::Result<bool>;
 
-    /// The newest checkpoint that reads back as it was written, and the time of its last write (ms), whatever the log records.
-    fn newest_checkpoint(&self, _shard: ShardId) -> std::io::Result<Option<(LogIndex, u64)>> {
+    /// See [`checkpoint_files::newest_whole`]; whatever the log records.
+    fn newest_checkpoint(
+        &self,
+        _shard: ShardId,
+        _least: LogIndex,
+    ) -> std::io::Result<Option<(LogIndex, u64)>> {
         Ok(None)
     }
 
@@ -303,8 +307,12 @@ impl ReplicaDisk for DataDisk {
         checkpoint_files::is_whole(&self.folder(shard), index)
     }
 
-    fn newest_checkpoint(&self, shard: ShardId) -> std::io::Result<Option<(LogIndex, u64)>> {
-        checkpoint_files::newest_whole(&self.folder(shard))
+    fn newest_checkpoint(
+        &self,
+        shard: ShardId,
+        least: LogIndex,
+    ) -> std::io::Result<Option<(LogIndex, u64)>> {
+        checkpoint_files::newest_whole(&self.folder(shard), least)
     }
 
     fn pass_mark_on(&self, shard: ShardId, former: RaftId, raft_id: RaftId) {

@@ -1,5 +1,5 @@
 //! What a shard can go on from when none of its replicas may run: what is offered to the operator (`holdfast recover`), and
-//! how the chosen log comes back from where [`crate::damaged_log`] has put it. Where no log is left, a checkpoint alone will do.
+//! how the chosen log comes back from where [`crate::damaged_log`] has put it. Where no log reaches as far, a checkpoint alone will do.
 
 use crate::core::hosting::{OpenError, Opening};
 use crate::open::{ReplicaDisk, engine_config_of, has_run, last_entry_ms};
@@ -38,29 +38,44 @@ pub(crate) fn remains(
         }
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
-    if found.is_none() && !has_log && !bugs::active(Bug::CheckpointAloneWorthless) {
-        found = checkpoint_alone(disk, shard, raft_id)?;
+    let mut alone = None;
+    if (found.is_some() || !has_log) && !bugs::active(Bug::CheckpointAloneWorthless) {
+        let (log_ms, log_end) = found.as_ref().map_or((0, 0), |(ms, part)| (*ms, part.last.0.0));
+        alone = match checkpoint_alone(disk, shard, raft_id, LogIndex(log_end + 1)) {
+            Ok(alone) => alone,
+            Err(error) if found.is_none() => return Err(error.into()),
+            // The log does without it.
+            Err(_) => None,
+        };
+        // A replica that was founded anew keeps checkpoints of the history that was given up for a while.
+        alone
+            .take_if(|(last_write_ms, _)| what.replica.origin.is_some() && *last_write_ms < log_ms);
     }
-    let Some((last_entry_ms, stored)) = found else { return Ok(None) };
-    let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
-    let is_usable = last_index > StoredState::GENESIS
-        && stored.contradiction().is_none()
-        && (recorded <= StoredState::GENESIS
-            || disk.has_checkpoint(shard, recorded, engine_config_of(node, what))?)
-        && !bugs::active(Bug::DamagedCopyWorthless);
-    let (raft_id, node, last_term, last_index) =
-        (raft_id.0, node.node.0, last_term.0, last_index.0);
-    Ok(is_usable.then_some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }))
+    for (last_entry_ms, stored) in [alone, found].into_iter().flatten() {
+        let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
+        let is_usable = last_index > StoredState::GENESIS
+            && stored.contradiction().is_none()
+            && (recorded <= StoredState::GENESIS
+                || disk.has_checkpoint(shard, recorded, engine_config_of(node, what))?)
+            && !bugs::active(Bug::DamagedCopyWorthless);
+        if is_usable {
+            let (raft_id, node, last_term, last_index) =
+                (raft_id.0, node.node.0, last_term.0, last_index.0);
+            return Ok(Some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }));
+        }
+    }
+    Ok(None)
 }
 
-/// The time of the newest checkpoint, and a log that has nothing after it. Its term was in the log: with the first of all, any
-/// copy that has a log is preferred.
+/// The time of the newest checkpoint, if it reaches entry `least`, and a log that has nothing after it. Its term was in the log, and is
+/// given as the first of all: see [`v1::ShardCopy::is_checkpoint_alone`].
 fn checkpoint_alone(
     disk: &dyn ReplicaDisk,
     shard: ShardId,
     raft_id: RaftId,
+    least: LogIndex,
 ) -> std::io::Result<Option<(u64, StoredState)>> {
-    Ok(disk.newest_checkpoint(shard)?.map(|(index, last_write_ms)| {
+    Ok(disk.newest_checkpoint(shard, least)?.map(|(index, last_write_ms)| {
         let mut stored = StoredState::founding(raft_id, &[raft_id]);
         (stored.checkpoint.index, stored.hard_state.commit) = (index, index);
         (stored.truncated.0, stored.last.0) = (index, index);
@@ -109,12 +124,12 @@ pub(crate) fn bring_back_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> Resul
             anyhow::Ok(())
         })
     })?;
-    if disk.load_log(shard)?.0.is_none()
+    if disk.load_log(shard)?.0.is_none_or(|it| it.last.0 < end.0)
         && let Some((_, stored)) =
-            checkpoint_alone(disk, shard, raft_id).map_err(anyhow::Error::from)?
+            checkpoint_alone(disk, shard, raft_id, end.0).map_err(anyhow::Error::from)?
         && stored.last.0 == end.0
     {
-        tracing::warn!(%shard, %raft_id, end = %end.0, "no log is left: going on from the checkpoint");
+        tracing::warn!(%shard, %raft_id, end = %end.0, "no log reaches that far: going on from the checkpoint");
         let (reset, hard_state) = (Some(stored.checkpoint), Some(stored.hard_state));
         disk.write_log(LogWrite {
             shard,

@@ -50,6 +50,8 @@ pub(crate) struct ShardShared {
     pub(crate) loads: AtomicBool,
     /// By the executor: it needs a checkpoint, and the last attempt has failed.
     pub(crate) fails_checkpoints: AtomicBool,
+    /// The recorded one was gone when the host looked last.
+    pub(crate) misses_checkpoint: AtomicBool,
     /// By the executor: the disk is short of room, its log is long, and a checkpoint has to wait.
     pub(crate) is_clogged: AtomicBool,
     /// By the executor: see [`v1::ReplicaStatus::room_if_remade`].
@@ -188,6 +190,7 @@ impl ShardShared {
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
             fails_checkpoints: AtomicBool::new(false),
+            misses_checkpoint: AtomicBool::new(false),
             is_clogged: AtomicBool::new(false),
             room_if_remade: AtomicU64::new(0),
             cluster_time_ms: AtomicU64::new(0),

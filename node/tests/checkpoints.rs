@@ -128,6 +128,22 @@ fn a_checkpoint_that_nobody_asks_for_is_missed() {
 }
 
 #[test]
+fn a_node_whose_checkpoint_was_just_emptied_takes_another_before_it_ends() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    client.write(&[b"SET", b"k", b"v"]);
+    let path = cluster.checkpoint_path(1, 1, cluster.checkpoint(1, 1));
+    // The log records it meanwhile.
+    (0..10).for_each(|_| drop(client.write(&[b"INCR", b"later"])));
+    std::fs::write(path, b"").unwrap();
+    assert_eq!(cluster.terminate(1), Some(0));
+    cluster.start_node(1);
+    client.link = None;
+    assert_eq!(client.read(&[b"GET", b"k"]), "$1\r\nv\r\n");
+}
+
+#[test]
 fn a_checkpoint_that_cannot_be_read_is_taken_again() {
     replace_a_lost_replica(Some(|path| {
         // It opens, and every read fails. Its description is made to fit.
