@@ -29,6 +29,14 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < LIMIT, "waited in vain until {what}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 /// What `recover` says, as soon as it refuses nothing.
 pub(crate) async fn recoverable(cluster: &Cluster, what: &str) -> serde_json::Value {
     let begun = Instant::now();
@@ -257,28 +265,56 @@ async fn an_only_copy_outlives_the_record_of_its_log() {
 
 #[tokio::test]
 async fn a_shard_whose_logs_were_all_deleted_goes_on_from_a_checkpoint() {
+    go_on_from_a_checkpoint(|log, _| std::fs::remove_file(log).unwrap()).await;
+}
+
+#[tokio::test]
+async fn a_shard_whose_logs_all_end_before_a_checkpoint_goes_on_from_that() {
+    go_on_from_a_checkpoint(|log, earlier| std::fs::write(log, earlier).unwrap()).await;
+}
+
+/// `spoil` is given each node's log file, and what it had before the keys were written.
+async fn go_on_from_a_checkpoint(spoil: fn(&Path, &[u8])) {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    assert!(holdfast(&cluster, &["parameters", "set", "backup-log-interval=1"]).status.success());
+    let mut client = cluster.connect().await.unwrap();
+    assert!(call(&mut client, &["SET", "key:1", "early"]).await.is_ok());
+    let nodes = cluster.names("node");
+    let log = |node| cluster.folder.join(node).join("raft/0000000000000001.raftlog");
+    let earlier: Vec<_> = nodes.iter().map(|node| std::fs::read(log(node)).unwrap()).collect();
     write_keys(&cluster).await;
     // One replica takes a checkpoint for it.
     assert!(holdfast(&cluster, &["backup", "create"]).status.success());
-    let nodes = cluster.names("node");
+    let is_logged = |command, key: &str| {
+        let said = holdfast(&cluster, &["backup", "log", "--find", command, "--key", key]);
+        assert!(said.status.success(), "{said:?}");
+        text(&said.stdout).contains(key)
+    };
+    until("the last write is archived", || is_logged("set", &format!("key:{}", KEYS - 1))).await;
     for node in &nodes {
+        until("the node has noted how far its log goes", || {
+            let noted = std::fs::read(log(node).with_file_name("durable.json")).unwrap();
+            let noted: serde_json::Value = serde_json::from_slice(&noted).unwrap();
+            noted["groups"]["1"]["index"].as_u64() > Some(KEYS as u64)
+        })
+        .await;
+    }
+    for (node, earlier) in nodes.iter().zip(&earlier) {
         cluster.signal(node, Signal::STOP).unwrap();
-        let log = cluster.folder.join(node).join("raft/0000000000000001.raftlog");
-        std::fs::remove_file(log).unwrap();
+        spoil(&log(node), earlier);
     }
     nodes.iter().for_each(|node| cluster.signal(node, Signal::KILL).unwrap());
-    let begun = Instant::now();
-    while !text(&holdfast(&cluster, &["recover", "1"]).stderr).contains("--from-checkpoint") {
-        assert!(begun.elapsed() < LIMIT, "the log is archived, so the operator has to choose");
-        tokio::time::sleep(POLL).await;
-    }
+    until("the operator has to choose between it and the archive", || {
+        text(&holdfast(&cluster, &["recover", "1"]).stderr).contains("--from-checkpoint")
+    })
+    .await;
     let done = holdfast(&cluster, &["recover", "1", "--from-checkpoint", "--yes", "shard-1"]);
     assert!(done.status.success() && text(&done.stdout).contains("first copy above"), "{done:?}");
     cluster.wait_healthy(LIMIT).await.unwrap();
     let mut client = cluster.connect().await.unwrap();
     assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(2));
+    until("the archive goes on", || is_logged("incr", "key:1")).await;
 
     let cluster = Cluster::start(&cluster.kill_all(), &options(1, 3)).await.unwrap();
     let mut client = cluster.connect().await.unwrap();

@@ -24,7 +24,7 @@ pub(crate) struct RecoverArgs {
     /// For a shard of which only damaged copies are left: go on from its backups instead.
     #[arg(long)]
     from_backups: bool,
-    /// For a shard of which only a checkpoint is left: go on from that, though the log is archived.
+    /// For a shard whose logs are gone or end before a checkpoint: go on from that, though the log is archived.
     #[arg(long, conflicts_with = "from_backups")]
     from_checkpoint: bool,
     /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.

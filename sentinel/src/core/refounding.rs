@@ -130,16 +130,27 @@ fn add_damaged(
     lost: &Lost,
     copies: &mut Vec<v1::ShardCopy>,
 ) -> Vec<u64> {
-    let end = |copy: &v1::ShardCopy| (copy.last_term, copy.last_index);
     let live = shard.replicas.iter().filter(|r| view.is_live(r.node()) && !view.is_gone(r.node()));
-    let mut nodes = Vec::new();
-    for replica in live {
-        let Some(&Remains::Copy(remains)) = lost.get(&replica.raft_id()) else { continue };
-        let at = copies.iter().position(|copy| end(copy) < end(&remains));
-        copies.insert(at.unwrap_or(copies.len()), remains);
-        nodes.push(remains.node);
+    let remains = |replica: &v1::ReplicaInfo| match lost.get(&replica.raft_id()) {
+        Some(Remains::Copy(remains)) => Some(*remains),
+        _ => None,
+    };
+    let mut damaged: Vec<_> = live.filter_map(remains).collect();
+    // The order of the logs among each other must not depend on those.
+    damaged.sort_by_key(v1::ShardCopy::is_checkpoint_alone);
+    for remains in &damaged {
+        let at = copies.iter().position(|copy| has_more(remains, copy));
+        copies.insert(at.unwrap_or(copies.len()), *remains);
     }
-    nodes
+    damaged.iter().map(|remains| remains.node).collect()
+}
+
+fn has_more(one: &v1::ShardCopy, other: &v1::ShardCopy) -> bool {
+    if one.is_checkpoint_alone() {
+        // All that is in it was committed. If it is older all the same, it is left of a history that was given up.
+        return one.last_index > other.last_index && one.last_entry_ms >= other.last_entry_ms;
+    }
+    (one.last_term, one.last_index) > (other.last_term, other.last_index)
 }
 
 fn is_open(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
@@ -399,6 +410,33 @@ mod tests {
         assert_eq!(offered(&view, &lost), Ok(vec![3, 2, 1]));
         let (view, lost) = damaged([40, 43]);
         assert_eq!(offered(&view, &lost), Ok(vec![2, 3, 1]));
+    }
+
+    #[test]
+    fn a_checkpoint_goes_before_logs_that_end_earlier() {
+        let order = |last_index, last_entry_ms| {
+            let (mut view, mut lost) = damaged([0, 40]);
+            status_mut(&mut view, 3).last_entry_ms = 1000;
+            let alone =
+                v1::ShardCopy { raft_id: 11, node: 1, last_term: 1, last_index, last_entry_ms };
+            lost.insert(RaftId(11), Remains::Copy(alone));
+            offered(&view, &lost).unwrap()
+        };
+        assert_eq!(order(43, 1000), [1, 3, 2]);
+        assert_eq!(order(42, 1000), [3, 1, 2]);
+        assert_eq!(order(40, 1000), [3, 2, 1]);
+        assert_eq!(order(99, 999)[0], 3, "it is of a history that was given up");
+    }
+
+    #[test]
+    fn a_checkpoint_does_not_bring_a_former_primarys_log_to_the_front() {
+        let (mut view, mut lost) = damaged([50, 100]);
+        status_mut(&mut view, 3).last_term = 3;
+        for (raft_id, term) in [(11, 1), (12, 2)] {
+            let Some(Remains::Copy(copy)) = lost.get_mut(&RaftId(raft_id)) else { panic!() };
+            (copy.last_term, copy.last_entry_ms) = (term, 5000);
+        }
+        assert_eq!(offered(&view, &lost), Ok(vec![1, 3, 2]));
     }
 
     #[test]

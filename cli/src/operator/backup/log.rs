@@ -163,7 +163,7 @@ impl Wanted {
                     let (batch, records) = records(entry.index, &entry.data)?;
                     let at_ms = batch.time_ms.saturating_add_signed(heading.clock_ahead_ms);
                     if !(self.from_ms..=self.until_ms).contains(&at_ms) {
-                        return Ok(true);
+                        return Ok(());
                     }
                     for record in records {
                         let record = record?;
@@ -185,7 +185,7 @@ impl Wanted {
                             command,
                         });
                     }
-                    Ok(true)
+                    Ok(())
                 })
                 .with_context(|| format!("the log of shard {shard}"))?;
             all.extend(last);

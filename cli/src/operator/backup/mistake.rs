@@ -139,7 +139,7 @@ fn visit(
                 &record?,
             );
         }
-        Ok(true)
+        Ok(())
     })
 }
 

@@ -103,15 +103,17 @@ impl Past {
 }
 
 impl Source {
-    /// Hands over the entries of some parts of a shard's log, until `take` has enough. To be called on a
-    /// thread for blocking work.
+    /// Hands over the entries of some parts of a shard's log. To be called on a thread for blocking work.
     pub(crate) fn read_log(
         &self,
         cluster_id: &str,
         shard: u32,
         parts: &[Part],
-        take: impl FnMut(&Heading, Entry) -> anyhow::Result<bool>,
+        mut take: impl FnMut(&Heading, Entry) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        ShardArchive { objects: &self.vault()?, cluster_id, shard }.read_log(parts, take)
+        let archive = ShardArchive { objects: &self.vault()?, cluster_id, shard };
+        let mut take = |heading: &Heading, entry| take(heading, entry).map(|()| true);
+        // One by one: to be looked at they need not follow on each other, and after a recovery they may not.
+        parts.iter().try_for_each(|part| archive.read_log(&[*part], &mut take))
     }
 }
