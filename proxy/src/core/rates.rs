@@ -5,7 +5,7 @@
 //!
 //! What was booked for a client that has left is given back, and those behind it move up.
 //!
-//! A client whose local commands take much of the worker's time waits in the same way.
+//! A client whose local commands take much of the worker's time waits in the same way, as do many whose commands take it together.
 
 use super::WorkerCore;
 use super::clients::{ReplyMode, Stall};
@@ -21,6 +21,10 @@ const SECOND_NS: u64 = 1_000_000_000;
 const LOCAL_STEPS_PER_US: usize = 100;
 /// The allowance of so long may be used at once.
 const LOCAL_BURST_US: u64 = 100_000;
+/// All clients of a worker together have the allowance of so many.
+const LOCAL_SHARES: u64 = 2;
+/// Nobody waits longer for what others have spent: they may have left.
+const LOCAL_DEBT_US_MAX: u64 = 1_000_000;
 
 /// Between two looks for the bookings of clients that have left.
 const REVIEW_EVERY_US: u64 = 1_000_000;
@@ -82,6 +86,8 @@ pub(super) struct Rates {
     /// Until when, who, and its generation.
     waiting: BTreeMap<(u64, ClientIndex, u32), Booking>,
     reviewed_us: u64,
+    /// Until when the allowance of all clients for local commands is spent.
+    local_spent_until_us: u64,
 }
 
 impl WorkerCore {
@@ -162,7 +168,14 @@ impl WorkerCore {
         let steps = steps + if client.reply_mode == ReplyMode::On { 0 } else { reply_bytes };
         let cost_us = (steps / LOCAL_STEPS_PER_US) as u64;
         client.spent_until_us = client.spent_until_us.max(self.now_us) + cost_us;
-        let due_us = client.spent_until_us.saturating_sub(LOCAL_BURST_US);
+        let mut spent_until_us = client.spent_until_us;
+        if cost_us > 0 && !client.account.is_internal() {
+            let of_all = &mut self.rates.local_spent_until_us;
+            *of_all = (*of_all).max(self.now_us) + cost_us / LOCAL_SHARES;
+            *of_all = (*of_all).min(self.now_us + LOCAL_DEBT_US_MAX);
+            spent_until_us = spent_until_us.max(*of_all);
+        }
+        let due_us = spent_until_us.saturating_sub(LOCAL_BURST_US);
         if due_us > self.now_us && client.stall == Stall::None {
             client.stall = Stall::Throttled;
             self.rates.waiting.insert((due_us, index, client.generation), Booking::default());

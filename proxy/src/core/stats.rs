@@ -156,6 +156,17 @@ impl Stats {
 
     /// Adds another worker's numbers.
     pub fn merge(&mut self, other: &Self) {
+        self.merge_counters(other);
+        for (index, latency) in other.latencies.iter().enumerate() {
+            if let Some(latency) = latency {
+                // Bounds are the same constants in every worker.
+                let _ = self.latency_mut(index as u16).add(latency.as_ref());
+            }
+        }
+    }
+
+    /// All but the latencies, which take 20 KB for each command.
+    pub(crate) fn merge_counters(&mut self, other: &Self) {
         self.connections_received += other.connections_received;
         self.connections_rejected += other.connections_rejected;
         self.commands += other.commands;
@@ -184,12 +195,6 @@ impl Stats {
         }
         for (word, count) in &other.errors {
             *self.errors.entry(word.clone()).or_default() += count;
-        }
-        for (index, latency) in other.latencies.iter().enumerate() {
-            if let Some(latency) = latency {
-                // Bounds are the same constants in every worker.
-                let _ = self.latency_mut(index as u16).add(latency.as_ref());
-            }
         }
         for (name, numbers) in &other.subcommands {
             self.subcommands.entry(name).or_default().calls += numbers.calls;

@@ -332,6 +332,25 @@ fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
 }
 
 #[test]
+fn many_clients_share_an_allowance_for_costly_local_commands() {
+    for costly in ["LATENCY HISTOGRAM\n", "INFO latencystats\n"] {
+        let mut world = World::new(1);
+        (0..200).for_each(|command| world.core.stats.count_answer(command, 1000, b"+OK"));
+        let clients = [(); 90].map(|()| world.client());
+        clients.iter().for_each(|client| world.send(*client, &costly.repeat(50)));
+        let at_once = world.core.stats().commands;
+        assert!(at_once < 120, "{at_once} of {costly}");
+
+        // Nothing is left of their debt a second after they have gone.
+        clients.iter().for_each(|client| world.core.client_gone(*client, world.now()));
+        world.pass(1000, &[0, 1, 2]);
+        let client = world.client();
+        world.send(client, "LATENCY HISTOGRAM x\nPING");
+        assert!(world.told(client).ends_with("+PONG\r\n"));
+    }
+}
+
+#[test]
 fn the_local_commands_of_a_transaction_share_one_allowance() {
     for (slow, times) in [
         (format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000)), 20),

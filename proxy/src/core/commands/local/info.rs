@@ -49,7 +49,16 @@ impl WorkerCore {
             Gather::SlotStats => Self::shards_body(&[b"CLUSTER", b"SLOT-STATS"]),
             Gather::Slowlog => request.raw.clone(),
         };
+        let is_info = matches!(gather, Gather::Info);
         self.ask_shards(index, resolved, gather, request, body, queued);
+        if is_info {
+            // In advance: when the shards have answered, all of a pipeline is under way.
+            self.local_work += 10_000 + 4 * self.clients.len();
+            if Wanted::read(request).has_latencies() {
+                self.local_work += self.steps_for_latencies();
+            }
+            self.charge_local_work(index, 0);
+        }
     }
 
     pub(in crate::core) fn merge_gather(
@@ -87,9 +96,7 @@ impl WorkerCore {
 
     fn info(&mut self, request: &RawRequest, shards: &ShardNumbers) -> String {
         let wanted = Wanted::read(request);
-        let mut stats = self.stats().clone();
-        stats.merge(&self.others_stats);
-        let stats = &stats;
+        let stats = &self.stats_of_proxy(wanted.has_latencies());
         let mut text = String::new();
         let mut section = |name: &str, by_default: bool, body: String| {
             if wanted.has(name, by_default) {
@@ -584,6 +591,10 @@ impl Wanted {
             everything: has("all") || has("everything"),
             names,
         }
+    }
+
+    fn has_latencies(&self) -> bool {
+        self.has("latencystats", false)
     }
 
     fn has(&self, name: &str, by_default: bool) -> bool {

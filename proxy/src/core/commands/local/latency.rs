@@ -64,6 +64,21 @@ impl WorkerCore {
         }
     }
 
+    /// Those of all workers; the others' as they were last heard.
+    pub(super) fn stats_of_proxy(&mut self, with_latencies: bool) -> Stats {
+        let merge = if with_latencies { Stats::merge } else { Stats::merge_counters };
+        let mut sum = Stats::default();
+        merge(&mut sum, self.stats());
+        merge(&mut sum, &self.others_stats);
+        sum
+    }
+
+    /// What it takes to add the latencies up and to go through them; see `local_work`.
+    pub(super) fn steps_for_latencies(&self) -> usize {
+        let all = self.stats.latencies.iter().chain(&self.others_stats.latencies);
+        10_000 * all.flatten().count()
+    }
+
     /// For the latency monitor: the command took as long as it asks for.
     #[cold]
     fn note_latency(&mut self, index: u16, usec: u64) {
@@ -126,9 +141,8 @@ pub(super) fn latency(
         b"doctor" => encode::verbatim(out, b"txt", doctor(core).as_bytes(), resp3),
         b"histogram" => {
             core.local_work += 10_000 + 100 * request.len() + 4 * core.clients.len();
-            let mut stats = core.stats().clone();
-            stats.merge(&core.others_stats);
-            histogram(&stats, request, resp3, out);
+            core.local_work += core.steps_for_latencies();
+            histogram(&core.stats_of_proxy(true), request, resp3, out);
         }
         b"help" => help(out, HELP),
         _ => unknown_subcommand("latency", request, out),
