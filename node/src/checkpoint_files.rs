@@ -302,7 +302,8 @@ pub(crate) fn is_missing(folder: &Path, index: LogIndex) -> bool {
     match fs::metadata(rdb_path(folder, index)) {
         Ok(file) => {
             let said = fs::read_to_string(description_path(folder, index)).unwrap_or_default();
-            CheckpointFile::from_json(&said).is_some_and(|said| said.len_bytes != file.len())
+            CheckpointFile::from_json(&said)
+                .map_or(file.len() == 0, |said| said.len_bytes != file.len())
         }
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
