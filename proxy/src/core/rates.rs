@@ -5,14 +5,15 @@
 //!
 //! What was booked for a client that has left is given back, and those behind it move up.
 //!
-//! A client whose local commands take much of the worker's time waits in the same way, as do many whose commands take it together.
+//! A client whose local commands take much of the worker's time waits in the same way. While those of all clients
+//! together do, whoever has had a part in that waits in a queue.
 
 use super::WorkerCore;
 use super::clients::{ReplyMode, Stall};
 use super::index::ClientIndex;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -23,8 +24,10 @@ const LOCAL_STEPS_PER_US: usize = 100;
 const LOCAL_BURST_US: u64 = 100_000;
 /// All clients of a worker together have the allowance of so many.
 const LOCAL_SHARES: u64 = 2;
-/// Nobody waits longer for what others have spent: they may have left.
+/// They owe no more, however many have asked one thing and left.
 const LOCAL_DEBT_US_MAX: u64 = 1_000_000;
+/// Who owes so little does not wait for others' debt: a client library asks for an `INFO` or two when it connects.
+const LOCAL_TRIFLE_US: u64 = 2_000;
 
 /// Between two looks for the bookings of clients that have left.
 const REVIEW_EVERY_US: u64 = 1_000_000;
@@ -88,6 +91,8 @@ pub(super) struct Rates {
     reviewed_us: u64,
     /// Until when the allowance of all clients for local commands is spent.
     local_spent_until_us: u64,
+    /// Who waits for that, its generation, and how much it may be expected to spend.
+    local_waiting: VecDeque<(ClientIndex, u32, u64)>,
 }
 
 impl WorkerCore {
@@ -111,7 +116,8 @@ impl WorkerCore {
     #[inline]
     pub(super) fn dispatch_in_turn(&mut self, index: ClientIndex, request: RawRequest) {
         let limited = self.rates.of_all.is_some() || !self.rates.by_user.is_empty();
-        if limited && self.throttle(index) {
+        let is_in_debt = self.rates.local_spent_until_us > self.now_us + LOCAL_BURST_US;
+        if limited && self.throttle(index) || is_in_debt && self.queue_debtor(index) {
             return self.clients.park(index, request, Stall::Throttled);
         }
         self.dispatch(index, request);
@@ -141,6 +147,9 @@ impl WorkerCore {
             return;
         }
         rates.reviewed_us = self.now_us;
+        rates.local_waiting.retain(|&(index, generation, _)| {
+            self.clients.of_generation(index, generation).is_some()
+        });
         rates.waiting.retain(|&(_, index, generation), booking| {
             let is_there = self.clients.of_generation(index, generation).is_some();
             if !is_there {
@@ -161,21 +170,32 @@ impl WorkerCore {
         rates.waiting = std::mem::take(&mut rates.waiting).into_iter().rev().map(move_up).collect();
     }
 
+    fn queue_debtor(&mut self, index: ClientIndex) -> bool {
+        let Some(client) = self.clients.get(index) else { return false };
+        let debt_us = client.spent_until_us.saturating_sub(self.now_us);
+        let waits = debt_us > LOCAL_TRIFLE_US && !client.account.is_internal();
+        if waits {
+            self.rates.local_waiting.push_back((index, client.generation, debt_us / LOCAL_SHARES));
+        }
+        waits
+    }
+
+    /// Counts steps as in `local_work`, for the client and for all. What it sends next may have to wait.
+    pub(super) fn book_local_work(&mut self, index: ClientIndex, steps: usize) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let cost_us = (steps / LOCAL_STEPS_PER_US) as u64;
+        client.spent_until_us = client.spent_until_us.max(self.now_us) + cost_us;
+        let of_all = self.rates.local_spent_until_us.max(self.now_us) + cost_us / LOCAL_SHARES;
+        self.rates.local_spent_until_us = of_all.min(self.now_us + LOCAL_DEBT_US_MAX);
+    }
+
     /// A local command has run, and its reply is so much longer than it. Replies that the client gets slow it by themselves.
     pub(super) fn charge_local_work(&mut self, index: ClientIndex, reply_bytes: usize) {
         let steps = std::mem::take(&mut self.local_work);
+        let is_muted = self.clients.get(index).is_some_and(|it| it.reply_mode != ReplyMode::On);
+        self.book_local_work(index, steps + if is_muted { reply_bytes } else { 0 });
         let Some(client) = self.clients.get_mut(index) else { return };
-        let steps = steps + if client.reply_mode == ReplyMode::On { 0 } else { reply_bytes };
-        let cost_us = (steps / LOCAL_STEPS_PER_US) as u64;
-        client.spent_until_us = client.spent_until_us.max(self.now_us) + cost_us;
-        let mut spent_until_us = client.spent_until_us;
-        if cost_us > 0 && !client.account.is_internal() {
-            let of_all = &mut self.rates.local_spent_until_us;
-            *of_all = (*of_all).max(self.now_us) + cost_us / LOCAL_SHARES;
-            *of_all = (*of_all).min(self.now_us + LOCAL_DEBT_US_MAX);
-            spent_until_us = spent_until_us.max(*of_all);
-        }
-        let due_us = spent_until_us.saturating_sub(LOCAL_BURST_US);
+        let due_us = client.spent_until_us.saturating_sub(LOCAL_BURST_US);
         if due_us > self.now_us && client.stall == Stall::None {
             client.stall = Stall::Throttled;
             self.rates.waiting.insert((due_us, index, client.generation), Booking::default());
@@ -189,6 +209,15 @@ impl WorkerCore {
         {
             self.rates.waiting.pop_first();
             due.push((index, generation));
+        }
+        let mut spent_until_us = self.rates.local_spent_until_us.max(self.now_us);
+        while spent_until_us <= self.now_us + LOCAL_BURST_US
+            && let Some((index, generation, cost_us)) = self.rates.local_waiting.pop_front()
+        {
+            if self.clients.of_generation(index, generation).is_some() {
+                spent_until_us += cost_us;
+                due.push((index, generation));
+            }
         }
         self.clients.unstall(due);
     }

@@ -333,16 +333,30 @@ fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
 
 #[test]
 fn many_clients_share_an_allowance_for_costly_local_commands() {
-    for costly in ["LATENCY HISTOGRAM\n", "INFO latencystats\n"] {
+    for costly in ["LATENCY HISTOGRAM x\n", "INFO latencystats\n"] {
         let mut world = World::new(1);
         (0..200).for_each(|command| world.core.stats.count_answer(command, 1000, b"+OK"));
-        let clients = [(); 90].map(|()| world.client());
+        let clients = [(); 95].map(|()| world.client());
         clients.iter().for_each(|client| world.send(*client, &costly.repeat(50)));
         let at_once = world.core.stats().commands;
         assert!(at_once < 120, "{at_once} of {costly}");
+        assert!(world.core.ends_with_hang_up(clients[94]));
+        world.pass(2000, &[0, 1, 2]);
+        let later = world.core.stats().commands - at_once;
+        assert!((50..220).contains(&later), "{later} of {costly}");
 
-        // Nothing is left of their debt a second after they have gone.
+        let before = world.core.stats().commands;
+        let ordinary = world.client();
+        world.send(ordinary, "INFO\nPING");
+        assert_eq!(world.core.stats().commands, before + 2, "it does not wait for them");
+
+        // Nothing is left of their debt a second after they have gone, nor of that of many who each ask once.
         clients.iter().for_each(|client| world.core.client_gone(*client, world.now()));
+        for _ in 0..300 {
+            let client = world.client();
+            world.core.book_local_work(client.index, 2_000_000);
+            world.core.client_gone(client, world.now());
+        }
         world.pass(1000, &[0, 1, 2]);
         let client = world.client();
         world.send(client, "LATENCY HISTOGRAM x\nPING");

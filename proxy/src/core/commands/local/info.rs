@@ -49,16 +49,13 @@ impl WorkerCore {
             Gather::SlotStats => Self::shards_body(&[b"CLUSTER", b"SLOT-STATS"]),
             Gather::Slowlog => request.raw.clone(),
         };
-        let is_info = matches!(gather, Gather::Info);
-        self.ask_shards(index, resolved, gather, request, body, queued);
-        if is_info {
+        if matches!(gather, Gather::Info) {
+            let has_latencies = Wanted::read(request).has_latencies();
+            let latencies = if has_latencies { self.steps_for_latencies() } else { 0 };
             // In advance: when the shards have answered, all of a pipeline is under way.
-            self.local_work += 10_000 + 4 * self.clients.len();
-            if Wanted::read(request).has_latencies() {
-                self.local_work += self.steps_for_latencies();
-            }
-            self.charge_local_work(index, 0);
+            self.book_local_work(index, 10_000 + 4 * self.clients.len() + latencies);
         }
+        self.ask_shards(index, resolved, gather, request, body, queued);
     }
 
     pub(in crate::core) fn merge_gather(
