@@ -38,7 +38,9 @@ pub enum DataDirError {
     InUse(PathBuf),
     #[error("data-dir {path} belongs to another cluster ({found}, this one is {wanted})")]
     OtherCluster { path: PathBuf, found: String, wanted: String },
-    #[error("data-dir {path}: {IDENTITY} is damaged: {reason}")]
+    #[error(
+        "data-dir {path}: {IDENTITY} is damaged, or this is the folder of a sentinel: {reason}"
+    )]
     Damaged { path: PathBuf, reason: String },
     #[error(
         "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder, without what only this node has"

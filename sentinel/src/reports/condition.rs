@@ -103,7 +103,7 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                 report.add(Condition::Degraded, format!("the disk of node {name} hangs"));
             }
             Some(seen) if seen.replicas.iter().any(|replica| replica.fails_checkpoints) => {
-                let text = format!("node {name} cannot write checkpoints: is its disk too small?");
+                let text = format!("node {name} cannot write checkpoints: its output says why");
                 report.add(Condition::Degraded, text);
             }
             Some(_) if node.duty() != NodeDuty::Serves => {

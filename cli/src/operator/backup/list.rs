@@ -142,6 +142,12 @@ pub(super) async fn delete(
         say!("{}", serde_json::json!({ "id": id, "deleted": true, "freed_bytes": freed }));
     } else {
         say!("backup {id} deleted, {} freed", HumanBytes(freed));
+        let is_later = |other: &str| other > id;
+        if manifest.is_ok() && !backups.iter().any(|it| it.0 == *cluster_id && is_later(&it.1)) {
+            say!(
+                "It was the last one. If its cluster runs, `holdfast backup create` makes another; until then a check may find it missing."
+            );
+        }
     }
     Ok(())
 }
