@@ -169,7 +169,7 @@ pub struct WorkerCore {
     pubsub: PubSub,
     /// For subscribers' patterns, until the next tick.
     matching: Allowance,
-    /// What the present local command has done that its reply does not show, in steps of a few nanoseconds.
+    /// What the present local command has done, in steps of a few nanoseconds.
     local_work: usize,
     tracking: TrackingTable,
     monitors: Monitors,
@@ -708,6 +708,7 @@ impl WorkerCore {
         self.wake_sleepers();
         self.review_bookings();
         self.release_throttled(self.now_us);
+        self.pay_local_debt();
         self.settle();
     }
 

@@ -5,11 +5,11 @@
 //!
 //! What was booked for a client that has left is given back, and those behind it move up.
 //!
-//! A client whose local commands take much of the worker's time waits in the same way. While those of all clients
-//! together do, whoever has had a part in that waits in a queue.
+//! What the worker answers itself has an allowance too, for all clients together. While that is spent, whoever has had a part
+//! in it, or asks for something costly, waits in a queue, where it is let go if it hangs up.
 
 use super::WorkerCore;
-use super::clients::{ReplyMode, Stall};
+use super::clients::Stall;
 use super::index::ClientIndex;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
@@ -18,16 +18,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Steps of local commands that a client may cause in a microsecond: about a quarter of the worker's time.
-const LOCAL_STEPS_PER_US: usize = 100;
+/// Steps of local commands that clients may cause in a microsecond: about half of the worker's time.
+const LOCAL_STEPS_PER_US: usize = 200;
+/// Steps for each byte by which a reply that is made here is longer than its command.
+pub(super) const STEPS_PER_REPLY_BYTE: usize = 4;
+/// Steps for going on with a client that has waited, so that a tick ends whatever those do.
+const STEPS_PER_TURN: usize = 10_000;
 /// The allowance of so long may be used at once.
 const LOCAL_BURST_US: u64 = 100_000;
-/// All clients of a worker together have the allowance of so many.
-const LOCAL_SHARES: u64 = 2;
 /// They owe no more, however many have asked one thing and left.
 const LOCAL_DEBT_US_MAX: u64 = 1_000_000;
 /// Who owes so little does not wait for others' debt: a client library asks for an `INFO` or two when it connects.
-const LOCAL_TRIFLE_US: u64 = 2_000;
+const LOCAL_TRIFLE_US: u64 = 500;
 
 /// Between two looks for the bookings of clients that have left.
 const REVIEW_EVERY_US: u64 = 1_000_000;
@@ -89,10 +91,20 @@ pub(super) struct Rates {
     /// Until when, who, and its generation.
     waiting: BTreeMap<(u64, ClientIndex, u32), Booking>,
     reviewed_us: u64,
-    /// Until when the allowance of all clients for local commands is spent.
+    /// The time of the allowance for local commands. It passes only by ticks, so not while the worker is stuck in such commands,
+    /// however much longer than their steps they take on this machine.
+    local_now_us: u64,
+    ticked_us: u64,
+    /// Until when that allowance is spent.
     local_spent_until_us: u64,
-    /// Who waits for that, its generation, and how much it may be expected to spend.
-    local_waiting: VecDeque<(ClientIndex, u32, u64)>,
+    /// Who waits for that, and its generation.
+    local_waiting: VecDeque<(ClientIndex, u32)>,
+}
+
+impl Rates {
+    fn is_in_debt(&self) -> bool {
+        self.local_spent_until_us > self.local_now_us + LOCAL_BURST_US
+    }
 }
 
 impl WorkerCore {
@@ -116,8 +128,9 @@ impl WorkerCore {
     #[inline]
     pub(super) fn dispatch_in_turn(&mut self, index: ClientIndex, request: RawRequest) {
         let limited = self.rates.of_all.is_some() || !self.rates.by_user.is_empty();
-        let is_in_debt = self.rates.local_spent_until_us > self.now_us + LOCAL_BURST_US;
-        if limited && self.throttle(index) || is_in_debt && self.queue_debtor(index) {
+        let is_short = self.rates.is_in_debt() || !self.rates.local_waiting.is_empty();
+        if limited && self.throttle(index) || is_short && self.queue_for_local_work(index, &request)
+        {
             return self.clients.park(index, request, Stall::Throttled);
         }
         self.dispatch(index, request);
@@ -147,9 +160,9 @@ impl WorkerCore {
             return;
         }
         rates.reviewed_us = self.now_us;
-        rates.local_waiting.retain(|&(index, generation, _)| {
-            self.clients.of_generation(index, generation).is_some()
-        });
+        rates
+            .local_waiting
+            .retain(|&(index, generation)| self.clients.of_generation(index, generation).is_some());
         rates.waiting.retain(|&(_, index, generation), booking| {
             let is_there = self.clients.of_generation(index, generation).is_some();
             if !is_there {
@@ -170,12 +183,19 @@ impl WorkerCore {
         rates.waiting = std::mem::take(&mut rates.waiting).into_iter().rev().map(move_up).collect();
     }
 
-    fn queue_debtor(&mut self, index: ClientIndex) -> bool {
+    fn queue_for_local_work(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
         let Some(client) = self.clients.get(index) else { return false };
-        let debt_us = client.spent_until_us.saturating_sub(self.now_us);
-        let waits = debt_us > LOCAL_TRIFLE_US && !client.account.is_internal();
+        let owes = client.spent_until_us > self.rates.local_now_us + LOCAL_TRIFLE_US;
+        let may_cost = || match &client.transaction {
+            Some(transaction) => {
+                request.arg(0).eq_ignore_ascii_case(b"exec")
+                    && transaction.not_for_the_record().any(may_be_costly)
+            }
+            None => may_be_costly(request),
+        };
+        let waits = (owes || client.authenticated && may_cost()) && !client.account.is_internal();
         if waits {
-            self.rates.local_waiting.push_back((index, client.generation, debt_us / LOCAL_SHARES));
+            self.rates.local_waiting.push_back((index, client.generation));
         }
         waits
     }
@@ -183,23 +203,22 @@ impl WorkerCore {
     /// Counts steps as in `local_work`, for the client and for all. What it sends next may have to wait.
     pub(super) fn book_local_work(&mut self, index: ClientIndex, steps: usize) {
         let Some(client) = self.clients.get_mut(index) else { return };
-        let cost_us = (steps / LOCAL_STEPS_PER_US) as u64;
-        client.spent_until_us = client.spent_until_us.max(self.now_us) + cost_us;
-        let of_all = self.rates.local_spent_until_us.max(self.now_us) + cost_us / LOCAL_SHARES;
-        self.rates.local_spent_until_us = of_all.min(self.now_us + LOCAL_DEBT_US_MAX);
+        let (cost_us, now_us) = ((steps / LOCAL_STEPS_PER_US) as u64, self.rates.local_now_us);
+        client.spent_until_us = client.spent_until_us.max(now_us) + cost_us;
+        let of_all = self.rates.local_spent_until_us.max(now_us) + cost_us;
+        self.rates.local_spent_until_us = of_all.min(now_us + LOCAL_DEBT_US_MAX);
     }
 
-    /// A local command has run, and its reply is so much longer than it. Replies that the client gets slow it by themselves.
-    pub(super) fn charge_local_work(&mut self, index: ClientIndex, reply_bytes: usize) {
+    /// An error was made here. Strangers get little else, and thousands of them can wait to be accepted.
+    pub(super) fn book_refusal(&mut self, index: ClientIndex) {
+        let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
+        self.book_local_work(index, if is_known { 1000 } else { 10_000 });
+    }
+
+    /// A local command has run.
+    pub(super) fn charge_local_work(&mut self, index: ClientIndex) {
         let steps = std::mem::take(&mut self.local_work);
-        let is_muted = self.clients.get(index).is_some_and(|it| it.reply_mode != ReplyMode::On);
-        self.book_local_work(index, steps + if is_muted { reply_bytes } else { 0 });
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let due_us = client.spent_until_us.saturating_sub(LOCAL_BURST_US);
-        if due_us > self.now_us && client.stall == Stall::None {
-            client.stall = Stall::Throttled;
-            self.rates.waiting.insert((due_us, index, client.generation), Booking::default());
-        }
+        self.book_local_work(index, steps);
     }
 
     pub(super) fn release_throttled(&mut self, until_us: u64) {
@@ -210,15 +229,33 @@ impl WorkerCore {
             self.rates.waiting.pop_first();
             due.push((index, generation));
         }
-        let mut spent_until_us = self.rates.local_spent_until_us.max(self.now_us);
-        while spent_until_us <= self.now_us + LOCAL_BURST_US
-            && let Some((index, generation, cost_us)) = self.rates.local_waiting.pop_front()
-        {
-            if self.clients.of_generation(index, generation).is_some() {
-                spent_until_us += cost_us;
-                due.push((index, generation));
-            }
-        }
         self.clients.unstall(due);
     }
+
+    /// At each tick: those in the queue go on, one by one, for as long as the allowance lasts.
+    pub(super) fn pay_local_debt(&mut self) {
+        let passed_us = self.now_us - std::mem::replace(&mut self.rates.ticked_us, self.now_us);
+        self.rates.local_now_us += passed_us.min(Self::TICK.as_micros() as u64);
+        while !self.rates.is_in_debt()
+            && let Some((index, generation)) = self.rates.local_waiting.pop_front()
+        {
+            if self.clients.of_generation(index, generation).is_some() {
+                self.book_local_work(index, STEPS_PER_TURN);
+                self.clients.unstall(vec![(index, generation)]);
+                self.settle();
+            }
+        }
+    }
+}
+
+/// Whether a single one can take milliseconds of the worker. Hundreds of clients that owe nothing yet could send one each.
+fn may_be_costly(request: &RawRequest) -> bool {
+    let is = |at, words: &[&str]| {
+        at < request.len()
+            && words.iter().any(|it| request.arg(at).eq_ignore_ascii_case(it.as_bytes()))
+    };
+    is(0, &["command", "config", "latency", "slowlog"])
+        || is(0, &["info"]) && request.len() > 1
+        || is(0, &["acl"]) && !is(1, &["whoami"])
+        || is(0, &["client", "cluster"]) && is(1, &["list", "kill", "slot-stats"])
 }

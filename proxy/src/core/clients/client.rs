@@ -93,7 +93,7 @@ pub(crate) struct Client {
     pub(crate) generation: u32,
     pub(crate) addr: SocketAddr,
     pub(crate) local_addr: SocketAddr,
-    /// Until when its allowance for local commands is spent.
+    /// Until when the allowance for local commands would be spent if it were the only client.
     pub(crate) spent_until_us: u64,
     pub(crate) input: BytesMut,
     /// How far the unfinished request at the front of `input` is understood, if it is long.
@@ -312,7 +312,7 @@ impl Client {
         self.blocked.is_some() || self.stall == Stall::Paused
     }
 
-    /// A request of its waits for a rate limit.
+    /// A request of its waits for a rate limit, or for the allowance for local commands.
     pub(crate) fn is_over_rate(&self) -> bool {
         self.stall == Stall::Throttled && self.parked.is_some()
     }

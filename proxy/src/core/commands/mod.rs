@@ -46,6 +46,7 @@ pub(crate) use users::{Account, RefusalLog, Users};
 
 use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
 use crate::core::index::ClientIndex;
+use crate::core::rates::STEPS_PER_REPLY_BYTE;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
 use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
@@ -246,6 +247,10 @@ impl WorkerCore {
     pub(crate) fn reject(&mut self, index: ClientIndex, command: u16, text: &str) {
         self.stats.commands += 1;
         self.stats.count_rejected(command, text);
+        // All that waited for a primary is refused at its deadline, not later.
+        if text != respond::SHARD_DOWN {
+            self.book_refusal(index);
+        }
         let Some(client) = self.clients.get_mut(index) else { return };
         if let Some(transaction) = &mut client.transaction {
             transaction.aborted = true;
@@ -265,6 +270,7 @@ impl WorkerCore {
     /// Answers with an error made here; a transaction goes on.
     pub(crate) fn reply_error(&mut self, index: ClientIndex, text: &str) {
         self.stats.count_rejected(stats::NO_COMMAND, text);
+        self.book_refusal(index);
         self.reply_with(index, |out| encode::error(out, text));
     }
 
@@ -312,8 +318,7 @@ impl WorkerCore {
             if let Err(refusal) = self.ask_workers(index, Some(reply), request, run, how) {
                 self.clients.answer(index, reply, &refusal);
             }
-            // The client waits for the others anyway.
-            self.local_work = 0;
+            self.charge_local_work(index);
             // Nobody weighs the others' answers, and they go on when the client has left.
             self.stall_for_last_reply(index);
             return self.clients.mark(index);
@@ -321,8 +326,10 @@ impl WorkerCore {
         let before = self.subscription_changes();
         let mut reply = BytesMut::new();
         run(self, index, request, &mut reply);
-        self.charge_local_work(index, reply.len().saturating_sub(request.raw.len()));
+        self.local_work += STEPS_PER_REPLY_BYTE * reply.len().saturating_sub(request.raw.len());
+        self.charge_local_work(index);
         if reply.first() == Some(&b'-') {
+            self.book_refusal(index);
             let text = String::from_utf8_lossy(&reply[1..]).into_owned();
             self.stats.count_rejected(stats::NO_COMMAND, &text);
         }

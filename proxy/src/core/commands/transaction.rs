@@ -16,6 +16,7 @@ use super::script::spread_of_cache;
 use super::users::Account;
 use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction, is_long_write};
 use crate::core::index::{ClientIndex, ShardIndex};
+use crate::core::rates::STEPS_PER_REPLY_BYTE;
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner, Request};
 use crate::core::{ClientKey, WorkerCore, respond, stats};
@@ -548,6 +549,8 @@ impl WorkerCore {
     ) {
         let start = reply.len();
         run(self, index, request, reply);
+        self.local_work +=
+            STEPS_PER_REPLY_BYTE * (reply.len() - start).saturating_sub(request.raw.len());
         if reply.len() == start {
             // Commands that answer nothing (CLIENT REPLY OFF) still need their element.
             encode::ok(reply);
@@ -620,7 +623,7 @@ impl WorkerCore {
             }
         }
         let ExecRest { reply, out, subscriptions, record, .. } = *rest;
-        self.charge_local_work(index, out.len());
+        self.charge_local_work(index);
         self.answer_after(subscriptions, index, reply, out);
         self.invalidate_exec_reads(index, &record);
     }
@@ -630,7 +633,7 @@ impl WorkerCore {
         let Some(client) = self.clients.get_mut(index) else { return };
         client.stall = Stall::Reply(rest.reply);
         client.exec_rest = Some(rest);
-        self.charge_local_work(index, 0);
+        self.charge_local_work(index);
         self.clients.pushed(index, 0);
     }
 
@@ -724,6 +727,16 @@ impl WorkerCore {
 }
 
 impl Transaction {
+    /// The queued commands that the worker answers, or puts together.
+    pub(in crate::core) fn not_for_the_record(&self) -> impl Iterator<Item = &RawRequest> {
+        self.queue.iter().filter_map(|queued| match queued {
+            Queued::Local(_, request) | Queued::Change(_, request) | Queued::Node(request, ..) => {
+                Some(request)
+            }
+            Queued::Shard(_) | Queued::Refused(..) => None,
+        })
+    }
+
     fn requests(&self) -> impl Iterator<Item = &RawRequest> {
         self.queue.iter().map(Queued::request)
     }

@@ -365,6 +365,33 @@ fn many_clients_share_an_allowance_for_costly_local_commands() {
 }
 
 #[test]
+fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
+    let transaction = format!("MULTI\n{}EXEC\n", "COMMAND\n".repeat(30));
+    let of_users = [("COMMAND\n", 200, true), (&transaction, 1, true)];
+    let of_strangers = [("AUTH a b\n", 3000, false), ("GET a\n", 3000, false)];
+    for (command, times, is_user) in of_users.into_iter().chain(of_strangers) {
+        let mut world = World::with(topology(1, "secret"));
+        let clients = [(); 90].map(|()| {
+            let client = world.client();
+            if is_user {
+                world.send(client, "AUTH secret");
+            }
+            world.send(client, &command.repeat(times));
+            read_all(&mut world, client);
+            // On a slow machine that has taken longer than its steps say.
+            world.now_ms += 10;
+            client
+        });
+        let at_once = world.core.stats().commands as usize;
+        assert!(times == 1 || at_once < 90 * times / 8, "{at_once} of {command}");
+        assert!(world.core.ends_with_hang_up(clients[89]), "{command}");
+        let ordinary = world.client();
+        world.send(ordinary, "AUTH secret\nHELLO 2\nPING");
+        assert!(world.told(ordinary).ends_with("+PONG\r\n"));
+    }
+}
+
+#[test]
 fn the_local_commands_of_a_transaction_share_one_allowance() {
     for (slow, times) in [
         (format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000)), 20),

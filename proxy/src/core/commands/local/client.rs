@@ -210,7 +210,7 @@ fn kill(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &m
 
 fn kill_matching(core: &mut WorkerCore, index: ClientIndex, filter: &Filter, skip_me: bool) -> i64 {
     let now_us = core.now_us;
-    core.local_work += 4 * core.clients.len();
+    core.local_work += 50 * core.clients.len();
     let targets: Vec<ClientIndex> = core
         .clients
         .iter()

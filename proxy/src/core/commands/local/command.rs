@@ -40,7 +40,7 @@ pub(super) fn command(
         b"list" => {
             let search = glob::Search::of_names();
             list(request, edition, &search, out);
-            core.local_work += search.extra_steps();
+            core.local_work += 10_000 + search.extra_steps();
         }
         b"getkeys" => get_keys(request, false, resp3, out),
         b"getkeysandflags" => get_keys(request, true, resp3, out),

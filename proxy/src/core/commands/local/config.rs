@@ -57,7 +57,7 @@ fn get(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
             }
         }
     }
-    core.local_work += search.extra_steps();
+    core.local_work += 2000 * patterns.len() + search.extra_steps();
     if search.is_given_up() {
         return encode::error(out, glob::TOO_SLOW);
     }

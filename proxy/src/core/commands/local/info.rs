@@ -49,12 +49,13 @@ impl WorkerCore {
             Gather::SlotStats => Self::shards_body(&[b"CLUSTER", b"SLOT-STATS"]),
             Gather::Slowlog => request.raw.clone(),
         };
-        if matches!(gather, Gather::Info) {
-            let has_latencies = Wanted::read(request).has_latencies();
-            let latencies = if has_latencies { self.steps_for_latencies() } else { 0 };
-            // In advance: when the shards have answered, all of a pipeline is under way.
-            self.book_local_work(index, 10_000 + 4 * self.clients.len() + latencies);
-        }
+        let steps = match gather {
+            Gather::Info if Wanted::read(request).has_latencies() => self.steps_for_latencies(),
+            Gather::SlotStats => 500_000,
+            Gather::Info | Gather::MemoryStats | Gather::Slowlog => 0,
+        };
+        // In advance: when the shards have answered, all of a pipeline is under way.
+        self.book_local_work(index, 10_000 + 4 * self.clients.len() + steps);
         self.ask_shards(index, resolved, gather, request, body, queued);
     }
 
