@@ -209,7 +209,7 @@ impl WorkerCore {
         self.rates.local_spent_until_us = of_all.min(now_us + LOCAL_DEBT_US_MAX);
     }
 
-    /// An error was made here. Strangers get little else, and thousands of them can wait to be accepted.
+    /// An error was made here, or a stranger was answered: thousands of those can wait to be accepted.
     pub(super) fn book_refusal(&mut self, index: ClientIndex) {
         let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
         self.book_local_work(index, if is_known { 1000 } else { 10_000 });

@@ -324,12 +324,16 @@ impl WorkerCore {
             return self.clients.mark(index);
         }
         let before = self.subscription_changes();
+        let is_stranger = self.clients.get(index).is_some_and(|client| !client.authenticated);
         let mut reply = BytesMut::new();
         run(self, index, request, &mut reply);
         self.local_work += STEPS_PER_REPLY_BYTE * reply.len().saturating_sub(request.raw.len());
         self.charge_local_work(index);
-        if reply.first() == Some(&b'-') {
+        let is_error = reply.first() == Some(&b'-');
+        if is_error || is_stranger {
             self.book_refusal(index);
+        }
+        if is_error {
             let text = String::from_utf8_lossy(&reply[1..]).into_owned();
             self.stats.count_rejected(stats::NO_COMMAND, &text);
         }

@@ -368,7 +368,8 @@ fn many_clients_share_an_allowance_for_costly_local_commands() {
 fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
     let transaction = format!("MULTI\n{}EXEC\n", "COMMAND\n".repeat(30));
     let of_users = [("COMMAND\n", 200, true), (&transaction, 1, true)];
-    let of_strangers = [("AUTH a b\n", 3000, false), ("GET a\n", 3000, false)];
+    let of_strangers =
+        [("AUTH a b\n", 3000, false), ("GET a\n", 3000, false), ("RESET\n", 3000, false)];
     for (command, times, is_user) in of_users.into_iter().chain(of_strangers) {
         let mut world = World::with(topology(1, "secret"));
         let clients = [(); 90].map(|()| {
