@@ -120,9 +120,38 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_folder_of(path)
 }
 
+/// Moves files into a folder, which may be on another file system: then none is removed before all are copied.
+pub fn move_into(folder: &Path, files: &[PathBuf]) -> io::Result<()> {
+    let mut copied = Vec::new();
+    for file in files {
+        let target = folder.join(file.file_name().unwrap_or_default());
+        match fs::rename(file, &target) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                copied.push((file, target.clone()));
+                let copy = fs::copy(file, &target).and_then(|_| File::open(&target)?.sync_all());
+                // Each start would leave more of them.
+                copy.inspect_err(|_| copied.iter().for_each(|it| drop(fs::remove_file(&it.1))))?;
+            }
+            moved => moved?,
+        }
+    }
+    File::open(folder)?.sync_all()?;
+    copied.into_iter().try_for_each(|(file, _)| fs::remove_file(file))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_are_moved_to_another_file_system() {
+        let (from, to) = (tempfile::tempdir_in("/dev/shm").unwrap(), tempfile::tempdir().unwrap());
+        let files = ["a", "b"].map(|name| from.path().join(name));
+        files.iter().for_each(|file| fs::write(file, b"data").unwrap());
+        move_into(to.path(), &files).unwrap();
+        assert_eq!(fs::read_dir(from.path()).unwrap().count(), 0);
+        assert_eq!(["a", "b"].map(|name| fs::read(to.path().join(name)).unwrap()), [b"data"; 2]);
+    }
 
     #[test]
     fn a_lack_of_descriptors_is_no_failure_of_the_disk() {

@@ -188,11 +188,14 @@ impl Folder {
 
     /// Puts log and snapshots aside: somebody may want to look at them.
     fn give_up(&self) -> io::Result<()> {
-        let aside = self.dir.join(GIVEN_UP);
+        let (aside, log) = (self.dir.join(GIVEN_UP), self.dir.join(LOG));
+        let logs = fs::read_dir(&log).into_iter().flatten().map(|entry| Ok(entry?.path()));
+        let mut logs = logs.collect::<io::Result<Vec<_>>>()?;
+        logs.retain(|path| path.is_file());
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
-            if name == LOG || Snapshots::is_one(&name) {
+            if name == LOG && !(log.is_dir() && logs.is_empty()) || Snapshots::is_one(&name) {
                 found.push(name);
             }
         }
@@ -204,7 +207,15 @@ impl Folder {
         }
         fs::create_dir(&aside)?;
         for name in found {
-            fs::rename(self.dir.join(&name), aside.join(&name))?;
+            match fs::rename(self.dir.join(&name), aside.join(&name)) {
+                // It is a disk of its own.
+                Err(error) if name == LOG && error.kind() == io::ErrorKind::ResourceBusy => {
+                    fs::create_dir(aside.join(LOG))?;
+                    durable::move_into(&aside.join(LOG), &logs)?;
+                    File::open(&log)?.sync_all()?;
+                }
+                moved => moved?,
+            }
         }
         durable::sync_folder_of(&aside)
     }

@@ -203,11 +203,8 @@ impl RaftEngineStore {
         {
             tracing::error!(%error, "nothing will be read of the log that is given up");
         }
-        for path in log_files(dir)? {
-            std::fs::rename(&path, aside.join(path.file_name().unwrap_or_default()))?;
-        }
+        durable::move_into(aside, &log_files(dir)?)?;
         forget_damage(dir)?;
-        File::open(aside)?.sync_all()?;
         File::open(dir)?.sync_all()
     }
 
