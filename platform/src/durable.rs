@@ -120,23 +120,27 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_folder_of(path)
 }
 
-/// Moves files into a folder, which may be on another file system: then none is removed before all are copied.
+/// Moves files into a folder, which may be on another file system: then none has its name there, and none is removed, before
+/// all are copied.
 pub fn move_into(folder: &Path, files: &[PathBuf]) -> io::Result<()> {
+    let target = |file: &Path| folder.join(file.file_name().unwrap_or_default());
+    let part = |file: &Path| target(file).with_added_extension("part");
     let mut copied = Vec::new();
     for file in files {
-        let target = folder.join(file.file_name().unwrap_or_default());
-        match fs::rename(file, &target) {
+        match fs::rename(file, target(file)) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                copied.push((file, target.clone()));
-                let copy = fs::copy(file, &target).and_then(|_| File::open(&target)?.sync_all());
+                copied.push(file);
+                let copy =
+                    fs::copy(file, part(file)).and_then(|_| File::open(part(file))?.sync_all());
                 // Each start would leave more of them.
-                copy.inspect_err(|_| copied.iter().for_each(|it| drop(fs::remove_file(&it.1))))?;
+                copy.inspect_err(|_| copied.iter().for_each(|it| drop(fs::remove_file(part(it)))))?;
             }
             moved => moved?,
         }
     }
+    copied.iter().try_for_each(|file| fs::rename(part(file), target(file)))?;
     File::open(folder)?.sync_all()?;
-    copied.into_iter().try_for_each(|(file, _)| fs::remove_file(file))
+    copied.into_iter().try_for_each(fs::remove_file)
 }
 
 #[cfg(test)]
