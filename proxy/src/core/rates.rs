@@ -97,6 +97,10 @@ pub(super) struct Rates {
     ticked_us: u64,
     /// Until when that allowance is spent.
     local_spent_until_us: u64,
+    /// All that was ever booked of it.
+    local_booked_us: u64,
+    /// The queue has half of it for certain, whatever those spend who never wait: until when that half is spent.
+    queue_spent_until_us: u64,
     /// Who waits for that, and its generation.
     local_waiting: VecDeque<(ClientIndex, u32)>,
 }
@@ -205,6 +209,7 @@ impl WorkerCore {
         let Some(client) = self.clients.get_mut(index) else { return };
         let (cost_us, now_us) = ((steps / LOCAL_STEPS_PER_US) as u64, self.rates.local_now_us);
         client.spent_until_us = client.spent_until_us.max(now_us) + cost_us;
+        self.rates.local_booked_us += cost_us;
         let of_all = self.rates.local_spent_until_us.max(now_us) + cost_us;
         self.rates.local_spent_until_us = of_all.min(now_us + LOCAL_DEBT_US_MAX);
     }
@@ -235,14 +240,21 @@ impl WorkerCore {
     /// At each tick: those in the queue go on, one by one, for as long as the allowance lasts.
     pub(super) fn pay_local_debt(&mut self) {
         let passed_us = self.now_us - std::mem::replace(&mut self.rates.ticked_us, self.now_us);
+        self.rates.queue_spent_until_us =
+            self.rates.queue_spent_until_us.max(self.rates.local_now_us);
         self.rates.local_now_us += passed_us.min(Self::TICK.as_micros() as u64);
-        while !self.rates.is_in_debt()
+        let now_us = self.rates.local_now_us;
+        while (!self.rates.is_in_debt() || self.rates.queue_spent_until_us < now_us)
             && let Some((index, generation)) = self.rates.local_waiting.pop_front()
         {
             if self.clients.of_generation(index, generation).is_some() {
+                let before_us = self.rates.local_booked_us;
                 self.book_local_work(index, STEPS_PER_TURN);
                 self.clients.unstall(vec![(index, generation)]);
                 self.settle();
+                let rates = &mut self.rates;
+                let until_us = rates.queue_spent_until_us + 2 * (rates.local_booked_us - before_us);
+                rates.queue_spent_until_us = until_us.min(now_us + LOCAL_DEBT_US_MAX);
             }
         }
     }

@@ -393,6 +393,17 @@ fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
 }
 
 #[test]
+fn who_never_waits_for_the_allowance_does_not_keep_the_queue_from_it() {
+    let mut world = World::new(1);
+    let (others, client) = (world.client(), world.client());
+    world.core.book_local_work(others.index, usize::MAX / 2);
+    world.send(client, "CONFIG GET timeout");
+    assert_eq!(world.told(client), "");
+    world.pass(20, &[0, 1, 2]);
+    assert!(world.told(client).contains("timeout"));
+}
+
+#[test]
 fn the_local_commands_of_a_transaction_share_one_allowance() {
     for (slow, times) in [
         (format!("COMMAND LIST FILTERBY PATTERN *[{}]x\n", "b".repeat(2000)), 20),
