@@ -328,7 +328,18 @@ fn order_for_sentinels(
 ) -> Result<(String, RefoundSentinelsRequest), String> {
     let is_reminded =
         |said: &SentinelIntroduction| said.forgotten_shards > 0 && said.leader == said.sentinel;
-    if let Some((addr, _)) = asked.iter().find(|(_, said)| said.as_ref().is_some_and(is_reminded)) {
+    let answers = || asked.iter().filter_map(|(addr, said)| Some((addr, said.as_ref()?)));
+    if let Some((addr, reminded)) = answers().find(|(_, said)| is_reminded(said)) {
+        // Otherwise two groups would steer the nodes, and outbid each other's versions.
+        let is_apart = |said: &SentinelIntroduction| {
+            has_metadata(said) && are_two_foundings(said.founded_ms, reminded.founded_ms)
+        };
+        if answers().filter(|(_, said)| is_apart(said)).count() > asked.len() / 2 {
+            return Err(format!(
+                "{addr} has founded a group of its own, and most sentinels have another: nothing is to be recovered from it. \
+                 Give it the [[members]] of the others, and start it on an empty folder"
+            ));
+        }
         let lost = lost.to_vec();
         return Ok((
             addr.clone(),
@@ -443,6 +454,18 @@ mod tests {
 
     fn asked(said: [Option<SentinelIntroduction>; 3]) -> Asked {
         ["a:1", "b:1", "c:1"].map(str::to_owned).into_iter().zip(said).collect()
+    }
+
+    #[test]
+    fn a_sentinel_that_has_founded_a_group_beside_the_others_is_not_recovered() {
+        let of = |founded_ms, sentinel, leader, forgotten_shards| {
+            let said = member(sentinel, 20)?;
+            Some(SentinelIntroduction { founded_ms, sentinel, leader, forgotten_shards, ..said })
+        };
+        let apart = asked([of(9, 1, 1, 2), of(5, 2, 3, 0), of(5, 3, 3, 0)]);
+        assert!(order_for_sentinels(&apart, &[]).unwrap_err().starts_with("a:1 has founded"));
+        let together = asked([of(9, 1, 1, 2), of(9, 2, 1, 0), of(5, 3, 0, 0)]);
+        assert!(order_for_sentinels(&together, &[]).is_ok_and(|(_, order)| order.from_nodes));
     }
 
     #[test]
