@@ -52,6 +52,7 @@ const TIDY_EVERY: Duration = Duration::from_secs(2);
 
 /// A replica whose checkpoint was deleted has its data only in memory: its orderly end waits so long for another one.
 pub(crate) const RETAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The executor ignores the request while it has one under way, so it is repeated until the log has recorded the new one.
 const RETAKE_POLL: Duration = Duration::from_millis(50);
 
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
