@@ -420,3 +420,138 @@ fn what_is_flushed_is_freed_as_fast_as_is_asked() {
         assert_eq!(client.engine.has_garbage(), is_left);
     }
 }
+
+/// A hash, a set and a sorted set that are packed, and as long as that allows.
+fn with_packed_values() -> Client {
+    let mut client = Client::new();
+    let list = |count, before| (0..count).map(|at| format!("{before} m{at}")).collect::<String>();
+    client.run(&(0..512).fold("HSET h".to_owned(), |line, at| line + &format!(" f{at} v")));
+    client.run(&format!("SADD s{}", list(128, "")));
+    client.run(&format!("ZADD z{}", list(128, " 1.5")));
+    client
+}
+
+fn is_packed(client: &mut Client, key: &str) -> bool {
+    client.run(&format!("OBJECT ENCODING {key}")).contains("listpack")
+}
+
+#[test]
+fn very_many_lookups_do_not_each_go_through_a_packed_value() {
+    for (key, command, each, last) in [
+        ("h", "HMGET h", " f511", "$1\r\nv\r\n"),
+        ("h", "HDEL h", " none", ":0\r\n"),
+        ("h", "HSET h", " f511 v", ":0\r\n"),
+        ("h", "HTTL h FIELDS 20000", " f511", ":-1\r\n"),
+        ("s", "SMISMEMBER s", " m127", ":1\r\n"),
+        ("z", "ZADD z", " 2 m127 1.5 m127", ":0\r\n"),
+        ("z", "GEOPOS z", " none", "*-1\r\n"),
+    ] {
+        let (mut client, mut untouched) = (with_packed_values(), with_packed_values());
+        assert!(is_packed(&mut client, key));
+        let command = format!("{command}{}", each.repeat(20_000));
+        let (outcome, reply) = client.read(0, &command);
+        let reply = if outcome == ReadOutcome::Done { reply } else { client.run(&command) };
+        assert!(reply.ends_with(last) && !is_packed(&mut client, key), "{}", &command[..20]);
+        let all = format!("EVAL return(redis.call('dump','{key}')) 0");
+        assert_eq!(client.run(&all), untouched.run(&all));
+        let empty = Client::new().engine.space.memory();
+        client.run("DEL h s z");
+        assert_eq!(client.engine.space.memory(), empty);
+    }
+    let mut client = with_packed_values();
+    client.run(&format!("HSET new{}", " f v".repeat(20_000)));
+    client.exec(&[], &["ZINCRBY z 1 m5"; 10_000]);
+    assert!(!is_packed(&mut client, "new") && !is_packed(&mut client, "z"));
+}
+
+#[test]
+fn values_that_a_long_transaction_fills_stay_packed() {
+    let mut client = Client::new();
+    let commands: Vec<_> = (0..20_000).map(|at| format!("HSET h{} f{at} v", at / 500)).collect();
+    client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
+    (0..10_000).for_each(|_| drop(client.run("HGET h39 none")));
+    assert!(is_packed(&mut client, "h39"));
+}
+
+#[test]
+fn a_value_with_deadlines_is_unpacked_during_a_checkpoint() {
+    let mut client = with_packed_values();
+    client.run("HPEXPIRE h 100 FIELDS 1 f7");
+    client.engine.checkpoint_begin();
+    client.read(0, &format!("HMGET h{}", " f1".repeat(20_000)));
+    while client.engine.checkpoint_step(1000, &mut Vec::new()) == CheckpointStep::More {}
+    assert!(!is_packed(&mut client, "h"));
+    let mut due = Vec::new();
+    client.engine.space.due_fields(client.time_ms + 100, 10, &mut due);
+    assert_eq!(due[0].fields, [b"f7"]);
+}
+
+#[test]
+fn what_is_combined_with_packed_values_leaves_them_packed() {
+    let mut client = with_packed_values();
+    client.run("SREM s m7");
+    for (command, count) in [
+        ("SINTERCARD 3 s s s", 127),
+        ("SDIFFCARD 2 s s", 0),
+        ("ZINTERCARD 3 z s z", 127),
+        ("ZDIFFSTORE d 2 z s", 1),
+    ] {
+        assert_eq!(client.run(command), format!(":{count}\r\n"), "{command}");
+    }
+    client.run("ZINTERSTORE d 3 z s z");
+    assert_eq!(client.run("ZSCORE d m5"), "$1\r\n4\r\n");
+    assert!(is_packed(&mut client, "s") && is_packed(&mut client, "z"));
+}
+
+#[test]
+fn the_ids_that_a_command_names_in_a_stream_have_a_bound() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s 5-1{}", " f v".repeat(30_000)));
+    client.run("XGROUP CREATE s g 0");
+    for command in ["XDEL s", "XCLAIM s g c 0", "XDELEX s IDS 2000", "XNACK s g FAIL IDS 2000"] {
+        let mut is_refused =
+            |id: &str| client.run(&format!("{command}{}", id.repeat(2000))).starts_with('-');
+        assert!(is_refused(" 6-1") && !is_refused(" 4-1"), "{command}");
+    }
+    client.run("XADD s 6-1 f v");
+    assert!(client.run(&format!("XDEL s{}", " 6-1".repeat(2000))).starts_with('-'));
+}
+
+#[test]
+fn the_lookups_of_sort_have_a_bound() {
+    let mut client = with_packed_values();
+    client.run("RENAME h h_a");
+    client.run(&format!("RPUSH l{}", " a".repeat(10_000)));
+    let mut sort =
+        |get: &str, times| client.run(&format!("SORT l BY x{} STORE d", get.repeat(times)));
+    assert_eq!(sort(" GET h_*->f0", 50), ":500000\r\n");
+    assert!(sort(" GET h_*->f0", 60).contains("too long together"));
+    assert!(sort(" GET none_*", 500).contains("too many GET patterns"));
+}
+
+#[test]
+fn scripts_pay_for_what_commands_go_through() {
+    let mut client = Client::new();
+    client.engine = Engine::new(EngineConfig { script_budget: 1_000_000, ..Default::default() });
+    client.run("PFADD h a b c");
+    (1..=100).for_each(|id| drop(client.run(&format!("XADD x {id} f v"))));
+    client.run("XGROUP CREATE x g 0");
+    client.run("XREADGROUP GROUP g c STREAMS x >");
+    (0..1000).for_each(|group| drop(client.run(&format!("XGROUP CREATE many {group} 0 MKSTREAM"))));
+    for (call, is_stopped) in [
+        ("'pfmerge','h'", true),
+        ("'pfcount','h','h'", true),
+        ("'pfdebug','decode','h'", true),
+        ("'xautoclaim','x','g','c',9999999,0", true),
+        ("'xdel','x',200,200,200,200", true),
+        ("'xadd','many','delref','maxlen',0,'*','f','v'", true),
+        ("'pfadd','h','a'", false),
+        ("'pfcount','h'", false),
+        ("'xadd','many','maxlen',0,'*','f','v'", false),
+    ] {
+        let reply = client.run(&format!("EVAL for\ti=1,600\tdo\tredis.call({call})end 0"));
+        assert_eq!(reply.contains("stopped"), is_stopped, "{call}: {reply}");
+    }
+    client.run("SETRANGE h 100000 x");
+    assert!(client.run("PFADD h d").starts_with("-INVALIDOBJ"));
+}

@@ -140,6 +140,7 @@ impl Engine {
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;
+        self.space.lookups.reset();
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {

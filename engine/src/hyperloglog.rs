@@ -77,11 +77,7 @@ pub(crate) fn invalidate(value: &mut [u8]) {
 
 /// Adds an element to a valid value; `true` if a register grew. The cached cardinality is left alone. A
 /// sparse value that would grow beyond `sparse_max` bytes becomes dense.
-pub(crate) fn add(
-    value: &mut Vec<u8>,
-    element: &[u8],
-    sparse_max: usize,
-) -> Result<bool, Corrupted> {
+fn add(value: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupted> {
     let (index, rank) = place(element);
     raise(value, index, rank, sparse_max)
 }
@@ -96,16 +92,69 @@ fn place(element: &[u8]) -> (usize, u8) {
 }
 
 /// Raises a register to `rank`; `true` if it was below. See [`add`].
-pub(crate) fn raise(
+fn raise(
     value: &mut Vec<u8>,
     index: usize,
     rank: u8,
     sparse_max: usize,
 ) -> Result<bool, Corrupted> {
+    raise_from(value, &mut { Cursor::START }, index, rank, sparse_max)
+}
+
+fn raise_from(
+    value: &mut Vec<u8>,
+    cursor: &mut Cursor,
+    index: usize,
+    rank: u8,
+    sparse_max: usize,
+) -> Result<bool, Corrupted> {
     if is_sparse(value) {
-        return raise_sparse(value, index, rank, sparse_max);
+        return raise_sparse(value, cursor, index, rank, sparse_max);
     }
     Ok(raise_dense(&mut value[HEADER_LEN..], index, rank))
+}
+
+/// As [`raise`] for each register of the union in turn, but goes through a sparse value only once.
+pub(crate) fn raise_to(
+    value: &mut Vec<u8>,
+    union: &Union,
+    sparse_max: usize,
+) -> Result<(), Corrupted> {
+    let mut cursor = Cursor::START;
+    for (index, &rank) in union.0.iter().enumerate().filter(|(_, rank)| **rank > 0) {
+        raise_from(value, &mut cursor, index, rank, sparse_max)?;
+    }
+    Ok(())
+}
+
+/// Adds the elements of one command. Each look into a sparse value goes through it, so if they are many, what is found out is kept.
+pub(crate) struct Adder {
+    /// No register is below these.
+    known: Option<Union>,
+    sparse_max: usize,
+}
+
+impl Adder {
+    pub(crate) fn new(elements: usize, sparse_max: usize) -> Self {
+        Self { known: (elements > 256).then(Union::new), sparse_max }
+    }
+
+    /// See [`add`].
+    pub(crate) fn add(&mut self, value: &mut Vec<u8>, element: &[u8]) -> Result<bool, Corrupted> {
+        let (index, rank) = place(element);
+        if let Some(Union(known)) = &mut self.known {
+            if rank <= known[index] {
+                return Ok(false);
+            }
+            known[index] = rank;
+        }
+        raise(value, index, rank, self.sparse_max)
+    }
+}
+
+/// Whether a valid value is sparse, and longer than the opcodes for all registers can be.
+pub(crate) fn is_overlong(value: &[u8]) -> bool {
+    is_sparse(value) && value.len() > HEADER_LEN + 2 * REGISTERS
 }
 
 // ---- dense ---------------------------------------------------------------------------------------
@@ -201,8 +250,22 @@ fn push_run(out: &mut Vec<u8>, rank: u8, len: usize) {
     }
 }
 
+/// An opcode of a sparse value from which on a register may be looked for.
+#[derive(Clone, Copy)]
+struct Cursor {
+    at: usize,
+    /// Its first register.
+    first: usize,
+}
+
+impl Cursor {
+    const START: Self = Self { at: HEADER_LEN, first: 0 };
+}
+
+/// Leaves the cursor where it is good for all later registers: before the opcode that comes before theirs.
 fn raise_sparse(
     value: &mut Vec<u8>,
+    cursor: &mut Cursor,
     index: usize,
     rank: u8,
     sparse_max: usize,
@@ -211,13 +274,15 @@ fn raise_sparse(
         return promote_and_raise(value, index, rank);
     }
     // The run that covers the register, and the one before it.
-    let (mut at, mut first, mut previous) = (HEADER_LEN, 0, None);
+    let (Cursor { mut at, mut first }, mut previous) = (*cursor, None);
     let run = loop {
         let run = Run::at(&value[at..]).ok_or(Corrupted)?;
         if index < first + run.len {
             break run;
         }
-        (previous, first) = (Some(at), first + run.len);
+        // Two behind, for the one before may be joined with those that follow it.
+        *cursor = previous.replace(Cursor { at, first }).unwrap_or(*cursor);
+        first += run.len;
         at += run.bytes;
         if at >= value.len() {
             return Err(Corrupted);
@@ -236,7 +301,7 @@ fn raise_sparse(
     }
     let end = (at + run.bytes).min(value.len());
     value.splice(at..end, opcodes);
-    merge_values(value, previous.unwrap_or(HEADER_LEN));
+    merge_values(value, previous.map_or(HEADER_LEN, |previous| previous.at));
     invalidate(value);
     Ok(true)
 }
@@ -317,10 +382,6 @@ impl Union {
             index += run.len;
         }
         if index == REGISTERS { Ok(()) } else { Err(Corrupted) }
-    }
-
-    pub(crate) fn registers(&self) -> &[u8; REGISTERS] {
-        &self.0
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -516,6 +577,40 @@ mod tests {
     #[test]
     fn passes_its_own_test() {
         assert_eq!(self_test(), Ok(()));
+    }
+
+    /// The bytes are Redis's, and those of earlier builds.
+    #[test]
+    fn short_cuts_give_the_same_bytes() {
+        let mut state = 3u64;
+        let mut next = |below: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % below
+        };
+        for _ in 0..3000 {
+            // Close together and of few ranks, so that opcodes are split and joined.
+            let (from, width, ranks) =
+                ([0, 5000, REGISTERS - 60][next(3)], 1 + next(60), 1 + next(3));
+            let (sparse_max, mut value, mut union) = (20 + next(80), empty(), Union::new());
+            for _ in 0..next(80) {
+                raise(&mut value, from + next(width), 1 + next(ranks) as u8, 3000).unwrap();
+            }
+            for _ in 0..next(80) {
+                union.0[from + next(width)] = 1 + next(ranks) as u8;
+            }
+            let mut slowly = value.clone();
+            for index in (from..from + width).filter(|index| union.0[*index] > 0) {
+                raise(&mut slowly, index, union.0[index], sparse_max).unwrap();
+            }
+            raise_to(&mut value, &union, sparse_max).unwrap();
+            assert_eq!(value, slowly);
+        }
+        let (mut value, mut slowly, mut adder) = (empty(), empty(), Adder::new(5000, 3000));
+        for _ in 0..5000 {
+            let element = next(2500).to_le_bytes();
+            assert_eq!(adder.add(&mut value, &element), add(&mut slowly, &element, 3000));
+        }
+        assert_eq!(value, slowly);
     }
 
     /// What a stock Redis answers on x86-64.

@@ -45,6 +45,8 @@
 //! | 14 | scripts pay for going through values that may be packed (`cost::of_packed`) |
 //! | 15 | `PFMERGE` without a source names its destination: in scripts it is checked and paid for like any key |
 //! | 16 | what a library registers counts towards `maxmemory` when it is loaded (`growth`) |
+//! | 17 | scripts pay for what commands go through (`cost::of_lookups`), and for scores; the look-ups of `SORT` have a bound |
+//! | 17 | `PFADD` refuses a sparse value that is longer than any can be; the ids that one command names in a stream have a bound |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -56,7 +58,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 16;
+pub const LEVEL: u16 = 17;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -268,11 +268,19 @@ pub enum Bug {
     RegistrationsFree = 173,
     /// Keys are evicted for code that is beyond its part of the memory.
     KeysPayForCode = 174,
+    /// Each of a million arguments goes through a packed value.
+    PackedValuesStayPacked = 175,
+    /// Blank lines of clients count nothing towards the allowance of their worker.
+    BlankLinesFree = 176,
+    /// A copy of a sentinel starts beside its original.
+    CopySteersOriginal = 177,
+    /// Scripts pay nothing for registers, nodes of streams and groups that a command goes through.
+    LookupsFreeForScripts = 178,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 75] = [
+    const OF_TESTS: [Self; 79] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -348,6 +356,10 @@ impl Bug {
         Self::DeletedCheckpointUnnoticed,
         Self::RegistrationsFree,
         Self::KeysPayForCode,
+        Self::PackedValuesStayPacked,
+        Self::BlankLinesFree,
+        Self::CopySteersOriginal,
+        Self::LookupsFreeForScripts,
     ];
 
     /// All others.

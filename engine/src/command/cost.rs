@@ -7,14 +7,16 @@
 //! `bench/engine-vs-redis`, rounded up, and follow from content alone, so that all replicas count alike.
 
 use super::is_option;
-use super::stream::references_option;
+use super::stream::{id_arg, references_option, trim_with_references};
 use crate::config::EncodingLimits;
 use crate::growth;
+use crate::hyperloglog as hll;
 use crate::keyspace::Keys;
 use crate::level::spec_for_keys;
 use crate::num::parse_i64;
 use crate::value::packed::Item;
-use crate::value::stream::Stream;
+use crate::value::stream::log::{Log, Trim, TrimUntil};
+use crate::value::stream::{References, Stream, StreamId};
 use crate::value::{Aggregate, PACKED_MAX, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec, Group};
@@ -330,6 +332,124 @@ pub(super) fn repeats_too_much(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[
     let repeated = names.chunk_by(|a, b| a == b).filter(|same| same.len() > 2);
     repeated.map(|same| (same.len() as u64 - 2) * of_look(keys, &rate, same[0])).sum::<u64>()
         > SECOND
+}
+
+/// Whether a command looks for elements in the value of its first key, which may be packed.
+pub(super) fn looks_up_elements(spec: &CommandSpec) -> bool {
+    matches!(spec.group, Group::Hash | Group::Set | Group::SortedSet | Group::Geo)
+        && spec.first_key == 1
+        && spec.last_key == 1
+        && !spec.flags.has(table::flag::MOVABLEKEYS)
+        && !matches!(spec.name, "hlen" | "scard" | "zcard")
+}
+
+/// Whether a command names so many more ids than the nodes of its stream have entries that it takes a second more, from behaviour
+/// level 17 on. Each is looked for from the front of its node.
+#[inline]
+pub(super) fn names_too_many_ids(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    const FEW: usize = 16;
+    args.len() > FEW && keys.level() >= 17 && names_ids(spec) && of_ids(keys, args, true) > SECOND
+}
+
+fn names_ids(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "xackdel" | "xclaim" | "xdel" | "xdelex" | "xnack")
+}
+
+/// To find the ids among the arguments; `surplus`: only those beyond the entries of their node.
+fn of_ids(keys: &mut Keys<'_>, args: &[&[u8]], surplus: bool) -> u64 {
+    let Some(log) = stream_of(keys, args[1]).map(|stream| &stream.log) else { return 0 };
+    let mut counts = BTreeMap::new();
+    for at in args[2..].iter().filter_map(|arg| log.node_of(id_arg(arg).ok()?)) {
+        *counts.entry(at).or_insert(0u64) += 1;
+    }
+    // A node goes with its last entry, and the ids that are left are looked for in the one before: its place, and the longest way.
+    let (mut cost, mut fallback) = (0, (usize::MAX, 0));
+    for (at, count) in counts {
+        let (head, own) = (log.nodes()[at].head(), log.nodes()[at].packed().len_at_most() as u64);
+        let before = match at.checked_sub(1) {
+            Some(before) if before == fallback.0 => fallback.1,
+            Some(before) => log.nodes()[before].packed().len_at_most() as u64,
+            None => 0,
+        };
+        let left = count.saturating_sub(head.live);
+        let within = if surplus { count.saturating_sub(head.live + head.deleted) } else { count };
+        cost += within * own + left * before.saturating_sub(own);
+        fallback = (at, if count >= head.live { own.max(before) } else { own });
+    }
+    cost
+}
+
+/// To find an id: an instruction for each element of its node. Those of wide ones are not counted one by one.
+pub(super) fn of_way(log: &Log, id: StreamId) -> usize {
+    log.node_of(id).map_or(0, |at| log.nodes()[at].packed().len_at_most())
+}
+
+/// What a call costs besides, from behaviour level 17 on: what it goes through without telling of it.
+pub(crate) fn of_lookups(
+    keys: &mut Keys<'_>,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+    limits: &EncodingLimits,
+) -> u64 {
+    match spec.name {
+        _ if bugs::active(Bug::LookupsFreeForScripts) => 0,
+        _ if names_ids(spec) => of_ids(keys, args, false),
+        // Each entry that may go is looked for in all groups, the new one too.
+        "xadd" | "xtrim" => {
+            let Some(trim) = trim_with_references(args, spec.name == "xadd", limits) else {
+                return 0;
+            };
+            let len = stream_of(keys, args[1]).map_or(0, |stream| stream.log.len()) + 1;
+            let entries = match trim {
+                (Trim { until: TrimUntil::MaxLen(max), .. }, References::Delete) => {
+                    len.saturating_sub(max)
+                }
+                (Trim { limit: limit @ 1.., .. }, References::Delete) => len.min(limit),
+                _ => len,
+            };
+            entries * group_count(keys, args[1]) * 3
+        }
+        "xinfo|groups" => group_count(keys, args[2]) * 300,
+        "xinfo|stream" => group_count(keys, args[2]) * 10,
+        // They are worked out with 80 bits, in software.
+        "incrbyfloat" | "hincrbyfloat" => 500 + 2 * of_shape(keys, spec, args),
+        _ => of_registers(keys, spec, args),
+    }
+}
+
+/// What a reply costs besides, from behaviour level 17 on: scores and positions are parsed and printed.
+pub(crate) fn of_numbers(spec: &CommandSpec, reply: &[u8]) -> u64 {
+    const LINE: u64 = 15;
+    match spec.group {
+        Group::SortedSet | Group::Geo => memchr::memchr_iter(b'\n', reply).count() as u64 * LINE,
+        _ => 0,
+    }
+}
+
+/// To go through the registers of a HyperLogLog, however short its value is.
+fn of_registers(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
+    /// Once through all of them.
+    const PASS: u64 = 2_000;
+    let mut sparse_len = |key| match value_of(keys, key) {
+        Some(ValueRef::Str(value)) if hll::is_valid(value) && hll::is_sparse(value) => {
+            value.len() as u64
+        }
+        _ => 0,
+    };
+    match spec.name {
+        "pfadd" if args.len() > 2 => {
+            let (len, count) = (sparse_len(args[1]), args.len() as u64 - 2);
+            let is_dense = len == 0 && value_of(keys, args[1]).is_some();
+            // It may grow to the usual limit.
+            if is_dense { 0 } else { count * (len + count.min(1_500)) / 4 }
+        }
+        "pfcount" if args.len() > 2 => {
+            PASS + args[1..].iter().map(|key| 2 * sparse_len(key)).sum::<u64>()
+        }
+        "pfmerge" => 3 * PASS + args[1..].iter().map(|key| 10 * sparse_len(key)).sum::<u64>(),
+        "pfdebug" => 10 * PASS + 10 * sparse_len(args[2]),
+        _ => 0,
+    }
 }
 
 /// To look through a value once.

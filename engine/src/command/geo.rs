@@ -7,7 +7,7 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::geo::{Point, Shape, as_i64};
 use crate::num::{float_arg, int_arg, parse_f64};
-use crate::value::zset::ZSet;
+use crate::value::zset::{ZSet, compare};
 use holdfast_proto::text;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -359,11 +359,13 @@ impl Search<'_> {
         match self.destination {
             None => self.reply(ctx, &found, unit),
             Some(destination) => {
+                if self.store_distance {
+                    found.iter_mut().for_each(|found| found.score = found.distance / unit);
+                }
+                found.sort_unstable_by(|a, b| compare(a.score, &a.member, b.score, &b.member));
                 let mut members = ZSet::new();
                 for found in &found {
-                    let score =
-                        if self.store_distance { found.distance / unit } else { found.score };
-                    members.insert(&found.member, score, ctx.limits);
+                    members.append(&found.member, found.score, ctx.limits);
                 }
                 store(ctx, destination, members, event)?;
             }

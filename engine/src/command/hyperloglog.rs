@@ -28,16 +28,21 @@ impl From<Corrupted> for CommandError {
 }
 
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let key = args[1];
-    let created = !check(ctx, key)?;
+    let (key, level) = (args[1], ctx.keys.level());
+    let created = match read(ctx, key)? {
+        // Each change would move all of it.
+        Some(value) if level >= 17 && hll::is_overlong(value) => return Err(Corrupted.into()),
+        value => value.is_none(),
+    };
     let value = ctx.keys.string_mut(key)?;
     if created {
         *value = hll::empty();
     }
     let mut changed = created;
     let mut result = Ok(());
+    let mut adder = hll::Adder::new(args.len() - 2, ctx.limits.hll_sparse_max_bytes);
     for element in &args[2..] {
-        match hll::add(value, element, ctx.limits.hll_sparse_max_bytes) {
+        match adder.add(value, element) {
             Ok(grew) => changed |= grew,
             Err(corrupted) => {
                 // Elements before this one stay added, in Redis too.
@@ -128,11 +133,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if any_dense {
         hll::to_dense(value)?;
     }
-    for (index, &rank) in union.registers().iter().enumerate() {
-        if rank > 0 {
-            hll::raise(value, index, rank, ctx.limits.hll_sparse_max_bytes)?;
-        }
-    }
+    hll::raise_to(value, &union, ctx.limits.hll_sparse_max_bytes)?;
     hll::invalidate(value);
     ctx.keys.changed_by(key, EventClasses::STRING, "pfadd");
     ctx.reply.ok();

@@ -170,6 +170,8 @@ pub(crate) struct Registered {
     readonly: bool,
     /// See [`cost::combines`].
     combines: bool,
+    /// See [`cost::looks_up_elements`].
+    looks_up_elements: bool,
     /// See [`cost::Repeats::counts`].
     pub(crate) stores_combined: bool,
     /// See [`replies_alike`].
@@ -218,9 +220,15 @@ impl Registered {
             && cost::repeats_too_much(&mut ctx.keys, self.spec, args)
         {
             Err(CommandError::Text("ERR the same large key is named too often"))
+        } else if cost::names_too_many_ids(&mut ctx.keys, self.spec, args) {
+            Err(CommandError::Text("ERR too many IDs for a stream with so few entries"))
         } else {
+            if self.looks_up_elements {
+                ctx.keys.expect_lookups(args[1], args.len() - 1);
+            }
             (self.run)(ctx, args)
         };
+        ctx.keys.space().lookups.end_command();
         if let Err(error) = result {
             ctx.blocked = None;
             ctx.reply.reset();
@@ -332,6 +340,7 @@ impl Registry {
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
         let command = Registered {
             combines: cost::combines(spec),
+            looks_up_elements: cost::looks_up_elements(spec),
             stores_combined: cost::Repeats::counts(spec),
             replies_alike: replies_alike(spec),
             run: command.run,

@@ -10,7 +10,7 @@ use crate::hyperloglog;
 use crate::random::Rng;
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
-use crate::value::{Aggregate, Value};
+use crate::value::{Aggregate, Value, ValueMut};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -357,12 +357,12 @@ fn sunioncard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 fn estimated_union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<usize, CommandError> {
     const VALID: &str = "made by adding elements";
     let mut counter = hyperloglog::empty();
-    let sparse_max = ctx.limits.hll_sparse_max_bytes;
+    let mut adder = hyperloglog::Adder::new(usize::MAX, ctx.limits.hll_sparse_max_bytes);
     for key in keys {
         let Some(set) = ctx.keys.set(key)? else { continue };
         for member in set.iter() {
             let mut buffer = IntText::new();
-            hyperloglog::add(&mut counter, member.bytes(&mut buffer), sparse_max).expect(VALID);
+            adder.add(&mut counter, member.bytes(&mut buffer)).expect(VALID);
         }
         let len = set.len();
         ctx.keys.charge(len);
@@ -370,17 +370,25 @@ fn estimated_union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<usize, CommandEr
     Ok(hyperloglog::count(&counter).expect(VALID) as usize)
 }
 
-/// A new set, whose encoding follows from its members alone.
+/// A new set, whose encoding follows from the members of the keys alone.
 fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Set, CommandError> {
+    /// In a packed result, each of which goes through all of it.
+    const LOOKUPS_MAX: usize = 16 * 1024;
     let small_max = ctx.limits.set_max_intset_entries.max(ctx.limits.set_max_listpack_entries);
     let by_content = ctx.keys.clock().shows_content_only();
-    let mut union = Set::new();
+    let is_script = ctx.keys.clock().script;
+    let (mut union, mut added) = (Set::new(), 0);
     for key in keys {
         let Some(set) = ctx.keys.set(key)? else { continue };
         if union.is_empty() && set.len() > small_max {
             union = Set::with_room(set.len());
         }
         let len = set.len();
+        added += len;
+        // A script sees the order of the result.
+        if added > LOOKUPS_MAX && union.as_ints().is_none() && !is_script {
+            ValueMut::Set(&mut union).unpack();
+        }
         for member in set.members(by_content) {
             union.add(member.bytes(&mut IntText::new()), ctx.limits);
         }
@@ -402,10 +410,11 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
     }
     let mut members = members_of(ctx, keys[first])?;
     for (index, key) in keys.iter().enumerate() {
-        if index != first
-            && !members.is_empty()
-            && let Some(set) = ctx.keys.set(key)?
-        {
+        if index == first || members.is_empty() {
+            continue;
+        }
+        if let Some(set) = ctx.keys.set(key)? {
+            let set = set.for_lookups(members.len());
             members.retain(|member| set.contains(member));
         }
     }
@@ -415,7 +424,7 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
 fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut members = members_of(ctx, keys[0])?;
     // Much smaller sets are taken away together: a pass for each of thousands would take minutes.
-    let mut small = Set::new();
+    let mut small = Set::with_room(0);
     let bytes_of = |members: &[Vec<u8>]| members.iter().map(Vec::len).sum::<usize>();
     let mut bytes = bytes_of(&members);
     for key in &keys[1..] {
@@ -425,6 +434,7 @@ fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Command
                 small.add(member.bytes(&mut IntText::new()), ctx.limits);
             }
         } else {
+            let set = set.for_lookups(members.len());
             members.retain(|member| !set.contains(member));
             bytes = bytes_of(&members);
         }

@@ -7,7 +7,7 @@ use crate::num::{int_arg, parse_f64};
 use crate::reply::REPLY_BYTES_MAX;
 use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
-use crate::value::{Value, ValueRef};
+use crate::value::{PACKED_MAX, Value, ValueRef};
 use holdfast_proto::events::EventClasses;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -63,7 +63,7 @@ impl Lookups {
 
     fn get(&mut self, keys: &mut Keys<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
         let mut text = IntText::new();
-        match lookup(keys, pattern, element) {
+        match lookup(keys, pattern, element, &mut self.left) {
             Some(item) => self.copy(Some(item.bytes(&mut text))),
             None => self.copy(None),
         }
@@ -83,8 +83,16 @@ impl Lookups {
 fn admit_names<'a>(
     keys: &mut Keys<'_>,
     patterns: &[&[u8]],
-    elements: impl Iterator<Item = &'a [u8]>,
+    elements: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> CommandResult {
+    /// Patterns for which any number of elements is taken, and look-ups beyond those: a second or two.
+    const FREE_PATTERNS: usize = 4;
+    const LOOKUPS_MAX: usize = 4_000_000;
+    if keys.level() >= 17
+        && patterns.len().saturating_sub(FREE_PATTERNS) * elements.len() > LOOKUPS_MAX
+    {
+        return Err(CommandError::Text("ERR too many GET patterns for so many elements"));
+    }
     const FREE_BYTES: usize = 256;
     const BYTES_MAX: usize = 256 << 20;
     if keys.level() < 5 || patterns.iter().all(|pattern| *pattern == b"#") {
@@ -281,8 +289,13 @@ impl Elements {
 }
 
 /// What a BY or GET pattern means for an element: `#` is the element; the first `*` is replaced by
-/// it, and `->field` after the star reads a field of a hash.
-fn lookup<'a>(keys: &'a mut Keys<'_>, pattern: &[u8], element: &'a [u8]) -> Option<Item<'a>> {
+/// it, and `->field` after the star reads a field of a hash. `left` is that of [`Lookups`].
+fn lookup<'a>(
+    keys: &'a mut Keys<'_>,
+    pattern: &[u8],
+    element: &'a [u8],
+    left: &mut Option<usize>,
+) -> Option<Item<'a>> {
     if pattern == b"#" {
         return Some(Item::of(element));
     }
@@ -295,7 +308,17 @@ fn lookup<'a>(keys: &'a mut Keys<'_>, pattern: &[u8], element: &'a [u8]) -> Opti
     };
     let key = [prefix, element, postfix].concat();
     if let Some(field) = field {
-        return keys.live_hash(&key).ok()?.get(field);
+        /// So many fields are passed for nothing.
+        const FREE: usize = 16;
+        let level = keys.level();
+        let hash = keys.live_hash(&key).ok()?;
+        // One that may be packed, here or on another replica, is gone through: each field counts like two bytes.
+        let len = hash.stored()?.len();
+        if level >= 17 && len <= PACKED_MAX {
+            *left = left.and_then(|left| left.checked_sub(2 * len.saturating_sub(FREE)));
+            left.as_ref()?;
+        }
+        return hash.get(field);
     }
     match keys.get(&key)? {
         ValueRef::Int(value) => Some(Item::Int(value)),

@@ -399,6 +399,16 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
+/// How an XADD or XTRIM trims, if it looks at the groups for that.
+pub(super) fn trim_with_references(
+    args: &[&[u8]],
+    xadd: bool,
+    limits: &EncodingLimits,
+) -> Option<(Trim, References)> {
+    let Options { trim, references, .. } = Options::parse(args, xadd, limits).ok()?;
+    trim.zip((references != References::Keep).then_some(references))
+}
+
 fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Options { trim, references, .. } = Options::parse(args, false, ctx.limits)?;
     let trim = trim.expect("a strategy is required");

@@ -2,13 +2,14 @@
 
 use super::object::{check_subcommand, help};
 use super::stream::{end_arg, id_arg, id_args, id_or_edge_arg, quoted, start_arg};
-use super::{Command, CommandResult, Ctx, is_option};
+use super::{Command, CommandResult, Ctx, cost, is_option};
 use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::value::Value;
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -469,7 +470,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (consumer, created) = group.see_consumer(args[3], now_ms);
     let (mut claimed, mut gone) = (Vec::new(), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS_FACTOR);
-    let mut next = Some(start);
+    let (mut next, mut passed) = (Some(start), 0);
     let cursor = loop {
         let Some(pending) = next.and_then(|next| group.next_pending(next)) else {
             break StreamId::MIN;
@@ -479,6 +480,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         attempts -= 1;
         next = pending.id.next();
+        passed += cost::of_way(log, pending.id);
         if !log.contains(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);
@@ -498,6 +500,9 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.array(gone.len());
     gone.into_iter().for_each(|id| ctx.reply.stream_id(id));
     drop(group);
+    if level >= 17 && !bugs::active(Bug::LookupsFreeForScripts) {
+        ctx.keys.charge_bytes(2 * passed);
+    }
     ctx.keys.account(args[1]);
     if created {
         ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", args[1]);

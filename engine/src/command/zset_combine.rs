@@ -7,10 +7,10 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hash;
 use crate::num::{int_arg, parse_f64};
-use crate::value::ValueRef;
 use crate::value::packed::Item;
 use crate::value::set::Set;
 use crate::value::zset::{ZSet, compare};
+use crate::value::{PACKED_LOOKUPS_MAX, ValueRef};
 use std::collections::HashMap;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -168,8 +168,7 @@ impl<'a> Request<'a> {
     }
 
     fn union(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
-        let mut scores: HashMap<Vec<u8>, f64, _> =
-            HashMap::with_hasher(foldhash::fast::FixedState::with_seed(hash::current_seed()));
+        let mut scores = score_table();
         for (key, weight) in &self.sources {
             source(ctx, key)?.visit(|member, score| {
                 let score = not_nan(self.aggregate.weighted(score, *weight));
@@ -193,8 +192,9 @@ impl<'a> Request<'a> {
                 break;
             }
             let source = source(ctx, key)?;
+            let score_of = source.scores(members.len());
             members.retain_mut(|(member, sum)| {
-                let Some(score) = source.score(member) else { return false };
+                let Some(score) = score_of(member) else { return false };
                 *sum = self.aggregate.join(*sum, self.aggregate.weighted(score, *weight));
                 true
             });
@@ -211,12 +211,17 @@ impl<'a> Request<'a> {
             if source.len() < members.len() / 4 {
                 source.visit(|member, _| _ = small.insert(member.to_vec()));
             } else {
-                members.retain(|(member, _)| source.score(member).is_none());
+                let score_of = source.scores(members.len());
+                members.retain(|(member, _)| score_of(member).is_none());
             }
         }
         members.retain(|(member, _)| !small.contains(member));
         Ok(members)
     }
+}
+
+fn score_table() -> HashMap<Vec<u8>, f64, foldhash::fast::FixedState> {
+    HashMap::with_hasher(foldhash::fast::FixedState::with_seed(hash::current_seed()))
 }
 
 fn aggregate_arg(text: &[u8]) -> Result<Aggregate, CommandError> {
@@ -266,6 +271,24 @@ impl Source<'_> {
         }
     }
 
+    /// [`Source::score`] for so many members: a packed value is gone through only once.
+    fn scores(&self, count: usize) -> impl Fn(&[u8]) -> Option<f64> {
+        let is_packed = match self {
+            Self::Missing => false,
+            Self::Set(set) => !set.is_table() && set.as_ints().is_none(),
+            Self::ZSet(zset) => zset.as_packed().is_some(),
+        };
+        let table = (is_packed && count > PACKED_LOOKUPS_MAX).then(|| {
+            let mut table = score_table();
+            table.extend(self.members());
+            table
+        });
+        move |member| match &table {
+            Some(table) => table.get(member).copied(),
+            None => self.score(member),
+        }
+    }
+
     fn visit(&self, mut visit: impl FnMut(Item<'_>, f64)) {
         match self {
             Self::Missing => {}
@@ -301,7 +324,7 @@ fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Com
     members.sort_unstable_by(|a, b| compare(a.1, &a.0, b.1, &b.0));
     let mut zset = ZSet::new();
     for (member, score) in &members {
-        zset.insert(member, *score, ctx.limits);
+        zset.append(member, *score, ctx.limits);
     }
     let event = match operation {
         Operation::Union => "zunionstore",

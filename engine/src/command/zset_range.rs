@@ -229,7 +229,7 @@ fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut result = ZSet::new();
     if let Some(zset) = ctx.keys.zset(args[2])? {
         zset.visit(request.ranks(zset), false, |member, score| {
-            result.insert(member.bytes(&mut itoa::Buffer::new()), score, ctx.limits);
+            result.append(member.bytes(&mut itoa::Buffer::new()), score, ctx.limits);
         });
     }
     store(ctx, args[1], result, "zrangestore")

@@ -70,6 +70,7 @@ impl Engine {
         }
         self.commands += 1;
         self.space.searched = 0;
+        self.space.lookups.reset();
         let clock = Clock {
             now_ms: now_ms.max(self.time_ms),
             applied_ms: self.time_ms,

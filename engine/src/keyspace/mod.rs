@@ -5,6 +5,7 @@
 //! mode it is only treated as missing.
 
 mod fields;
+mod lookups;
 mod view;
 
 use crate::blocking::Waiters;
@@ -70,6 +71,7 @@ pub(crate) struct Keyspace {
     pub(crate) overdue: Option<std::sync::Arc<crate::Overdue>>,
     /// Steps that the patterns of the present record or read have taken outside of scripts.
     pub(crate) searched: usize,
+    pub(crate) lookups: lookups::Lookups,
     /// Decides which uses count where frequencies are kept; not replicated.
     access_rng: Rng,
     pub(crate) stats: KeyStats,
@@ -152,6 +154,7 @@ impl Keyspace {
             charged: 0,
             overdue: None,
             searched: 0,
+            lookups: lookups::Lookups::default(),
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),
             checkpoint: None,

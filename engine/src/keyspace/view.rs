@@ -584,6 +584,12 @@ macro_rules! typed {
                     self.insert_new(entry);
                     self.notify(EventClasses::NEW, "new", key);
                 }
+                if self.space.lookups.is_wide
+                    && let Some(mut value @ ValueMut::$Type(_)) = self.get_mut(key)
+                {
+                    value.unpack();
+                    self.account(key);
+                }
                 Ok(self.$write(key)?.expect("the key was just inserted"))
             }
         }

@@ -44,6 +44,7 @@ pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
 
 /// From this many elements on a value that is not packed is written in parts. A part is a few of them.
 const LARGE_LEN: usize = 1024;
+const _: () = assert!(crate::value::PACKED_MAX <= LARGE_LEN, "a read may unpack an open value");
 /// Likewise for lists: nodes.
 const LARGE_NODES: usize = 64;
 /// Likewise for strings: bytes. Also the size of a part.

@@ -288,6 +288,9 @@ impl Host {
         if meter.level() >= 14 && !bugs::active(Bug::PackedValuesFree) {
             of_shape += cost::of_packed(&mut keys, spec, args, &self.limits);
         }
+        if meter.level() >= 17 {
+            of_shape += cost::of_lookups(&mut keys, spec, args, &self.limits);
+        }
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }
@@ -303,6 +306,10 @@ impl Host {
         command.run(&mut ctx, args);
         self.saw_due |= ctx.keys.saw_due();
         self.charged = std::mem::take(&mut ctx.keys.space().charged);
+        if meter.level() >= 17 {
+            // If that was too much, the caller is told by its own charge.
+            let _ = meter.charge(cost::of_numbers(spec, &self.reply));
+        }
         Ok(())
     }
 

@@ -311,7 +311,7 @@ impl Hash {
         }
     }
 
-    fn convert(&mut self) {
+    pub(super) fn convert(&mut self) {
         let mut fields = Box::new(Fields { table: Table::new(), memory: 0, deadlines: None });
         fields.table.reserve(self.len() + 1);
         for (field, value, deadline) in self.iter_dated() {

@@ -35,6 +35,8 @@ use zset::ZSet;
 
 /// No value with more elements than this is stored in a packed form, whatever its elements and the limits.
 pub(crate) const PACKED_MAX: usize = PACKED_ENTRIES_MAX as usize;
+/// More look-ups in a packed value take longer than to make a table of it.
+pub(crate) const PACKED_LOOKUPS_MAX: usize = 32;
 
 /// What every type other than string has. All must be cheap except `clone` and `digest`.
 pub(crate) trait Aggregate: Clone {
@@ -102,6 +104,18 @@ pub(crate) enum ValueMut<'a> {
     ZSet(&'a mut ZSet),
     Hash(&'a mut Hash),
     Stream(&'a mut Stream),
+}
+
+impl ValueMut<'_> {
+    /// Makes a hash, set or sorted set a table, however small it is.
+    pub(crate) fn unpack(&mut self) {
+        match self {
+            Self::Hash(hash) if !hash.is_table() => hash.convert(),
+            Self::Set(set) if !set.is_table() => set.become_table(),
+            Self::ZSet(zset) => zset.unpack(),
+            _ => {}
+        }
+    }
 }
 
 /// A string value that may be stored as a number.

@@ -120,6 +120,12 @@ impl Packed {
         if stored == COUNT_UNKNOWN { self.count() } else { stored }
     }
 
+    /// The same in constant time, or more if they would have to be counted.
+    pub(crate) fn len_at_most(&self) -> usize {
+        let stored = usize::from(u16::from_le_bytes([self.0[4], self.0[5]]));
+        if stored == COUNT_UNKNOWN { self.byte_len() / 2 } else { stored }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.len() == HEADER + 1
     }

@@ -13,6 +13,7 @@ use crate::memory::allocated;
 use crate::num::parse_i64;
 use crate::random::Rng;
 use crate::table::{Keyed, Table};
+use std::borrow::Cow;
 
 /// Members without order.
 #[derive(Clone, Debug)]
@@ -106,6 +107,15 @@ impl Set {
             Repr::Packed(packed) => find(packed, member).is_some(),
             Repr::Table(members) => members.table.contains(member),
         }
+    }
+
+    /// The set, or a table of it if that is quicker for so many look-ups.
+    pub(crate) fn for_lookups(&self, count: usize) -> Cow<'_, Self> {
+        let mut set = Cow::Borrowed(self);
+        if count > super::PACKED_LOOKUPS_MAX && matches!(self.0, Repr::Packed(_)) {
+            set.to_mut().become_table();
+        }
+        set
     }
 
     /// Adds a member; `false` if it was there.
@@ -249,7 +259,7 @@ impl Set {
         self.0 = Repr::Packed(packed);
     }
 
-    fn become_table(&mut self) {
+    pub(super) fn become_table(&mut self) {
         let mut members = Box::new(Members { table: Table::new(), memory: 0 });
         members.table.reserve(self.len() + 1);
         for item in self.iter() {

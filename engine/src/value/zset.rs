@@ -124,7 +124,7 @@ impl ZSet {
     pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
         let mut zset = Self::new();
         for (member, score) in self.iter() {
-            zset.insert(member.bytes(&mut IntText::new()), score, limits);
+            zset.append(member.bytes(&mut IntText::new()), score, limits);
         }
         zset
     }
@@ -174,6 +174,21 @@ impl ZSet {
             }
         }
         self.big_mut().insert(member, score)
+    }
+
+    /// As [`ZSet::insert`] for a new member that comes after all others, without a look at those.
+    pub(crate) fn append(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) {
+        let score = if score == 0.0 { 0.0 } else { score };
+        match &mut self.0 {
+            Repr::Packed(packed)
+                if packed.len() / 2 < limits.zset_max_listpack_entries
+                    && member.len() <= limits.zset_max_listpack_value =>
+            {
+                packed.push_back(member);
+                packed.push_back(format_double(score, &mut DoubleBuffer::default()));
+            }
+            _ => self.big_mut().append(member, score),
+        }
     }
 
     /// Removes a member; returns its score.
@@ -357,6 +372,10 @@ impl ZSet {
             }
         }
         low
+    }
+
+    pub(super) fn unpack(&mut self) {
+        self.big_mut();
     }
 
     fn big_mut(&mut self) -> &mut Big {

@@ -328,7 +328,7 @@ impl Log {
     }
 
     /// Index of the node that an entry with this id would be in.
-    fn node_of(&self, id: StreamId) -> Option<usize> {
+    pub(crate) fn node_of(&self, id: StreamId) -> Option<usize> {
         self.nodes.partition_point(|node| node.first() <= id).checked_sub(1)
     }
 
