@@ -128,9 +128,16 @@ pub struct Decoder {
     remaining: Option<usize>,
     /// The next argument's length is known and its content starts at `at`.
     bulk_len: Option<usize>,
+    /// Blank lines and empty arrays that were passed over.
+    blanks: usize,
 }
 
 impl Decoder {
+    /// How many blank lines and empty arrays were passed over since this was asked last.
+    pub fn take_blanks(&mut self) -> usize {
+        std::mem::take(&mut self.blanks)
+    }
+
     /// Takes one request off the front of `buf`. After an error the buffer is in an unspecified
     /// state; the connection is to be closed.
     pub fn decode(
@@ -145,7 +152,10 @@ impl Decoder {
                     Some(b'*') => {}
                     Some(_) => match decode_inline(buf, limits)? {
                         Inline::NeedMore => return Ok(Decoded::NeedMore),
-                        Inline::Empty => continue,
+                        Inline::Empty => {
+                            self.blanks += 1;
+                            continue;
+                        }
                         Inline::Request(request) => return Ok(Decoded::Request(request)),
                     },
                 }
@@ -155,6 +165,7 @@ impl Decoder {
                 if count == 0 {
                     // `*0` and `*-1` are no request and get no answer.
                     let _ = buf.split_to(next);
+                    self.blanks += 1;
                     continue;
                 }
                 self.at = next;
@@ -163,7 +174,7 @@ impl Decoder {
             return Ok(if self.arguments(buf, limits)? {
                 let raw = buf.split_to(self.at).freeze();
                 let args = std::mem::take(&mut self.args);
-                *self = Self::default();
+                *self = Self { blanks: self.blanks, ..Self::default() };
                 Decoded::Request(RawRequest { raw, args })
             } else {
                 Decoded::NeedMore

@@ -11,6 +11,7 @@
 //!   reply order ◄─────── join, complete, translate ◄─ final answer (once)
 //! ```
 
+mod allowance;
 mod clients;
 mod commands;
 mod drain;
@@ -158,6 +159,7 @@ pub struct WorkerCore {
     /// Commands that the profile refuses, by index in the table; empty: none.
     refused: Vec<bool>,
     rates: rates::Rates,
+    allowance: allowance::Allowance,
     /// `Some` once the proxy is ending.
     drain: Option<Drain>,
     scatters: Scatters,
@@ -222,6 +224,7 @@ impl WorkerCore {
             settings: ClusterSettings::default(),
             refused: Vec::new(),
             rates: rates::Rates::default(),
+            allowance: allowance::Allowance::default(),
             drain: None,
             scatters: Scatters::default(),
             snapshot_reads: Slab::new(),
@@ -400,6 +403,7 @@ impl WorkerCore {
         loop {
             match self.clients.next_request(index, input) {
                 Next::Request(request) => self.dispatch_in_turn(index, request),
+                Next::Nothing if self.clients.blanks > 0 => return self.book_blanks(index),
                 Next::Nothing => return,
                 Next::Malformed => self.stats.protocol_errors += 1,
             }

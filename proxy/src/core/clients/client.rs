@@ -43,7 +43,7 @@ pub(crate) enum Stall {
     Script,
     /// CLIENT PAUSE.
     Paused,
-    /// Until a rate limit lets the next request through.
+    /// Until a rate limit, or the allowance for local commands, lets the next request through.
     Throttled,
 }
 
@@ -312,9 +312,9 @@ impl Client {
         self.blocked.is_some() || self.stall == Stall::Paused
     }
 
-    /// A request of its waits for a rate limit, or for the allowance for local commands.
+    /// It waits for a rate limit, or for the allowance for local commands.
     pub(crate) fn is_over_rate(&self) -> bool {
-        self.stall == Stall::Throttled && self.parked.is_some()
+        self.stall == Stall::Throttled
     }
 
     /// What its buffers hold and take, bytes.

@@ -41,6 +41,8 @@ pub(crate) struct Clients {
     pub(crate) budget: Budget,
     /// CLIENT PAUSE until then; the flag says writes only.
     pub(crate) pause: Option<(u64, bool)>,
+    /// Blank lines of the client whose input is being processed.
+    pub(crate) blanks: usize,
     /// Clients with something for the shell to look at.
     dirty: Vec<ClientIndex>,
     /// Clients whose input can be processed further.
@@ -67,6 +69,7 @@ impl Clients {
             output_limits: OutputLimits::new(),
             budget: Budget::new(),
             pause: None,
+            blanks: 0,
             dirty: Vec::new(),
             resumable: Vec::new(),
         }
@@ -148,7 +151,9 @@ impl Clients {
         }
         let limits = if client.authenticated { &self.limits } else { &Limits::UNAUTHENTICATED };
         let mut decoder = client.decoder.take().map_or_else(Decoder::default, |kept| *kept);
-        match decoder.decode(input, limits) {
+        let decoded = decoder.decode(input, limits);
+        self.blanks += decoder.take_blanks();
+        match decoded {
             Ok(Decoded::NeedMore) => {
                 if input.len() >= KEPT_DECODER_BYTES {
                     client.decoder = Some(Box::new(decoder));
@@ -177,6 +182,7 @@ impl Clients {
                 // What a client sent before it left is executed, as by Redis; but not after a pause, which
                 // may last until somebody gets its place and ends it.
                 && (client.parked.is_none() || client.stall == Stall::Paused)
+                && client.stall != Stall::Throttled
                 && (client.stall == Stall::None || client.input.len() < UNPROCESSED_BYTES_MAX)
         })
     }

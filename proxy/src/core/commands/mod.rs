@@ -45,8 +45,8 @@ pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};
 
 use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
+use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
 use crate::core::index::ClientIndex;
-use crate::core::rates::STEPS_PER_REPLY_BYTE;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
 use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
@@ -325,6 +325,9 @@ impl WorkerCore {
         }
         let before = self.subscription_changes();
         let is_stranger = self.clients.get(index).is_some_and(|client| !client.authenticated);
+        if self.clients.get(index).is_some_and(|client| client.reply_mode != ReplyMode::On) {
+            self.local_work += STEPS_PER_DROPPED_REPLY;
+        }
         let mut reply = BytesMut::new();
         run(self, index, request, &mut reply);
         self.local_work += STEPS_PER_REPLY_BYTE * reply.len().saturating_sub(request.raw.len());

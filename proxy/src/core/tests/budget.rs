@@ -393,6 +393,29 @@ fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
 }
 
 #[test]
+fn blank_lines_and_commands_without_replies_take_turns_and_end_with_their_clients() {
+    let pings = format!("AUTH secret\r\nCLIENT REPLY OFF\r\n{}", "PING\r\n".repeat(5000));
+    for flood in ["\n".repeat(60_000), "*0\r\n".repeat(15_000), pings] {
+        let mut world = World::with(topology(1, "secret"));
+        let clients = [(); 40].map(|()| {
+            let client = world.client();
+            world.core.client_data(client, flood.as_bytes().into(), world.now());
+            client
+        });
+        assert!(world.core.ends_with_hang_up(clients[39]), "{:?}", &flood[..20]);
+        let ordinary = world.client();
+        world.send(ordinary, "AUTH secret");
+        world.core.client_data(ordinary, "\r\nPING\r\n\r\n".into(), world.now());
+        world.send(ordinary, "PING");
+        assert!(world.told(ordinary).ends_with("+PONG\r\n+PONG\r\n"));
+        world.pass(100, &[0, 1, 2]);
+        assert!(world.core.ends_with_hang_up(clients[39]), "few go on at a time");
+        world.pass(5000, &[0, 1, 2]);
+        assert!(!world.core.ends_with_hang_up(clients[39]), "who stays goes on");
+    }
+}
+
+#[test]
 fn who_never_waits_for_the_allowance_does_not_keep_the_queue_from_it() {
     let mut world = World::new(1);
     let (others, client) = (world.client(), world.client());

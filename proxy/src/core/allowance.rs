@@ -1,0 +1,163 @@
+//! What the worker answers itself has an allowance, for all clients together. While that is spent, whoever has had a part
+//! in it, or asks for something costly, waits in a queue, where it is let go if it hangs up.
+
+use super::WorkerCore;
+use super::clients::{Client, Clients, Stall};
+use super::index::ClientIndex;
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::resp::RawRequest;
+use std::collections::VecDeque;
+
+/// Steps of local commands that clients may cause in a microsecond: about half of the worker's time.
+const STEPS_PER_US: usize = 200;
+/// Steps for each byte by which a reply that is made here is longer than its command.
+pub(super) const STEPS_PER_REPLY_BYTE: usize = 4;
+/// Steps for a command whose reply is dropped. Others are held back by the reading of theirs.
+pub(super) const STEPS_PER_DROPPED_REPLY: usize = 200;
+const STEPS_PER_BLANK: usize = 20;
+/// Steps for going on with a client that has waited, so that a tick ends whatever those do.
+const STEPS_PER_TURN: usize = 10_000;
+/// The allowance of so long may be used at once.
+const BURST_US: u64 = 100_000;
+/// They owe no more, however many have asked one thing and left.
+const DEBT_US_MAX: u64 = 1_000_000;
+/// Who owes so little does not wait for others' debt: a client library asks for an `INFO` or two when it connects.
+const TRIFLE_US: u64 = 500;
+
+/// See the module's description.
+#[derive(Default)]
+pub(super) struct Allowance {
+    /// Its time passes only by ticks, so not while the worker is stuck in local commands, however much longer than their steps
+    /// they take on this machine.
+    now_us: u64,
+    ticked_us: u64,
+    spent_until_us: u64,
+    /// All that was ever booked.
+    booked_us: u64,
+    /// The queue has half of it for certain, whatever those spend who never wait: until when that half is spent.
+    queue_spent_until_us: u64,
+    /// Who waits, its generation, and the steps that its turn counts in advance.
+    waiting: VecDeque<(ClientIndex, u32, usize)>,
+}
+
+impl Allowance {
+    fn is_in_debt(&self) -> bool {
+        self.spent_until_us > self.now_us + BURST_US
+    }
+
+    /// Whether a request may have to wait.
+    #[inline]
+    pub(super) fn is_short(&self) -> bool {
+        self.is_in_debt() || !self.waiting.is_empty()
+    }
+
+    fn is_owed_by(&self, client: &Client) -> bool {
+        client.spent_until_us > self.now_us + TRIFLE_US
+    }
+
+    pub(super) fn forget_departed(&mut self, clients: &mut Clients) {
+        self.waiting
+            .retain(|&(index, generation, _)| clients.of_generation(index, generation).is_some());
+    }
+}
+
+impl WorkerCore {
+    pub(super) fn queue_for_local_work(
+        &mut self,
+        index: ClientIndex,
+        request: &RawRequest,
+    ) -> bool {
+        let Some(client) = self.clients.get(index) else { return false };
+        let owes = self.allowance.is_owed_by(client);
+        let may_cost = || match &client.transaction {
+            Some(transaction) => {
+                request.arg(0).eq_ignore_ascii_case(b"exec")
+                    && transaction.not_for_the_record().any(may_be_costly)
+            }
+            None => may_be_costly(request),
+        };
+        let waits = (owes || client.authenticated && may_cost()) && !client.account.is_internal();
+        if waits {
+            self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN));
+        }
+        waits
+    }
+
+    /// Counts steps as in `local_work`, for the client and for all. What it sends next may have to wait.
+    pub(super) fn book_local_work(&mut self, index: ClientIndex, steps: usize) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let (cost_us, now_us) = ((steps / STEPS_PER_US) as u64, self.allowance.now_us);
+        client.spent_until_us = client.spent_until_us.max(now_us) + cost_us;
+        self.allowance.booked_us += cost_us;
+        let of_all = self.allowance.spent_until_us.max(now_us) + cost_us;
+        self.allowance.spent_until_us = of_all.min(now_us + DEBT_US_MAX);
+    }
+
+    /// An error was made here, or a stranger was answered: thousands of those can wait to be accepted.
+    pub(super) fn book_refusal(&mut self, index: ClientIndex) {
+        let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
+        self.book_local_work(index, if is_known { 1000 } else { 10_000 });
+    }
+
+    /// A local command has run.
+    pub(super) fn charge_local_work(&mut self, index: ClientIndex) {
+        let steps = std::mem::take(&mut self.local_work);
+        self.book_local_work(index, steps);
+    }
+
+    /// The client has sent blank lines, which get no answer. If it has sent too many, it is not read from until its turn.
+    #[cold]
+    pub(super) fn book_blanks(&mut self, index: ClientIndex) {
+        let blanks = std::mem::take(&mut self.clients.blanks);
+        if bugs::active(Bug::BlankLinesFree) {
+            return;
+        }
+        let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
+        let steps = blanks * STEPS_PER_BLANK * if is_known { 1 } else { 10 };
+        self.book_local_work(index, steps);
+        if let Some(client) = self.clients.get_mut(index)
+            && client.stall == Stall::None
+            && self.allowance.is_short()
+            && self.allowance.is_owed_by(client)
+        {
+            client.stall = Stall::Throttled;
+            // What it sends next is read only after its turn.
+            self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN + steps));
+        }
+    }
+
+    /// At each tick: those in the queue go on, one by one, for as long as the allowance lasts.
+    pub(super) fn pay_local_debt(&mut self) {
+        let passed_us = self.now_us - std::mem::replace(&mut self.allowance.ticked_us, self.now_us);
+        self.allowance.queue_spent_until_us =
+            self.allowance.queue_spent_until_us.max(self.allowance.now_us);
+        self.allowance.now_us += passed_us.min(Self::TICK.as_micros() as u64);
+        let now_us = self.allowance.now_us;
+        while (!self.allowance.is_in_debt() || self.allowance.queue_spent_until_us < now_us)
+            && let Some((index, generation, steps)) = self.allowance.waiting.pop_front()
+        {
+            if self.clients.of_generation(index, generation).is_some() {
+                let before_us = self.allowance.booked_us;
+                self.book_local_work(index, steps);
+                self.clients.unstall(vec![(index, generation)]);
+                self.settle();
+                let allowance = &mut self.allowance;
+                let until_us =
+                    allowance.queue_spent_until_us + 2 * (allowance.booked_us - before_us);
+                allowance.queue_spent_until_us = until_us.min(now_us + DEBT_US_MAX);
+            }
+        }
+    }
+}
+
+/// Whether a single one can take milliseconds of the worker. Hundreds of clients that owe nothing yet could send one each.
+fn may_be_costly(request: &RawRequest) -> bool {
+    let is = |at, words: &[&str]| {
+        at < request.len()
+            && words.iter().any(|it| request.arg(at).eq_ignore_ascii_case(it.as_bytes()))
+    };
+    is(0, &["command", "config", "latency", "slowlog"])
+        || is(0, &["info"]) && request.len() > 1
+        || is(0, &["acl"]) && !is(1, &["whoami"])
+        || is(0, &["client", "cluster"]) && is(1, &["list", "kill", "slot-stats"])
+}
