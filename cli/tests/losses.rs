@@ -649,6 +649,27 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
 }
 
 #[tokio::test]
+async fn a_copy_of_a_node_that_finds_no_sentinel_does_not_meet_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    let [original, copied] = ["node-1", "copied"].map(|name| cluster.folder.join(name));
+    assert!(Command::new("cp").arg("-r").args([original, copied]).status().unwrap().success());
+    let mut command = copy_of_node(&cluster, "copy.toml", "copied", "");
+    let path = cluster.folder.join("copy.toml");
+    let mut config = std::fs::read_to_string(&path).unwrap();
+    for sentinel in cluster.status().await.unwrap().topology.unwrap().sentinels {
+        config = config.replace(&sentinel.api_addr, "127.0.0.1:1");
+    }
+    std::fs::write(path, config).unwrap();
+    let mut copy = Process(command.stderr(Stdio::piped()).spawn().unwrap());
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(copy.0.stderr.take().unwrap()));
+    let is_news = |line: &String| line.contains("no sentinel");
+    let first = lines.map(Result::unwrap).find(is_news).unwrap();
+    assert!(first.contains("trying again"), "{first}");
+}
+
+#[tokio::test]
 async fn sentinels_of_two_foundings_do_not_mix_their_logs() {
     let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

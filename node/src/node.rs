@@ -346,6 +346,7 @@ impl Joining<'_> {
             None => register(&sentinels, &info, None).await?,
             Some(known) => {
                 let registered = register(&sentinels, &info, Some(&known));
+                let patience = if has_moved(&info, &known) { Duration::MAX } else { patience };
                 match tokio::time::timeout(patience, registered).await {
                     Ok(reply) => {
                         // The sentinels' folders may be old copies: they will ask for what this node knows.
@@ -390,6 +391,14 @@ impl Joining<'_> {
             inquiry: Some(inquiry),
         })
     }
+}
+
+/// Then it waits for a sentinel. The others would not find it without one; and if it is a copy, they would take it for its original.
+fn has_moved(info: &v1::NodeInfo, known: &v1::Topology) -> bool {
+    let own = known.nodes.iter().find(|node| node.id == info.id);
+    let Some(own) = own.filter(|own| own.peer_addr != info.peer_addr) else { return false };
+    tracing::info!(former = own.peer_addr, "this node has moved: it needs a sentinel to start");
+    !bugs::active(Bug::CopySteersOriginal)
 }
 
 /// A copy of a data folder that is refused must not overtake its original by starting again and again.

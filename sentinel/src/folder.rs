@@ -5,6 +5,7 @@
 //! identity.json      whose folder this is, and its part in the group
 //! starts             how often a process has started here
 //! ages               of the nodes' folders, as last heard
+//! is-a-copy          the original was found running (`crate::twin`)
 //! log/               the metadata log
 //! metadata-N.snapshot
 //! given-up/          log and snapshots that could not be gone on with; nothing reads them
@@ -59,6 +60,9 @@ struct Owner {
     /// Of the group whose log this is, once that is committed; 0: not known.
     #[serde(default)]
     founded_ms: u64,
+    /// Where the others reached this sentinel when it last ran; empty: not known.
+    #[serde(default)]
+    api_addr: String,
 }
 
 /// An open data folder; dropping it releases the lock.
@@ -126,8 +130,14 @@ impl Folder {
         // Without a whole identity nobody knows any more whose log it is.
         let is_new = !identity.try_exists()? && !dir.join(LOG).try_exists()?;
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
-        let owner =
-            Owner { cluster_id, sentinel, standing: String::new(), raft_id: 0, founded_ms: 0 };
+        let owner = Owner {
+            cluster_id,
+            sentinel,
+            standing: String::new(),
+            raft_id: 0,
+            founded_ms: 0,
+            api_addr: String::new(),
+        };
         let mut folder = Self { dir, owner, cipher, _lock: lock };
         folder.take_place(if is_new { Place::NEW } else { Place::LOST })?;
         Ok(folder)
@@ -177,6 +187,16 @@ impl Folder {
             return Ok(());
         }
         self.owner.founded_ms = founded_ms;
+        self.write_owner()
+    }
+
+    /// Where the others reached this sentinel when it last ran; empty: not known.
+    pub(crate) fn api_addr(&self) -> &str {
+        &self.owner.api_addr
+    }
+
+    pub(crate) fn note_api_addr(&mut self, addr: &str) -> anyhow::Result<()> {
+        addr.clone_into(&mut self.owner.api_addr);
         self.write_owner()
     }
 

@@ -31,6 +31,7 @@ mod service;
 mod shared;
 mod sight;
 mod snapshots;
+mod twin;
 mod web;
 
 #[cfg(test)]

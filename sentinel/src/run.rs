@@ -33,7 +33,7 @@ use crate::pulse::Pulse;
 use crate::service::Service;
 use crate::shared::Sentinel;
 use crate::sight::{Identity, Sight, watch_nodes};
-use crate::{archive, backups, control, expiry, metrics, peers, roles, web};
+use crate::{archive, backups, control, expiry, metrics, peers, roles, twin, web};
 
 /// Put aside on the disk for when it fills up: votes, and thousands of changes of the metadata.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -74,10 +74,13 @@ async fn serve(
     config: Config,
     secret: Bytes,
     mtls: Mtls,
-    folder: Folder,
+    mut folder: Folder,
     start: Start,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
+    // Before it listens: its former address may lead here too.
+    twin::refuse_copy(&config, &mut folder, &Orders::new(secret.clone(), mtls.clone())).await?;
+    let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()));
     let api = bind(config.api_listen, "api-listen").await?;
     let peer = bind(config.peer_listen, "peer-listen").await?.into_std()?;
     let metrics = match config.metrics_listen {
@@ -87,7 +90,6 @@ async fn serve(
     let (inputs, inputs_received) = std::sync::mpsc::sync_channel(INPUTS_MAX);
     let (published, published_receiver) = watch::channel(Published::default());
     let transport = peers::listen(&config, &secret, &mtls, start, peer, inputs.clone())?;
-    let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()));
     let peers = Peers {
         transport: transport.handle(),
         orders: Arc::clone(&orders),

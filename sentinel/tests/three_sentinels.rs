@@ -333,3 +333,41 @@ fn a_data_directory_has_one_owner() {
     let other = holdfast_sentinel::run_until(other, async {});
     assert!(other.unwrap_err().to_string().contains("belongs to sentinel 1"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_does_not_start_beside_its_original() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let original = configs(dirs[0].path());
+    let running: Vec<Running> = original.iter().map(|c| start(c.clone())).collect();
+    client(&original).register_node(node("a", 1001)).await.unwrap();
+    let copy = configs(dirs[1].path()).remove(0);
+    std::fs::create_dir(&copy.data_dir).unwrap();
+    let identity = |config: &Config| config.data_dir.join("identity.json");
+    std::fs::copy(identity(&original[0]), identity(&copy)).unwrap();
+    let try_start = |config: &Config| {
+        let config = config.clone();
+        std::thread::spawn(|| holdfast_sentinel::run_until(config, async {})).join().unwrap()
+    };
+    assert!(try_start(&copy).unwrap_err().to_string().contains("is a copy"));
+    running.into_iter().for_each(Running::end);
+    assert!(try_start(&copy).is_err(), "the original may come back");
+    std::fs::remove_file(copy.data_dir.join("is-a-copy")).unwrap();
+    try_start(&copy).unwrap();
+
+    // One that moves, also while another has taken its address.
+    let mut swapped = original.clone();
+    for config in &mut swapped {
+        (config.members[0].id, config.members[1].id) = (2, 1);
+    }
+    for (at, other) in [(0, 1), (1, 0)] {
+        swapped[at].api_listen = original[other].api_listen;
+        swapped[at].peer_listen = original[other].peer_listen;
+    }
+    let second = start(swapped[1].clone());
+    until("it answers", async || {
+        tokio::net::TcpStream::connect(original[0].api_listen).await.is_ok()
+    })
+    .await;
+    try_start(&swapped[0]).unwrap();
+    second.end();
+}
