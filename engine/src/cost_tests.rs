@@ -513,6 +513,10 @@ fn the_ids_that_a_command_names_in_a_stream_have_a_bound() {
             |id: &str| client.run(&format!("{command}{}", id.repeat(2000))).starts_with('-');
         assert!(is_refused(" 6-1") && !is_refused(" 4-1"), "{command}");
     }
+    let (name, [keys, ids]) = ("g".repeat(1 << 20), [" none", " >"].map(|it| it.repeat(300)));
+    assert!(
+        client.run(&format!("XREADGROUP GROUP {name} c STREAMS{keys}{ids}")).contains("too long")
+    );
     client.run("XADD s 6-1 f v");
     assert!(client.run(&format!("XDEL s{}", " 6-1".repeat(2000))).starts_with('-'));
 }
@@ -524,8 +528,8 @@ fn the_lookups_of_sort_have_a_bound() {
     client.run(&format!("RPUSH l{}", " a".repeat(10_000)));
     let mut sort =
         |get: &str, times| client.run(&format!("SORT l BY x{} STORE d", get.repeat(times)));
-    assert_eq!(sort(" GET h_*->f0", 50), ":500000\r\n");
-    assert!(sort(" GET h_*->f0", 60).contains("too long together"));
+    assert_eq!(sort(" GET h_*->f0", 13), ":130000\r\n");
+    assert!(sort(" GET h_*->f0", 14).contains("too long together"));
     assert!(sort(" GET none_*", 500).contains("too many GET patterns"));
 }
 
@@ -534,6 +538,8 @@ fn scripts_pay_for_what_commands_go_through() {
     let mut client = Client::new();
     client.engine = Engine::new(EngineConfig { script_budget: 1_000_000, ..Default::default() });
     client.run("PFADD h a b c");
+    client.run(&format!("RPUSH l{}", " x".repeat(100)));
+    client.run(&format!("SET lines {}", "\n".repeat(1000)));
     (1..=100).for_each(|id| drop(client.run(&format!("XADD x {id} f v"))));
     client.run("XGROUP CREATE x g 0");
     client.run("XREADGROUP GROUP g c STREAMS x >");
@@ -545,6 +551,9 @@ fn scripts_pay_for_what_commands_go_through() {
         ("'xautoclaim','x','g','c',9999999,0", true),
         ("'xdel','x',200,200,200,200", true),
         ("'xadd','many','delref','maxlen',0,'*','f','v'", true),
+        ("'lrange','l',0,-1", true),
+        ("'dump','l'", true),
+        ("'get','lines'", false),
         ("'pfadd','h','a'", false),
         ("'pfcount','h'", false),
         ("'xadd','many','maxlen',0,'*','f','v'", false),

@@ -45,7 +45,7 @@
 //! | 14 | scripts pay for going through values that may be packed (`cost::of_packed`) |
 //! | 15 | `PFMERGE` without a source names its destination: in scripts it is checked and paid for like any key |
 //! | 16 | what a library registers counts towards `maxmemory` when it is loaded (`growth`) |
-//! | 17 | scripts pay for what commands go through (`cost::of_lookups`), and for scores; the look-ups of `SORT` have a bound |
+//! | 17 | scripts pay for what commands go through (`cost::of_lookups`), and for the values of replies; the look-ups of `SORT` and the names of `XREADGROUP` have a bound |
 //! | 17 | `PFADD` refuses a sparse value that is longer than any can be; the ids that one command names in a stream have a bound |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:

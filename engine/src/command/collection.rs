@@ -217,6 +217,11 @@ pub(super) fn distinct_below(count: usize, len: usize, rng: &mut Rng) -> Vec<usi
     drawn
 }
 
+/// Whether it is quicker to list all elements once than to draw so often: a draw from a packed value goes through it.
+pub(super) fn are_many_draws(draws: usize, len: usize, is_table: bool) -> bool {
+    draws >= len || draws > 2 && !is_table
+}
+
 /// `count` picks that may repeat; fewer if these are too long for a reply already.
 pub(super) fn repeated(count: usize, mut pick: impl FnMut() -> Vec<u8>) -> Vec<Vec<u8>> {
     let (mut picks, mut bytes) = (Vec::new(), 0);

@@ -7,7 +7,7 @@
 //! `bench/engine-vs-redis`, rounded up, and follow from content alone, so that all replicas count alike.
 
 use super::is_option;
-use super::stream::{id_arg, references_option, trim_with_references};
+use super::stream::{id_arg, references_option, trim_of};
 use crate::config::EncodingLimits;
 use crate::growth;
 use crate::hyperloglog as hll;
@@ -394,22 +394,22 @@ pub(crate) fn of_lookups(
     match spec.name {
         _ if bugs::active(Bug::LookupsFreeForScripts) => 0,
         _ if names_ids(spec) => of_ids(keys, args, false),
-        // Each entry that may go is looked for in all groups, the new one too.
-        "xadd" | "xtrim" => {
-            let Some(trim) = trim_with_references(args, spec.name == "xadd", limits) else {
-                return 0;
-            };
-            let len = stream_of(keys, args[1]).map_or(0, |stream| stream.log.len()) + 1;
-            let entries = match trim {
-                (Trim { until: TrimUntil::MaxLen(max), .. }, References::Delete) => {
-                    len.saturating_sub(max)
-                }
-                (Trim { limit: limit @ 1.., .. }, References::Delete) => len.min(limit),
-                _ => len,
-            };
-            entries * group_count(keys, args[1]) * 3
+        "xadd" | "xtrim" => of_trim(keys, spec, args, limits).unwrap_or(0),
+        // Compressed, and made anew element by element.
+        "dump" => 16 * of_content(keys, args[1]) + 100 * len_of(keys, args[1]),
+        "object|encoding" | "object|refcount" | "memory|usage"
+            if keys.clock().shows_content_only() =>
+        {
+            100 * len_of(keys, args[2])
         }
-        "xinfo|groups" => group_count(keys, args[2]) * 300,
+        "hrandfield" | "zrandmember"
+            if args.len() > 3 || spec.name == "zrandmember" && args.len() > 2 =>
+        {
+            let (len, count) = (len_of(keys, args[1]), parse_i64(args[2]).unwrap_or(0));
+            let picks =
+                if count < 0 { count.unsigned_abs().min(1 << 24) } else { len.min(count as u64) };
+            if len <= PACKED_MAX as u64 { picks * len.saturating_sub(16) } else { 0 }
+        }
         "xinfo|stream" => group_count(keys, args[2]) * 10,
         // They are worked out with 80 bits, in software.
         "incrbyfloat" | "hincrbyfloat" => 500 + 2 * of_shape(keys, spec, args),
@@ -417,13 +417,55 @@ pub(crate) fn of_lookups(
     }
 }
 
-/// What a reply costs besides, from behaviour level 17 on: scores and positions are parsed and printed.
-pub(crate) fn of_numbers(spec: &CommandSpec, reply: &[u8]) -> u64 {
-    const LINE: u64 = 15;
-    match spec.group {
-        Group::SortedSet | Group::Geo => memchr::memchr_iter(b'\n', reply).count() as u64 * LINE,
-        _ => 0,
+fn len_of(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
+    value_of(keys, key).and_then(|value| value.aggregate_len()).unwrap_or(0) as u64
+}
+
+/// The first node is gone through, and each entry that may go is looked for in all groups, the new one too.
+fn of_trim(
+    keys: &mut Keys<'_>,
+    spec: &CommandSpec,
+    args: &[&[u8]],
+    limits: &EncodingLimits,
+) -> Option<u64> {
+    let (trim, references) = trim_of(args, spec.name == "xadd", limits)?;
+    let groups = group_count(keys, args[1]);
+    let log = &stream_of(keys, args[1])?.log;
+    let len = log.len() + 1;
+    let entries = match (trim, references) {
+        (_, References::Keep) => 0,
+        (Trim { until: TrimUntil::MaxLen(max), .. }, References::Delete) => len.saturating_sub(max),
+        (Trim { limit: limit @ 1.., .. }, References::Delete) => len.min(limit),
+        _ => len,
+    };
+    let is_short = matches!(trim.until, TrimUntil::MaxLen(max) if len <= max);
+    let first = log.nodes().front().filter(|_| !trim.approximate && !is_short);
+    Some(entries * groups * 3 + first.map_or(0, |node| 3 * node.packed().len_at_most() as u64))
+}
+
+/// What a reply costs besides its bytes, from behaviour level 17 on: each value is written, read and made one of Lua's.
+pub(crate) fn of_reply(spec: &CommandSpec, args: &[&[u8]], reply: &[u8]) -> u64 {
+    // Pending entries are each looked for in their node.
+    let looks_up = spec.name == "xreadgroup"
+        && (args.iter().any(|arg| is_option(arg, "CLAIM"))
+            || args
+                .iter()
+                .rev()
+                .take_while(|arg| !is_option(arg, "STREAMS"))
+                .any(|arg| id_arg(arg).is_ok()));
+    let (mut rest, mut values) = (reply, 0u64);
+    while let Some(end) = memchr::memchr(b'\n', rest) {
+        let bytes = match &rest[..end] {
+            [b'$' | b'=', len @ .., b'\r'] => {
+                parse_i64(len).and_then(|len| usize::try_from(len).ok())
+            }
+            _ => None,
+        };
+        rest = rest.get(end + 1 + bytes.map_or(0, |len| len + 2)..).unwrap_or_default();
+        values += 1;
     }
+    // The first is part of the call.
+    values.saturating_sub(1) * if looks_up { 150 } else { 40 }
 }
 
 /// To go through the registers of a HyperLogLog, however short its value is.

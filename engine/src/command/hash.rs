@@ -1,6 +1,6 @@
 //! The hash commands.
 
-use super::collection::{Picks, picks_args, repeated, scan_buckets};
+use super::collection::{Picks, are_many_draws, picks_args, repeated, scan_buckets};
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
@@ -251,12 +251,15 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let picks = picks_args(&args[2..], "WITHVALUES")?;
     ctx.keys.tighten_bounds(args[1]);
+    if let Some((Picks::Repeated(count), true)) = picks {
+        ctx.keys.expect_lookups(args[1], count);
+    }
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
     let Some((picks, with_values)) = picks else {
         match len {
             0 => ctx.reply.null(),
-            _ => ctx.reply.bulk(&Draw::new(hash, len).one(&mut ctx.rng)),
+            _ => ctx.reply.bulk(&Draw::new(hash, len, 1).one(&mut ctx.rng)),
         }
         return Ok(());
     };
@@ -277,20 +280,14 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn random_fields(hash: LiveHash<'_>, len: usize, picks: Picks, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let draw = Draw::new(hash, len);
+    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
+    if matches!(picks, Picks::Distinct(count) if count >= len) {
+        return hash.pairs().map(|(field, _)| field.to_vec()).collect();
+    }
+    let draw = Draw::new(hash, len, count);
     match picks {
-        Picks::Distinct(count) if count >= len => {
-            hash.pairs().map(|(field, _)| field.to_vec()).collect()
-        }
         Picks::Distinct(count) => {
             super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
-        }
-        // The same picks, without a look at all fields for each.
-        Picks::Repeated(count)
-            if count >= len && hash.stored().is_some_and(|hash| hash.len() == len) =>
-        {
-            let all = candidates(hash);
-            repeated(count, || all.choose(rng).to_vec())
         }
         Picks::Repeated(count) => repeated(count, || draw.one(rng)),
     }
@@ -303,14 +300,17 @@ fn candidates(hash: LiveHash<'_>) -> Candidates {
 /// Draws fields of a hash that has some.
 struct Draw<'a> {
     hash: LiveHash<'a>,
-    /// If most are due: the others.
+    /// Those that are not due, if most are, or if that is quicker: the picks are the same then.
     live: Option<Candidates>,
 }
 
 impl<'a> Draw<'a> {
-    fn new(hash: LiveHash<'a>, len: usize) -> Self {
+    fn new(hash: LiveHash<'a>, len: usize, draws: usize) -> Self {
         let mostly_due = hash.stored().is_some_and(|hash| len * 4 < hash.len());
-        Self { hash, live: mostly_due.then(|| candidates(hash)) }
+        let is_quicker =
+            |hash: &Hash| hash.len() == len && are_many_draws(draws, len, hash.is_table());
+        let is_listed = mostly_due || hash.stored().is_some_and(is_quicker);
+        Self { hash, live: is_listed.then(|| candidates(hash)) }
     }
 
     fn one(&self, rng: &mut Rng) -> Vec<u8> {

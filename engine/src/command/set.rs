@@ -1,7 +1,8 @@
 //! The set commands.
 
 use super::collection::{
-    Picks, at_least, count_arg, distinct, numkeys_arg, repeated, scan_buckets, signed_arg,
+    Picks, are_many_draws, at_least, count_arg, distinct, numkeys_arg, repeated, scan_buckets,
+    signed_arg,
 };
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
@@ -221,19 +222,19 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn random_members(set: &Set, picks: Picks, rng: &mut Rng, by_content: bool) -> Vec<Vec<u8>> {
+    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
+    if matches!(picks, Picks::Distinct(count) if count >= set.len()) {
+        return set.members(by_content).map(Item::to_vec).collect();
+    }
+    // The same picks either way.
+    let all = are_many_draws(count, set.len(), set.is_table()).then(|| set.candidates());
+    let draw = |rng: &mut Rng| match &all {
+        Some(all) => all.choose(rng).to_vec(),
+        None => set.random(rng),
+    };
     match picks {
-        Picks::Distinct(count) if count >= set.len() => {
-            set.members(by_content).map(Item::to_vec).collect()
-        }
-        Picks::Distinct(count) => {
-            distinct(count, set.len(), rng, |rng| set.random(rng), || set.candidates())
-        }
-        // The same picks, without a look at all members for each.
-        Picks::Repeated(count) if count >= set.len() => {
-            let all = set.candidates();
-            repeated(count, || all.choose(rng).to_vec())
-        }
-        Picks::Repeated(count) => repeated(count, || set.random(rng)),
+        Picks::Distinct(_) => distinct(count, set.len(), rng, draw, || set.candidates()),
+        Picks::Repeated(_) => repeated(count, || draw(rng)),
     }
 }
 

@@ -311,11 +311,12 @@ fn lookup<'a>(
         /// So many fields are passed for nothing.
         const FREE: usize = 16;
         let level = keys.level();
+        keys.expect_lookups(&key, 1);
         let hash = keys.live_hash(&key).ok()?;
-        // One that may be packed, here or on another replica, is gone through: each field counts like two bytes.
+        // One that may be packed, here or on another replica, is gone through: each field counts like eight bytes.
         let len = hash.stored()?.len();
         if level >= 17 && len <= PACKED_MAX {
-            *left = left.and_then(|left| left.checked_sub(2 * len.saturating_sub(FREE)));
+            *left = left.and_then(|left| left.checked_sub(8 * len.saturating_sub(FREE)));
             left.as_ref()?;
         }
         return hash.get(field);

@@ -399,14 +399,14 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-/// How an XADD or XTRIM trims, if it looks at the groups for that.
-pub(super) fn trim_with_references(
+/// How an XADD or XTRIM trims, if it does.
+pub(super) fn trim_of(
     args: &[&[u8]],
     xadd: bool,
     limits: &EncodingLimits,
 ) -> Option<(Trim, References)> {
     let Options { trim, references, .. } = Options::parse(args, xadd, limits).ok()?;
-    trim.zip((references != References::Keep).then_some(references))
+    Some((trim?, references))
 }
 
 fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

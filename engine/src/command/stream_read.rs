@@ -196,6 +196,18 @@ fn admit_repeats(ctx: &mut Ctx<'_>, request: &Request<'_, '_>) -> CommandResult 
     if ctx.keys.level() < 13 || request.keys.len() <= FREE_REPEATS {
         return Ok(());
     }
+    // They are looked for in each stream.
+    let names_len = request.group.map_or(0, |(group, consumer)| group.len() + consumer.len());
+    if ctx.keys.level() >= 17 && names_len * request.keys.len() > 8 * REPEATED_BYTES_MAX {
+        return Err(CommandError::Text(
+            "ERR the names of group and consumer are too long for so many streams",
+        ));
+    }
+    ctx.keys.charge_bytes(if ctx.keys.level() >= 17 {
+        names_len * request.keys.len() / 8
+    } else {
+        0
+    });
     let mut names = request.keys.to_vec();
     names.sort_unstable();
     let mut repeated = 0;

@@ -295,6 +295,9 @@ pub(super) fn reply_scored<'t>(
 
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let picks = picks_args(&args[2..], "WITHSCORES")?;
+    if let Some((Picks::Repeated(count), _)) = picks {
+        ctx.keys.expect_lookups(args[1], count);
+    }
     let Some(zset) = ctx.keys.zset(args[1])? else {
         match picks {
             Some(_) => ctx.reply.array(0),

@@ -5,7 +5,7 @@
 //! That is each replica's own affair, like all encodings, and a read may do it. Scripts pay for their look-ups instead.
 
 use super::Keys;
-use crate::value::ValueMut;
+use crate::value::ValueRef;
 use holdfast_proto::bugs::{self, Bug};
 use std::collections::BTreeMap;
 
@@ -57,23 +57,28 @@ impl Keys<'_> {
         if bugs::active(Bug::PackedValuesStayPacked) {
             return;
         }
+        self.space.lookups.is_wide = count > FREE;
+        // Integers are searched by halving.
+        let is_slow = |value: ValueRef<'_>| match value {
+            ValueRef::Hash(hash) => !hash.is_table() && hash.len() >= LEN_MIN,
+            ValueRef::Set(set) => {
+                !set.is_table() && set.as_ints().is_none() && set.len() >= LEN_MIN
+            }
+            ValueRef::ZSet(zset) => zset.as_packed().is_some() && zset.len() >= LEN_MIN,
+            _ => false,
+        };
         let (slot, hash) = self.place(key);
-        let lookups = &mut self.space.lookups;
-        lookups.is_wide = count > FREE;
-        let of_value = lookups.by_value.entry(hash).or_default();
-        *of_value += count;
-        if *of_value <= PER_VALUE {
+        if !self.space.entry_mut(self.db, slot, hash, key).is_some_and(|it| is_slow(it.value())) {
             return;
         }
+        let of_value = self.space.lookups.by_value.entry(hash).or_default();
+        *of_value += count;
         // The content stays, and no checkpoint is in the middle of a packed value: it need not be preserved.
-        let Some(entry) = self.space.entry_mut(self.db, slot, hash, key) else { return };
-        let is_long = entry.value().aggregate_len().is_some_and(|len| len >= LEN_MIN);
-        match entry.value_mut() {
-            // Integers are searched by halving.
-            ValueMut::Set(set) if set.as_ints().is_some() => {}
-            mut value if is_long => value.unpack(),
-            _ => {}
+        if *of_value > PER_VALUE
+            && let Some(entry) = self.space.entry_mut(self.db, slot, hash, key)
+        {
+            entry.value_mut().unpack();
+            self.account(key);
         }
-        self.account(key);
     }
 }

@@ -308,7 +308,7 @@ impl Host {
         self.charged = std::mem::take(&mut ctx.keys.space().charged);
         if meter.level() >= 17 {
             // If that was too much, the caller is told by its own charge.
-            let _ = meter.charge(cost::of_numbers(spec, &self.reply));
+            let _ = meter.charge(cost::of_reply(spec, args, &self.reply));
         }
         Ok(())
     }
