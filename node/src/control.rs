@@ -8,7 +8,8 @@ use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::move_orders;
 use crate::shared::NodeShared;
 use holdfast_platform::config_file::{same_secret, to_hex};
-use holdfast_platform::mtls::Role;
+use holdfast_platform::mtls::{Role, grpc};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
@@ -17,7 +18,7 @@ use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
@@ -263,15 +264,32 @@ impl CheckpointSource for Handlers {
 pub(crate) struct Services {
     control: NodeControlServer<Handlers>,
     source: CheckpointSourceServer<Handlers>,
+    topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 
 impl Services {
     pub(crate) fn new(control: Handlers) -> Self {
         let control = Arc::new(control);
         Self {
+            topology: control.topology.clone(),
             control: NodeControlServer::from_arc(Arc::clone(&control)),
             source: CheckpointSourceServer::from_arc(control),
         }
+    }
+
+    /// Whether it comes from a sentinel that the topology does not have at that address. Copies of the sentinels' folders, such as
+    /// those that a move has left behind, form a second group with the same secret; two that move the same slots lose keys.
+    fn is_of_other_sentinels(&self, request: &http::Request<Body>) -> bool {
+        // Nodes and earlier builds do not say.
+        let Some(sender) = request.headers().get(grpc::SENTINEL_HEADER) else { return false };
+        let sentinels = &self.topology.borrow().sentinels;
+        let is_sender =
+            |it: &v1::SentinelInfo| *sender == grpc::sentinel_header(it.id, &it.api_addr);
+        // New sentinels ask what lost ones knew.
+        !request.uri().path().ends_with("/KnownTopology")
+            && !sentinels.is_empty()
+            && !sentinels.iter().any(is_sender)
+            && !bugs::active(Bug::CopySteersOriginal)
     }
 }
 
@@ -285,7 +303,20 @@ impl Service<http::Request<Body>> for Services {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path().starts_with("/holdfast.v1.CheckpointSource/") {
+        if self.is_of_other_sentinels(&request) {
+            static COUNT: AtomicU64 = AtomicU64::new(0);
+            let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
+            if count.is_power_of_two() {
+                let sentinel = request.headers().get(grpc::SENTINEL_HEADER);
+                tracing::warn!(
+                    ?sentinel,
+                    count,
+                    "an order is refused: the topology has no sentinel at that address"
+                );
+            }
+            let refusal = Status::unavailable("this node follows sentinels at other addresses");
+            Box::pin(std::future::ready(Ok(refusal.into_http())))
+        } else if request.uri().path().starts_with("/holdfast.v1.CheckpointSource/") {
             self.source.call(request)
         } else {
             // This one also answers "unimplemented" to what is neither.

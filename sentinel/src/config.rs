@@ -173,6 +173,11 @@ impl Config {
         self.expected_nodes.unwrap_or(0).max(self.cluster.replicas)
     }
 
+    /// This sentinel as the others reach it.
+    pub(crate) fn own(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == self.id)
+    }
+
     /// All sentinels, for the metadata.
     pub fn sentinels(&self) -> Vec<v1::SentinelInfo> {
         let info = |m: &Member| v1::SentinelInfo {

@@ -18,8 +18,10 @@ use holdfast_proto::v1::node_control_client::NodeControlClient;
 use holdfast_proto::v1::sentinel_client::SentinelClient;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::config::Member;
 use crate::core::observer::NodeOrder;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -50,13 +52,21 @@ fn node(channel: Channel) -> NodeControlClient<Channel> {
 pub(crate) struct Orders {
     secret: Bytes,
     pub(crate) mtls: Mtls,
+    /// See [`grpc::SENTINEL_HEADER`].
+    sender: Option<AsciiMetadataValue>,
     /// With when each was begun.
     channels: Mutex<BTreeMap<(Role, String), (Channel, Instant)>>,
 }
 
 impl Orders {
     pub(crate) fn new(secret: Bytes, mtls: Mtls) -> Self {
-        Self { secret, mtls, channels: Mutex::default() }
+        Self { secret, mtls, sender: None, channels: Mutex::default() }
+    }
+
+    /// Says with each request who sends it: nodes obey only the sentinels of their topology.
+    pub(crate) fn sent_by(self, own: Option<&Member>) -> Self {
+        let sender = own.and_then(|own| grpc::sentinel_header(own.id, &own.api_addr).parse().ok());
+        Self { sender, ..self }
     }
 
     pub(crate) async fn order(
@@ -201,7 +211,7 @@ impl Orders {
         addr: &str,
         limit: Duration,
         request: Q,
-        send: impl Fn(Channel, Q) -> F,
+        send: impl Fn(Channel, tonic::Request<Q>) -> F,
     ) -> Result<A, Status>
     where
         Q: Clone,
@@ -212,7 +222,11 @@ impl Orders {
         loop {
             attempts -= 1;
             let (channel, begun) = self.channel(role, addr)?;
-            let call = send(channel, request.clone());
+            let mut request = tonic::Request::new(request.clone());
+            if let Some(sender) = &self.sender {
+                request.metadata_mut().insert(grpc::SENTINEL_HEADER, sender.clone());
+            }
+            let call = send(channel, request);
             let Ok(result) = timeout_at(deadline.max(begun + FIRST_ANSWER), call).await else {
                 self.forget(role, addr);
                 return Err(Status::deadline_exceeded("no answer in time"));

@@ -80,7 +80,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     // Before it listens: its former address may lead here too.
     twin::refuse_copy(&config, &mut folder, &Orders::new(secret.clone(), mtls.clone())).await?;
-    let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()));
+    let orders = Arc::new(Orders::new(secret.clone(), mtls.clone()).sent_by(config.own()));
     let api = bind(config.api_listen, "api-listen").await?;
     let peer = bind(config.peer_listen, "peer-listen").await?.into_std()?;
     let metrics = match config.metrics_listen {

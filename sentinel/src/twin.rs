@@ -25,7 +25,7 @@ pub(crate) async fn refuse_copy(
     folder: &mut Folder,
     orders: &Orders,
 ) -> anyhow::Result<()> {
-    let Some(own) = config.members.iter().find(|member| member.id == config.id) else {
+    let Some(own) = config.own() else {
         return Ok(());
     };
     let (mark, former) = (config.data_dir.join(MARK), folder.api_addr().to_owned());

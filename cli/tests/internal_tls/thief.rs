@@ -29,6 +29,23 @@ async fn a_stolen_proxy_certificate_cannot_vote_order_or_make_other_roles_calls(
     scene.cannot_pose_as_sentinel().await;
 }
 
+#[tokio::test]
+async fn a_node_obeys_no_sentinel_at_another_address() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let topology = cluster.access().topology().await.unwrap();
+    let addr = Endpoint::from_shared(format!("http://{}", topology.nodes[0].control_addr)).unwrap();
+    let connect = grpc::connector(&steal(&cluster, Role::Sentinel), Role::Node);
+    let (mut node, own) = (NodeControlClient::new(connect(addr)), &topology.sentinels[0]);
+    for (addr, code) in [(&*own.api_addr, Code::NotFound), ("former.example:1", Code::Unavailable)]
+    {
+        let order = v1::CheckpointRequest { secret: secret(&cluster).into(), shard: 99 };
+        let (mut order, sender) = (tonic::Request::new(order), grpc::sentinel_header(own.id, addr));
+        order.metadata_mut().insert(grpc::SENTINEL_HEADER, sender.parse().unwrap());
+        assert_eq!(node.checkpoint(order).await.unwrap_err().code(), code);
+    }
+}
+
 /// What the thief tries is also done with the right certificate: it must fail for the role, and for nothing else.
 struct Scene {
     topology: v1::Topology,

@@ -35,6 +35,14 @@ pub struct Limits {
 /// Who may call the method of this name.
 pub type Policy = fn(&str) -> &'static [Role];
 
+/// The header in which a sentinel tells a node which one it is.
+pub const SENTINEL_HEADER: &str = "holdfast-sentinel";
+
+/// The value of [`SENTINEL_HEADER`]. An address may have any characters, a header may not.
+pub fn sentinel_header(id: u64, api_addr: &str) -> String {
+    format!("{id} {}", api_addr.as_bytes().escape_ascii())
+}
+
 /// Makes channels to processes that have `role`. They connect when first used, within the endpoint's time limit.
 pub fn connector(mtls: &Mtls, role: Role) -> impl Fn(Endpoint) -> Channel + Send + Sync + use<> {
     let dialer = Dialer { mtls: mtls.clone(), role };
