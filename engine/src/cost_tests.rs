@@ -449,9 +449,12 @@ fn very_many_lookups_do_not_each_go_through_a_packed_value() {
         let (mut client, mut untouched) = (with_packed_values(), with_packed_values());
         assert!(is_packed(&mut client, key));
         let command = format!("{command}{}", each.repeat(20_000));
-        let (outcome, reply) = client.read(0, &command);
-        let reply = if outcome == ReadOutcome::Done { reply } else { client.run(&command) };
-        assert!(reply.ends_with(last) && !is_packed(&mut client, key), "{}", &command[..20]);
+        let reply = client.exec(&[], &[&command, &format!("OBJECT ENCODING {key}")]).remove(0).2;
+        assert!(reply.contains(last) && !reply.contains("listpack"), "{}", &command[..20]);
+        assert!(is_packed(&mut client, key));
+        client.read(0, &command);
+        let memory = |client: &Client| client.engine.space.memory();
+        assert!(is_packed(&mut client, key) && memory(&client) < memory(&untouched) + 1000);
         let all = format!("EVAL return(redis.call('dump','{key}')) 0");
         assert_eq!(client.run(&all), untouched.run(&all));
         let empty = Client::new().engine.space.memory();
@@ -459,9 +462,11 @@ fn very_many_lookups_do_not_each_go_through_a_packed_value() {
         assert_eq!(client.engine.space.memory(), empty);
     }
     let mut client = with_packed_values();
-    client.run(&format!("HSET new{}", " f v".repeat(20_000)));
-    client.exec(&[], &["ZINCRBY z 1 m5"; 10_000]);
-    assert!(!is_packed(&mut client, "new") && !is_packed(&mut client, "z"));
+    let wide = format!("HSET new{}", " f v".repeat(20_000));
+    let looks = ["OBJECT ENCODING new", "OBJECT ENCODING z"];
+    let commands = [&[wide.as_str()][..], &["ZINCRBY z 1 m5"; 10_000], &looks].concat();
+    assert!(!client.exec(&[], &commands)[0].2.contains("listpack"));
+    assert!(is_packed(&mut client, "new") && is_packed(&mut client, "z"));
 }
 
 #[test]
@@ -480,10 +485,13 @@ fn a_value_with_deadlines_is_unpacked_during_a_checkpoint() {
     client.engine.checkpoint_begin();
     client.read(0, &format!("HMGET h{}", " f1".repeat(20_000)));
     while client.engine.checkpoint_step(1000, &mut Vec::new()) == CheckpointStep::More {}
-    assert!(!is_packed(&mut client, "h"));
+    assert!(is_packed(&mut client, "h"));
     let mut due = Vec::new();
     client.engine.space.due_fields(client.time_ms + 100, 10, &mut due);
+    assert_eq!(due.len(), 1);
     assert_eq!(due[0].fields, [b"f7"]);
+    client.run("DEL h s z");
+    assert_eq!(client.engine.space.memory(), Client::new().engine.space.memory());
 }
 
 #[test]

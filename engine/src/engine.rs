@@ -140,7 +140,6 @@ impl Engine {
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;
-        self.space.lookups.reset();
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {
@@ -166,6 +165,7 @@ impl Engine {
         if !self.space.waiters.is_empty() {
             self.serve_waiters(batch.seed, index, &mut position, out);
         }
+        self.space.end_lookups(&self.cfg.limits);
         if !self.space.effects.list.is_empty() {
             out.effects.append(&mut self.space.effects.list);
         }

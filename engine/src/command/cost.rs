@@ -412,13 +412,26 @@ pub(crate) fn of_lookups(
         }
         "xinfo|stream" => group_count(keys, args[2]) * 10,
         // They are worked out with 80 bits, in software.
-        "incrbyfloat" | "hincrbyfloat" => 500 + 2 * of_shape(keys, spec, args),
+        "incrbyfloat" | "hincrbyfloat" => 1_000 + 2 * of_shape(keys, spec, args),
+        // A small value is put in order.
+        "hscan" | "sscan" => 60 * small_len_of(keys, args[1]),
+        // A packed result is gone through for each member.
+        "sdiffstore" | "sinterstore" | "sunion" | "sunionstore" => {
+            args[1..].iter().map(|key| 80 * small_len_of(keys, key)).sum()
+        }
+        // Each score that is passed is parsed.
+        _ if spec.group == Group::SortedSet => of_packed(keys, spec, args, limits),
         _ => of_registers(keys, spec, args),
     }
 }
 
 fn len_of(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
     value_of(keys, key).and_then(|value| value.aggregate_len()).unwrap_or(0) as u64
+}
+
+/// 0 unless the value may be packed.
+fn small_len_of(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
+    Some(len_of(keys, key)).filter(|len| *len <= PACKED_MAX as u64).unwrap_or(0)
 }
 
 /// The first node is gone through, and each entry that may go is looked for in all groups, the new one too.

@@ -70,7 +70,6 @@ impl Engine {
         }
         self.commands += 1;
         self.space.searched = 0;
-        self.space.lookups.reset();
         let clock = Clock {
             now_ms: now_ms.max(self.time_ms),
             applied_ms: self.time_ms,
@@ -88,12 +87,14 @@ impl Engine {
             blocked: None,
         };
         command.run(&mut ctx, args);
-        if ctx.keys.saw_due() {
+        let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
+        self.space.end_lookups(&self.cfg.limits);
+        if saw_due {
             out.truncate(start);
             self.space.effects.list.clear();
             return ReadOutcome::Expired;
         }
-        if ctx.blocked.is_some() {
+        if is_blocked {
             // XREAD with BLOCK: only a record can wait.
             out.truncate(start);
             return ReadOutcome::NotReadOnly;

@@ -584,11 +584,8 @@ macro_rules! typed {
                     self.insert_new(entry);
                     self.notify(EventClasses::NEW, "new", key);
                 }
-                if self.space.lookups.is_wide
-                    && let Some(mut value @ ValueMut::$Type(_)) = self.get_mut(key)
-                {
-                    value.unpack();
-                    self.account(key);
+                if self.space.lookups.is_wide {
+                    self.unpack(key);
                 }
                 Ok(self.$write(key)?.expect("the key was just inserted"))
             }

@@ -107,13 +107,24 @@ pub(crate) enum ValueMut<'a> {
 }
 
 impl ValueMut<'_> {
-    /// Makes a hash, set or sorted set a table, however small it is.
-    pub(crate) fn unpack(&mut self) {
+    /// Makes a hash, set or sorted set a table, however small it is; `false` if it was one.
+    pub(crate) fn unpack(&mut self) -> bool {
         match self {
             Self::Hash(hash) if !hash.is_table() => hash.convert(),
             Self::Set(set) if !set.is_table() => set.become_table(),
-            Self::ZSet(zset) => zset.unpack(),
-            _ => {}
+            Self::ZSet(zset) if zset.as_packed().is_some() => zset.unpack(),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Gives a hash, set or sorted set the encoding that follows from its content.
+    pub(crate) fn pack(&mut self, limits: &EncodingLimits) {
+        match self {
+            Self::Hash(hash) => **hash = hash.made_anew(limits),
+            Self::Set(set) => **set = set.made_anew(limits),
+            Self::ZSet(zset) => **zset = zset.made_anew(limits),
+            Self::Str | Self::List(_) | Self::Stream(_) => {}
         }
     }
 }
