@@ -98,6 +98,43 @@ async fn no_record_takes_a_shard_away() {
 }
 
 #[tokio::test]
+async fn what_never_ends_or_panics_costs_only_the_primary() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    for (how, round) in ["loop", "panic"].into_iter().zip(1..) {
+        cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+        make_deadly(&cluster, how);
+        let (before, deadly) = (cluster.pids("node"), format!("deadly-{how}"));
+        let mut client = cluster.connect().await.unwrap();
+        // Not a cheap command, which would hang the thread that fills the log.
+        client.push(&["INCR", "before"]);
+        client.push(&["SUNIONSTORE", "victim", &deadly]);
+        client.push(&["INCR", "behind"]);
+        client.flush().await.unwrap();
+        client.reply().await.unwrap();
+        assert!(client.reply().await.unwrap().is_error(), "{how}");
+        let behind = client.reply().await.unwrap();
+        // On a busy machine the proxy gives up waiting.
+        assert!(behind.is_error() || behind == Value::Integer(1), "{how}: {behind:?}");
+        assert_eq!(ask(&cluster, &["GET", "before"]).await, Value::Bulk(round.to_string().into()));
+        ask(&cluster, &["DEL", "behind"]).await;
+        let begun = Instant::now();
+        while cluster.pids("node") == before || set_aside(&cluster).await.len() < round {
+            assert!(
+                begun.elapsed() < SERVES_WITHIN,
+                "{how}: no process has ended, or no event tells"
+            );
+            // Another one may serve before either.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+        let survivors = cluster.pids("node").iter().filter(|pid| before.contains(pid)).count();
+        assert_eq!(survivors, 2, "{how}");
+    }
+}
+
+#[tokio::test]
 async fn a_single_copy_goes_on_as_well() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(2, 1), "0").await.unwrap();

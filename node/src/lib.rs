@@ -21,7 +21,7 @@
 //!
 //! In reading order: [`config`] and `identity`; `link_server` and `links` (the proxies' side);
 //! `consensus_loop` (all replicas), `log_writer`; `executor` (engine, reads, duties, checkpoints);
-//! `mark`, `page` and `watchdog` (what a process was doing when it ended);
+//! `mark`, `page`, `watchdog` and `attempt` (what a process was doing when it ended);
 //! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups`, `archive`, `drill` and `restore`; `heartbeat`, `control`,
 //! `metrics`; `node`
 //! puts it together. `messages`, `records`, `mailbox`, `shared` and `shard_shared` are what the threads have in common.
@@ -35,6 +35,7 @@
 mod age;
 mod allocator;
 mod archive;
+mod attempt;
 mod backlog;
 mod backups;
 mod checkpoint_disk;

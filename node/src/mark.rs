@@ -449,6 +449,7 @@ pub(crate) fn blame_panics_on(mark: Option<&Mark>) {
                 }
             });
             former(info);
+            crate::attempt::abandon_own();
         }));
     });
     OWN.with(|own| *own.borrow_mut() = mark.cloned());

@@ -1,6 +1,7 @@
 //! What the consensus loop and the executor of a replica publish for other threads.
 
 use crate::archive::PieceSize;
+use crate::attempt::Attempt;
 use crate::backlog::Backlog;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
@@ -42,6 +43,7 @@ pub(crate) struct ShardShared {
     reached: AtomicU64,
     standstill: Mutex<Option<Standstill>>,
     pub(crate) backlog: Backlog,
+    pub(crate) attempt: Arc<Attempt>,
     /// By the executor.
     pub(crate) mark: OnceLock<Mark>,
     /// How the kernel calls the thread that it runs on now.
@@ -186,6 +188,7 @@ impl ShardShared {
             reached: AtomicU64::new(UNKNOWN),
             standstill: Mutex::default(),
             backlog: Backlog::default(),
+            attempt: Arc::default(),
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),

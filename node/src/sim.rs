@@ -833,7 +833,11 @@ impl SimNode {
     /// Index and digest of a replica's state.
     pub fn digest(&self, shard: ShardId) -> Option<(LogIndex, [u8; 16])> {
         // An executor that ended the process stands within an entry.
-        let hosted = self.executors.hosted.get(&shard).filter(|_| self.fatal().is_none())?;
+        let hosted = self
+            .executors
+            .hosted
+            .get(&shard)
+            .filter(|it| self.fatal().is_none() && !it.has_given_up())?;
         let (engine, applied) = hosted.executor.state();
         Some((applied, engine.digest()))
     }

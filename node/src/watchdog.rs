@@ -1,5 +1,5 @@
 //! Ends the process when an executor works on one thing for far longer than that can take: it would never end, and
-//! nothing else ends a thread. The next process knows what it was (`crate::mark`).
+//! nothing else ends a thread. The next process knows what it was (`crate::mark`), and a primary first spares its followers (`crate::attempt`).
 //!
 //! What counts is the thread's processor time: on a starved or paused machine everything takes long.
 //!
@@ -8,6 +8,7 @@
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
+use crate::backlog::Backlog;
 use crate::mark::Mark;
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
@@ -33,6 +34,8 @@ const SCRIPT: Duration = Duration::from_secs(20);
 /// A record that was applied before, and perhaps answered, has so many times as long: to fear it stops the shard. Not for
 /// ever, since after a restart of the machine that is assumed of the whole log.
 const AGAIN: u32 = 8;
+/// The same for one that the primary has come through: it may just have made it, and this machine be slower.
+const SETTLED: u32 = 2;
 
 /// What each executor was doing when it was last seen to begin with something else, and its processor time then.
 #[derive(Debug, Default)]
@@ -85,9 +88,12 @@ fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
 }
 
 /// How long it may be at what the mark says. `reads`: that has begun reads, which may have been left out before.
-fn patience(mark: &Mark, allowed: Duration, reads: bool) -> Duration {
-    let again = mark.busy().is_some_and(|place| place.index.0 <= mark.reached());
-    if again && !reads { allowed * AGAIN } else { allowed }
+fn patience(mark: &Mark, backlog: &Backlog, allowed: Duration, reads: bool) -> Duration {
+    match mark.busy() {
+        Some(place) if place.index.0 <= mark.reached() && !reads => allowed * AGAIN,
+        Some(place) if backlog.is_certain(place.index) => allowed * SETTLED,
+        _ => allowed,
+    }
 }
 
 /// Watches until the process ends.
@@ -117,13 +123,15 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
-            if spent > patience(mark, allowed, reads) {
+            if spent > patience(mark, &shared.backlog, allowed, reads) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 if reads {
                     mark.hurry()
                 } else {
                     mark.blame()
                 }
+                // This blocks the thread, which has nothing left to do that matters.
+                shared.attempt.abandon();
                 let me = rustix::process::getpid();
                 // Does not return if it succeeds, and it does: everybody may signal themselves. An orderly end would
                 // wait for the thread.
@@ -154,10 +162,12 @@ mod tests {
     #[test]
     fn what_may_have_been_applied_before_has_longer_but_not_for_ever() {
         use holdfast_proto::ids::LogIndex;
-        let mark = Mark::forgetful();
-        for (reached, reads, seconds) in [(4, false, 4), (5, false, 32), (5, true, 4)] {
+        let (mark, backlog) = (Mark::forgetful(), Backlog::default());
+        let cases = [(4, 4, false, 4), (5, 4, false, 32), (5, 4, true, 4), (4, 5, false, 8)];
+        for (reached, settled, reads, seconds) in cases {
+            backlog.follow(LogIndex(settled), LogIndex(5));
             mark.enter(LogIndex(5), LogIndex(reached));
-            assert_eq!(patience(&mark, AT_LEAST, reads), Duration::from_secs(seconds));
+            assert_eq!(patience(&mark, &backlog, AT_LEAST, reads), Duration::from_secs(seconds));
         }
     }
 

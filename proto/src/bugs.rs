@@ -276,11 +276,13 @@ pub enum Bug {
     CopySteersOriginal = 177,
     /// Scripts pay nothing for registers, nodes of streams and groups that a command goes through.
     LookupsFreeForScripts = 178,
+    /// Followers do not wait for their primary to come through a record.
+    AllTryAtOnce = 179,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 79] = [
+    const OF_TESTS: [Self; 80] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -360,6 +362,7 @@ impl Bug {
         Self::BlankLinesFree,
         Self::CopySteersOriginal,
         Self::LookupsFreeForScripts,
+        Self::AllTryAtOnce,
     ];
 
     /// All others.

@@ -1,17 +1,19 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
 mod orders;
+mod remedies;
 
 use super::Shell;
 use super::arrears::Arrears;
 use super::catch_up::CatchUp;
-use super::impasse::{Heard, Impasse, WayOut};
+use super::impasse::{Heard, Impasse};
 use super::pacing::Pacing;
 use super::proposal::Pending;
 use super::room::Disks;
 use super::scrubs::Scrubs;
 use super::shard_clock::ShardClock;
-use super::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
+use super::trail::Trail;
+use super::{APPEND, HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
 use crate::mark::Place;
@@ -67,9 +69,6 @@ const FOLLOWERS_EVERY_TICKS: u32 = 10;
 /// Workers retired with one tick. Each costs a look at every slot.
 const RETIRE_AT_ONCE: usize = 16;
 
-/// Between two events about backlogs.
-const BACKLOG_REPORT_PAUSE: Duration = Duration::from_secs(60);
-
 /// A record that is not applied by then was lost with a leadership.
 const CLOCK_RETRY: Duration = Duration::from_secs(1);
 
@@ -103,6 +102,7 @@ pub(crate) struct Group {
     /// Of those, entries and bytes for which it was not woken yet.
     unapplied: (usize, usize),
     arrears: Arrears,
+    trail: Trail,
     /// Each entry is synced before it counts as persisted.
     synced: bool,
     /// Nothing is to survive a loss of power.
@@ -119,6 +119,8 @@ pub(crate) struct Group {
     /// Ticks until the others' progress is published again.
     followers_in: u32,
     impasse: Impasse,
+    /// The process ends when this entry is committed. Nothing is proposed behind it: the next primary could not put that off.
+    last_decision: Option<LogIndex>,
     scrubs: Scrubs,
     catch_up: CatchUp,
     backlog_reported: Option<Duration>,
@@ -167,6 +169,7 @@ impl Group {
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
             arrears: Arrears::default(),
+            trail: Trail::default(),
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
@@ -176,6 +179,7 @@ impl Group {
             ticks_without_reads: 0,
             followers_in: 0,
             impasse: Impasse::default(),
+            last_decision: None,
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             catch_up: CatchUp::new(clock::monotonic()),
             backlog_reported: None,
@@ -259,6 +263,14 @@ impl Group {
         let shard = self.shard();
         let (term, from) = (Term(message.term), RaftId(message.from));
         let heard = (message.reached > 0).then(|| Heard::of(&message));
+        // A replay comes to its next part only when the last ones are applied.
+        if message.settled > 0 && term >= self.term && !self.replica.is_replaying() {
+            let serves = message.kind == APPEND && !bugs::active(bugs::Bug::AllTryAtOnce);
+            self.trail.hear(now, term, LogIndex(message.settled), serves);
+            if let Some(decision) = message.entries.iter().rfind(|entry| sets_aside(&entry.data)) {
+                self.trail.expect_decision(LogIndex(decision.index));
+            }
+        }
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
             self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
             if message.settled > 0 {
@@ -299,6 +311,7 @@ impl Group {
 
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
+        self.trail.tick(now);
         self.fit_log(&shell.node.room);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();
@@ -361,107 +374,6 @@ impl Group {
         tracing::warn!(%shard, text);
         shell.event(HostEvent::Report { shard, kind: "clock-set", text });
         self.take_internal(&[InternalRecord::set_clock(ahead_ms)]);
-    }
-
-    /// Goes on where the executor does not.
-    fn look_for_a_way_out(&mut self, now: Duration, shell: &Shell) {
-        let shared = &self.handle.shared;
-        let Some(standstill) = shared.standstill() else {
-            shared.undecided.store(0, Ordering::Relaxed);
-            return self.impasse.is_over();
-        };
-        let lasts = self.impasse.lasts(now);
-        let undecided = if lasts && !standstill.lost { standstill.place.index.0 } else { 0 };
-        shared.undecided.store(undecided, Ordering::Relaxed);
-        if lasts && self.impasse.is_news() {
-            let (shard, index) = (shared.shard, standstill.place.index);
-            let text = format!(
-                "log entry {} has ended the processes that tried to apply it, and a replica that cannot be \
-                 asked may have answered it: the shard waits for that one, for a restart with a build or with memory that can apply it, or \
-                 for `holdfast recover {shard:#}`",
-                index.0,
-            );
-            tracing::error!(%shard, text);
-            shell.event(HostEvent::Report { shard, kind: "shard-stands-still", text });
-        }
-        let leader = (self.term, shared.raft_id, self.replica.own_entry());
-        let mut members = self.replica.progress();
-        // Who is given up only seems to answer.
-        members
-            .iter_mut()
-            .for_each(|member| member.active &= !self.absent.contains(&member.raft_id));
-        self.impasse.hear(self.term, shared.raft_id, Heard::from(&**shared));
-        let terms = || self.replica.terms_since(standstill.place.index);
-        let way_out = self.impasse.way_out(now, leader, standstill, &members, terms);
-        let shard = shared.shard;
-        match way_out {
-            None => {}
-            Some(WayOut::SetAside(Place { index, record })) => {
-                let level = shell.level.max(shared.level());
-                // Each further one would cost processes again. Nobody has begun with those either.
-                let with_rest = level >= SetAside::REST_LEVEL
-                    && standstill.of_clients
-                    && !self.impasse.is_ordered(index)
-                    && shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
-                let record = if with_rest { SetAside::REST } else { record };
-                // Nothing goes by this entry's time.
-                let entry = SetAside { index, record }.entry(level, shared.cluster_time_ms());
-                let proposed = self.replica.propose_remedy(now, entry);
-                if proposed.is_err() {
-                    self.impasse.again();
-                } else if with_rest {
-                    let text = format!(
-                        "a second record has ended processes: nothing that clients have in the log from entry {} \
-                         on is executed, and they are told so",
-                        index.0
-                    );
-                    shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
-                } else if !self.impasse.is_ordered(index)
-                    && shared.mark.get().is_some_and(|mark| !mark.has_decision_from(index))
-                {
-                    shared.backlog.inherit(self.term, index);
-                }
-                tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
-            }
-            Some(WayOut::HandOver(to)) => {
-                let ordered = self.replica.transfer_leader(now, to);
-                let index = standstill.place.index;
-                tracing::warn!(%shard, %index, %to, ?ordered, "the one that could apply it is to lead");
-            }
-        }
-    }
-
-    /// Proposes to put off what the executor does not want to go on with, if that is safe ([`crate::backlog`]).
-    fn look_at_backlog(&mut self, now: Duration, shell: &Shell) {
-        let shared = &self.handle.shared;
-        shared.backlog.answer(|first, term| {
-            let level = shell.level.max(shared.level());
-            let members = self.replica.progress();
-            let others = members.iter().map(|member| member.raft_id);
-            let is_own = self.serves && first.index > self.replica.own_entry();
-            let is_inherited = shared.backlog.inherited(term).is_some_and(|from| from <= first.index);
-            // Replicas reckon with it from the first entry of that level on.
-            let may = shared.level() >= SetAside::BACKLOG_LEVEL
-                && term == self.term
-                && (is_own || is_inherited)
-                && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
-            let decision = SetAside::backlog(first.index, first.record);
-            let entry = decision.entry(level, shared.cluster_time_ms());
-            let propose = if is_own { Replica::propose } else { Replica::propose_remedy };
-            if !may || propose(&mut self.replica, now, entry).is_err() {
-                tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be put off now");
-                return false;
-            }
-            let (shard, index) = (shared.shard, first.index);
-            tracing::warn!(%shard, %index, record = first.record, "a backlog is put off");
-            if self.backlog_reported.is_none_or(|at| now >= at + BACKLOG_REPORT_PAUSE) {
-                self.backlog_reported = Some(now);
-                let text = "slow writes have held the shard for seconds: those behind them are executed \
-                            only if their clients still wait. SLOWLOG names them";
-                shell.event(HostEvent::Report { shard, kind: "backlog", text: text.to_owned() });
-            }
-            true
-        });
     }
 
     /// Further scripts do not queue up behind one that runs long.
@@ -536,6 +448,7 @@ impl Group {
     /// Proposes what waits and carries out what the replica wants, but for messages and writes: the shell has
     /// them leave when all groups have gone on.
     pub(crate) fn go_on(&mut self, now: Duration, shell: &mut Shell, out: &mut Outputs) {
+        self.look_at_attempt(now, shell);
         self.propose(now, shell);
         loop {
             self.replica.ready(now, out);
@@ -555,6 +468,7 @@ impl Group {
             }
             self.propose(now, shell);
         }
+        self.give_to_executor();
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
             if self.handle.shared.standstill().is_some() {
@@ -568,6 +482,9 @@ impl Group {
     }
 
     fn propose(&mut self, now: Duration, shell: &mut Shell) {
+        if self.last_decision.is_some() {
+            return;
+        }
         if self.leads && !self.serves {
             self.end_recovery(now, shell);
         }
@@ -684,6 +601,11 @@ impl Group {
                     message.settled = self.handle.shared.backlog.settled().0;
                     message.spares_short = self.spares_short();
                 }
+                // Its first writes may leave before its executor has heard that it serves.
+                APPEND if self.serves => {
+                    let settled = self.handle.shared.backlog.settled();
+                    message.settled = settled.max(self.replica.own_entry()).0;
+                }
                 HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
                 VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),
                 _ => {}
@@ -701,11 +623,13 @@ impl Group {
         }
         shell.writes.append(&mut out.writes);
         if let Some(meta) = out.restored.take() {
+            self.trail.clear();
             self.handle.executor.send(ToExecutor::Restore(meta.index));
             shell.let_executors_run();
         }
         if !out.committed.is_empty() {
-            self.give_to_executor(std::mem::take(&mut out.committed));
+            self.take_committed(std::mem::take(&mut out.committed));
+            self.give_to_executor();
             shell.let_executors_run();
         }
         if let Some(serving) = out.serving.take() {
@@ -734,7 +658,7 @@ impl Group {
         out.membership = None;
     }
 
-    fn give_to_executor(&mut self, committed: Vec<Committed>) {
+    fn take_committed(&mut self, committed: Vec<Committed>) {
         let last = committed.last().map_or(LogIndex(0), |entry| entry.index);
         if !self.awaited.is_empty() {
             for entry in &committed {
@@ -751,10 +675,16 @@ impl Group {
         while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
             self.in_flight.pop_front();
         }
-        self.given_to_executor = last;
         faults::reach(Point::AfterCommit);
+        self.trail.add(committed);
+    }
+
+    fn give_to_executor(&mut self) {
+        let committed = self.trail.take();
+        let Some(last) = committed.last() else { return };
+        self.given_to_executor = last.index;
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
-        self.arrears.add(last, bytes, self.handle.shared.applied_index());
+        self.arrears.add(last.index, bytes, self.handle.shared.applied_index());
         self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);
         self.handle.executor.send_quietly(ToExecutor::Committed(committed));
         let (entries, bytes) = self.unapplied;

@@ -48,6 +48,8 @@ pub(crate) struct Heard {
     pub(crate) stands_still: bool,
     /// The entry before which, if a decision about that would let it go on: not if it is [`Standstill::lost`].
     pub(crate) stands_before: Option<LogIndex>,
+    /// Its build lets the primary go first ([`super::trail`]).
+    pub(crate) trails: bool,
 }
 
 impl Heard {
@@ -56,7 +58,7 @@ impl Heard {
         let record = message.at_record.wrapping_sub(1);
         let (reached, stands_still) = (LogIndex(message.reached), message.stands_still);
         let stands_before = (message.stands_before > 0).then_some(LogIndex(message.stands_before));
-        Self { reached, record, led, stands_still, stands_before }
+        Self { reached, record, led, stands_still, stands_before, trails: message.trails }
     }
 
     /// Whether it would not stop at this entry or before it, as a leader.
@@ -70,6 +72,7 @@ impl Heard {
         message.reached = self.reached.0.max(1);
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
+        message.trails = self.trails;
         message.stands_still = self.stands_still;
         message.stands_before = self.stands_before.map_or(0, |index| index.0);
     }
@@ -83,7 +86,14 @@ impl From<&ShardShared> for Heard {
         let reached = shared.reached();
         let busy = shared.mark.get().and_then(Mark::busy).filter(|place| place.index == reached);
         let record = busy.map_or(Place::ALL, |place| place.record);
-        Self { reached, record, led, stands_still: standstill.is_some(), stands_before }
+        Self {
+            reached,
+            record,
+            led,
+            stands_still: standstill.is_some(),
+            stands_before,
+            trails: true,
+        }
     }
 }
 
@@ -214,6 +224,16 @@ impl Impasse {
         heard.all(|heard| Place { index: heard.reached, record: heard.record } < place)
     }
 
+    /// Whether a decision about this record would spare the others: an earlier build begins with it unasked, and may come through.
+    pub(crate) fn would_spare(
+        &self,
+        place: Place,
+        others: impl Iterator<Item = RaftId> + Clone,
+    ) -> bool {
+        let mut heard = others.filter_map(|raft_id| self.heard.get(&raft_id));
+        heard.clone().all(|heard| heard.trails) && heard.any(|heard| heard.reached < place.index)
+    }
+
     /// How far the furthest of the executors that stand still has come.
     pub(crate) fn furthest_standstill(&self) -> Option<LogIndex> {
         let still = self.heard.values().filter(|heard| heard.stands_still);
@@ -260,6 +280,7 @@ mod tests {
             led,
             stands_still: reached < PLACE.index.0,
             stands_before: None,
+            trails: true,
         }
     }
 
@@ -421,6 +442,16 @@ mod tests {
         };
         assert!(is_before(6, Place::ALL) && is_before(7, 0) && is_before(7, 1));
         assert!(!is_before(7, 2) && !is_before(7, Place::ALL) && !is_before(8, 0));
+    }
+
+    #[test]
+    fn only_those_are_spared_who_are_known_to_wait() {
+        let spares = |impasse: &Impasse| impasse.would_spare(PLACE, [2, 3].map(RaftId).into_iter());
+        assert!(!spares(&heard(&[])) && !spares(&heard(&[(3, 2, 7)])));
+        let mut impasse = heard(&[(3, 2, 6), (3, 3, 7)]);
+        assert!(spares(&impasse));
+        impasse.hear(Term(3), RaftId(3), Heard { trails: false, ..said(6, &[]) });
+        assert!(!spares(&impasse));
     }
 
     #[test]

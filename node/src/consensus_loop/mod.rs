@@ -15,6 +15,7 @@ mod proposal;
 mod room;
 mod scrubs;
 mod shard_clock;
+mod trail;
 
 pub(crate) use group::{Group, recovery_of};
 
@@ -39,6 +40,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Of messages, as the raft crate numbers them.
+const APPEND: u32 = 3;
+const APPEND_RESPONSE: u32 = 4;
 const VOTE_RESPONSE: u32 = 6;
 const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESPONSE: u32 = 9;

@@ -4,6 +4,7 @@
 //! furthest get each entry at once. If one of them falters, another overtakes it within [`PERIOD`] and takes its
 //! place. To Raft all this is a network that delays messages.
 
+use super::{APPEND, APPEND_RESPONSE};
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use std::cmp::Reverse;
@@ -13,10 +14,6 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_millis(4);
 /// Beyond this the bytes cost more than the waking, and the transport's thread would have to write them.
 const BYTES_MAX: usize = 32 * 1024;
-
-/// Of messages, as the raft crate numbers them.
-const APPEND: u32 = 3;
-const APPEND_RESPONSE: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct Pacing {

@@ -412,6 +412,8 @@ impl Executor {
         let mut clock = entered;
         let is_open = |index| self.shared.backlog.is_open(index);
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
+        // A thread that must not wait may hold the consensus loop, which could decide nothing.
+        let goes_first = self.primary && long_from.is_some();
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);
@@ -443,12 +445,16 @@ impl Executor {
             } else if self.aside.is_put_off(place) && header.is_command() {
                 self.engine.put_off_with_backlog(&batch, position, &header, &mut self.outcomes);
             } else {
-                self.effort.spend_on(is_long, || {
+                let mut execute = || {
                     faults::strike(body, || {
                         let next = self.engine.lane_next(header.slot, header.worker);
                         next.unwrap_or(1) == header.seq
                     });
                     self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
+                };
+                self.effort.spend_on(is_long, || match goes_first && header.is_command() {
+                    true => self.shared.attempt.make(execute),
+                    false => execute(),
                 });
             }
             if !self.outcomes.effects.is_empty() {

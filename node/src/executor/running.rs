@@ -8,7 +8,7 @@ use super::{DUTY_PERIOD, Executor};
 use crate::mark::blame_panics_on;
 use crate::messages::ToExecutor;
 use crate::turns::{Turn, Turns};
-use crate::watchdog;
+use crate::{attempt, watchdog};
 use holdfast_consensus::{Committed, EntryKind};
 use holdfast_engine::{Coming, Records};
 use holdfast_platform::clock;
@@ -30,6 +30,7 @@ impl Executor {
     /// Runs until told to stop.
     pub(crate) fn run(self, turns: &Turns<ToExecutor>) {
         blame_panics_on(Some(&self.mark));
+        attempt::made_by_this_thread(&self.shared.attempt);
         self.shared.thread.store(watchdog::this_thread(), Ordering::Relaxed);
         let next_duty = clock::instant() + DUTY_PERIOD;
         turns.run(Running { deadline: self.deadline(next_duty), executor: self, next_duty });

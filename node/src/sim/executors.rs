@@ -45,7 +45,7 @@ impl Executors {
         hosted.find_inherited_backlog();
         if hosted.slow.is_some() {
             hosted.held.append(&mut inputs);
-            if hosted.is_slow() {
+            if hosted.is_slow(&node.stop) {
                 return;
             }
             inputs = std::mem::take(&mut hosted.held);

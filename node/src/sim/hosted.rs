@@ -1,5 +1,6 @@
 //! A replica's executor in a simulation, which may be slow or meet a deadly record.
 
+use crate::attempt::DECIDED_WITHIN;
 use crate::executor::Executor;
 use crate::mailbox::Mailbox;
 use crate::mark::Place;
@@ -32,16 +33,27 @@ pub(super) enum Slow {
         choice: usize,
     },
     Asked(Term),
+    /// It has given up a deadly record, and its process ends by then.
+    GivenUp(Instant),
 }
 
 /// While an executor is slow it looks this often whether that is over.
 pub(super) const SLOW_LOOK: Duration = Duration::from_millis(2);
 
+/// Why a process has ended.
+const DEADLY: &str = "a deadly record";
+
 impl Hosted {
     /// Whether it does not get its turn.
-    pub(super) fn is_slow(&mut self) -> bool {
+    pub(super) fn is_slow(&mut self, stop: &Stop) -> bool {
         match self.slow {
             None => return false,
+            Some(Slow::GivenUp(end)) => {
+                if clock::instant() >= end || !self.shared.attempt.awaits_decision() {
+                    stop.fatal(DEADLY);
+                }
+                return true;
+            }
             Some(Slow::Asked(term)) if self.executor.awaits_decision(term) => return true,
             Some(Slow::Until { end, choice }) if clock::instant() < end => {
                 if !self.shared.is_serving() {
@@ -89,8 +101,19 @@ impl Hosted {
         // A real process can tell whose fault a panic was, and cannot of other deaths.
         if blame {
             executor.blame();
+            // Or it is killed meanwhile: before the decision is proposed, or before it is committed.
+            let waits = [Duration::ZERO, 10 * SLOW_LOOK, DECIDED_WITHIN, DECIDED_WITHIN];
+            let wait = waits[self.shared.reached().0 as usize % waits.len()];
+            if !wait.is_zero() && self.shared.attempt.give_up() {
+                return self.slow = Some(Slow::GivenUp(clock::instant() + wait));
+            }
         }
-        stop.fatal("a deadly record");
+        stop.fatal(DEADLY);
+    }
+
+    /// It stands within an entry.
+    pub(super) fn has_given_up(&self) -> bool {
+        matches!(self.slow, Some(Slow::GivenUp(_)))
     }
 }
 

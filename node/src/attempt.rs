@@ -1,0 +1,111 @@
+//! A primary executes a client's record before its followers do (`consensus_loop/trail.rs`). So a record that panics or never
+//! ends need cost only that process, if it has the log set the record aside before it goes: the others never begin with it, keep
+//! their data in memory, and one of them serves at once.
+//!
+//! Nobody can have been told what came of the record: it is of the primary's own term, an executor whose *attempt* is given up
+//! never goes on, and a later primary answers nothing before it has come to the decision. Where there is no such decision,
+//! the others meet the record too, and decide together after their restarts (`consensus_loop/impasse.rs`).
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+/// The process ends after so long, whether or not the decision is committed.
+pub(crate) const DECIDED_WITHIN: Duration = Duration::from_secs(1);
+/// Who waits for that looks so often: once in a process's life, and perhaps in a panic, where no lock is to be trusted.
+const POLL: Duration = Duration::from_millis(2);
+
+const NONE: u8 = 0;
+const RUNNING: u8 = 1;
+const GIVEN_UP: u8 = 2;
+const CLOSED: u8 = 3;
+
+/// What a primary's executor, its consensus loop and whoever ends the process tell each other.
+#[derive(Debug, Default)]
+pub(crate) struct Attempt(AtomicU8);
+
+impl Attempt {
+    /// Executes the record that the mark names. Never returns if the attempt is given up meanwhile.
+    #[inline]
+    pub(crate) fn make(&self, execute: impl FnOnce()) {
+        self.0.store(RUNNING, Ordering::Release);
+        execute();
+        while !self.change(RUNNING, NONE) {
+            std::thread::park();
+        }
+    }
+
+    /// The process is to end. False: no attempt is being made, so nothing is to be decided first.
+    pub(crate) fn give_up(&self) -> bool {
+        self.change(RUNNING, GIVEN_UP)
+    }
+
+    /// It was given up, and the process waits for the consensus loop. The mark does not change any more.
+    pub(crate) fn awaits_decision(&self) -> bool {
+        self.0.load(Ordering::Acquire) == GIVEN_UP
+    }
+
+    /// The decision is committed, or there will be none.
+    pub(crate) fn close(&self) {
+        self.change(GIVEN_UP, CLOSED);
+    }
+
+    /// Gives it up, and blocks until the process may end.
+    pub(crate) fn abandon(&self) {
+        self.give_up();
+        let mut waited = Duration::ZERO;
+        while self.awaits_decision() && waited < DECIDED_WITHIN {
+            std::thread::sleep(POLL);
+            waited += POLL;
+        }
+    }
+
+    fn change(&self, from: u8, to: u8) -> bool {
+        self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}
+
+thread_local! {
+    static OWN: RefCell<Option<Arc<Attempt>>> = const { RefCell::new(None) };
+}
+
+/// This is an executor's own thread.
+pub(crate) fn made_by_this_thread(attempt: &Arc<Attempt>) {
+    OWN.set(Some(Arc::clone(attempt)));
+}
+
+/// This thread panics.
+pub(crate) fn abandon_own() {
+    // Not while the thread ends; then nothing is being applied.
+    if let Ok(Some(attempt)) = OWN.try_with(RefCell::take) {
+        attempt.abandon();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    #[test]
+    fn what_has_ended_cannot_be_given_up() {
+        let attempt = Attempt::default();
+        attempt.make(|| {});
+        assert!(!attempt.give_up() && !attempt.awaits_decision());
+    }
+
+    #[test]
+    fn what_was_given_up_is_not_answered_if_it_ends_after_all() {
+        let (attempt, (tell, told)) = (Arc::new(Attempt::default()), mpsc::channel());
+        let executor = Arc::clone(&attempt);
+        std::thread::spawn(move || {
+            executor.make(|| tell.send(executor.give_up()).unwrap());
+            tell.send(false).unwrap();
+        });
+        assert!(told.recv().unwrap() && attempt.awaits_decision());
+        attempt.close();
+        assert!(!attempt.awaits_decision());
+        assert!(told.recv_timeout(Duration::from_millis(200)).is_err());
+    }
+}

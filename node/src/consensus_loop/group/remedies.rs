@@ -1,0 +1,158 @@
+//! A leader's decisions that records of the log are not to be executed.
+
+use super::Group;
+use crate::consensus_loop::Shell;
+use crate::consensus_loop::impasse::{Heard, WayOut};
+use crate::mark::Place;
+use crate::messages::HostEvent;
+use holdfast_consensus::Replica;
+use holdfast_proto::frame::SetAside;
+use holdfast_proto::ids::LogIndex;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Between two events about backlogs.
+const BACKLOG_REPORT_PAUSE: Duration = Duration::from_secs(60);
+
+impl Group {
+    /// The process is about to end for a record: spares the others, and lets it go when that is done ([`crate::attempt`]).
+    pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
+        if !self.handle.shared.attempt.awaits_decision() {
+            return;
+        }
+        self.last_decision = self.last_decision.or_else(|| self.set_attempt_aside(now, shell));
+        let shared = &self.handle.shared;
+        match (self.last_decision.filter(|_| self.leads), shared.mark.get()) {
+            (Some(index), _) if index > self.given_to_executor => return,
+            // The next process waits for the decision, also if it could do without the record's reads.
+            (Some(_), Some(mark)) => mark.blame(),
+            _ => {}
+        }
+        shared.attempt.close();
+    }
+
+    /// Returns the last entry that it has proposed.
+    fn set_attempt_aside(&mut self, now: Duration, shell: &Shell) -> Option<LogIndex> {
+        let shared = &self.handle.shared;
+        let place @ Place { index, record } = shared.mark.get()?.busy()?;
+        let members = self.replica.progress();
+        let others = members.iter().filter(|it| it.voter && it.raft_id != shared.raft_id);
+        let may = shared.level() >= SetAside::BACKLOG_LEVEL
+            && self.serves
+            && index > self.replica.own_entry()
+            && self.impasse.would_spare(place, others.map(|it| it.raft_id));
+        if !may {
+            return None;
+        }
+        let level = shell.level.max(shared.level());
+        let mut propose = |decision: SetAside| {
+            let entry = decision.entry(level, shared.cluster_time_ms());
+            self.replica.propose(now, entry).ok().map(|(_, at)| at)
+        };
+        let at = propose(SetAside { index, record })?;
+        tracing::warn!(shard = %shared.shard, %index, record, "a record is set aside before the others try it");
+        // More of its kind may be behind it, which the next primary could not decide about.
+        propose(SetAside::backlog(index, record + 1)).or(Some(at))
+    }
+
+    /// Goes on where the executor does not.
+    pub(super) fn look_for_a_way_out(&mut self, now: Duration, shell: &Shell) {
+        let shared = &self.handle.shared;
+        let Some(standstill) = shared.standstill() else {
+            shared.undecided.store(0, Ordering::Relaxed);
+            return self.impasse.is_over();
+        };
+        let lasts = self.impasse.lasts(now);
+        let undecided = if lasts && !standstill.lost { standstill.place.index.0 } else { 0 };
+        shared.undecided.store(undecided, Ordering::Relaxed);
+        if lasts && self.impasse.is_news() {
+            let (shard, index) = (shared.shard, standstill.place.index);
+            let text = format!(
+                "log entry {} has ended the processes that tried to apply it, and a replica that cannot be \
+                 asked may have answered it: the shard waits for that one, for a restart with a build or with memory that can apply it, or \
+                 for `holdfast recover {shard:#}`",
+                index.0,
+            );
+            tracing::error!(%shard, text);
+            shell.event(HostEvent::Report { shard, kind: "shard-stands-still", text });
+        }
+        let leader = (self.term, shared.raft_id, self.replica.own_entry());
+        let mut members = self.replica.progress();
+        // Who is given up only seems to answer.
+        members
+            .iter_mut()
+            .for_each(|member| member.active &= !self.absent.contains(&member.raft_id));
+        self.impasse.hear(self.term, shared.raft_id, Heard::from(&**shared));
+        let terms = || self.replica.terms_since(standstill.place.index);
+        let way_out = self.impasse.way_out(now, leader, standstill, &members, terms);
+        let shard = shared.shard;
+        match way_out {
+            None => {}
+            Some(WayOut::SetAside(Place { index, record })) => {
+                let level = shell.level.max(shared.level());
+                // Each further one would cost processes again. Nobody has begun with those either.
+                let with_rest = level >= SetAside::REST_LEVEL
+                    && standstill.of_clients
+                    && !self.impasse.is_ordered(index)
+                    && shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
+                let record = if with_rest { SetAside::REST } else { record };
+                // Nothing goes by this entry's time.
+                let entry = SetAside { index, record }.entry(level, shared.cluster_time_ms());
+                let proposed = self.replica.propose_remedy(now, entry);
+                if proposed.is_err() {
+                    self.impasse.again();
+                } else if with_rest {
+                    let text = format!(
+                        "a second record has ended processes: nothing that clients have in the log from entry {} \
+                         on is executed, and they are told so",
+                        index.0
+                    );
+                    shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
+                } else if !self.impasse.is_ordered(index)
+                    && shared.mark.get().is_some_and(|mark| !mark.has_decision_from(index))
+                {
+                    shared.backlog.inherit(self.term, index);
+                }
+                tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
+            }
+            Some(WayOut::HandOver(to)) => {
+                let ordered = self.replica.transfer_leader(now, to);
+                let index = standstill.place.index;
+                tracing::warn!(%shard, %index, %to, ?ordered, "the one that could apply it is to lead");
+            }
+        }
+    }
+
+    /// Proposes to put off what the executor does not want to go on with, if that is safe ([`crate::backlog`]).
+    pub(super) fn look_at_backlog(&mut self, now: Duration, shell: &Shell) {
+        let shared = &self.handle.shared;
+        shared.backlog.answer(|first, term| {
+            let level = shell.level.max(shared.level());
+            let members = self.replica.progress();
+            let others = members.iter().map(|member| member.raft_id);
+            let is_own = self.serves && first.index > self.replica.own_entry();
+            let is_inherited = shared.backlog.inherited(term).is_some_and(|from| from <= first.index);
+            // Replicas reckon with it from the first entry of that level on.
+            let may = shared.level() >= SetAside::BACKLOG_LEVEL
+                && term == self.term
+                && (is_own || is_inherited)
+                && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
+            let decision = SetAside::backlog(first.index, first.record);
+            let entry = decision.entry(level, shared.cluster_time_ms());
+            let propose = if is_own { Replica::propose } else { Replica::propose_remedy };
+            if !may || propose(&mut self.replica, now, entry).is_err() {
+                tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be put off now");
+                return false;
+            }
+            let (shard, index) = (shared.shard, first.index);
+            tracing::warn!(%shard, %index, record = first.record, "a backlog is put off");
+            if self.backlog_reported.is_none_or(|at| now >= at + BACKLOG_REPORT_PAUSE) {
+                self.backlog_reported = Some(now);
+                let text = "slow writes have held the shard for seconds: those behind them are executed \
+                            only if their clients still wait. SLOWLOG names them";
+                shell.event(HostEvent::Report { shard, kind: "backlog", text: text.to_owned() });
+            }
+            true
+        });
+    }
+}
