@@ -219,6 +219,11 @@ impl Engine {
         self.lanes.next(slot, worker)
     }
 
+    /// The highest id of a retired worker; 0: there is none.
+    pub fn last_retired_worker(&self) -> u64 {
+        self.lanes.retired().last().map_or(0, |(_, last)| last)
+    }
+
     /// How many workers have lanes, and how many ranges of retired ones are remembered. Visits every slot.
     pub fn sessions(&self) -> (usize, usize) {
         (self.lanes.workers().len(), self.lanes.retired().len())

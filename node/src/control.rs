@@ -282,15 +282,22 @@ impl Services {
     fn is_of_other_sentinels(&self, request: &http::Request<Body>) -> bool {
         // Nodes and earlier builds do not say.
         let Some(sender) = request.headers().get(grpc::SENTINEL_HEADER) else { return false };
-        let sentinels = &self.topology.borrow().sentinels;
         let is_sender =
             |it: &v1::SentinelInfo| *sender == grpc::sentinel_header(it.id, &it.api_addr);
         // New sentinels ask what lost ones knew.
         !request.uri().path().ends_with("/KnownTopology")
-            && !sentinels.is_empty()
-            && !sentinels.iter().any(is_sender)
-            && !bugs::active(Bug::CopySteersOriginal)
+            && follows_others(&self.topology.borrow(), is_sender)
     }
+}
+
+/// Whether the topology has sentinels, and the sender is none of them.
+pub(crate) fn follows_others(
+    topology: &v1::Topology,
+    is_sender: impl Fn(&v1::SentinelInfo) -> bool,
+) -> bool {
+    !topology.sentinels.is_empty()
+        && !topology.sentinels.iter().any(is_sender)
+        && !bugs::active(Bug::CopySteersOriginal)
 }
 
 impl Service<http::Request<Body>> for Services {

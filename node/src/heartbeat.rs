@@ -5,6 +5,7 @@
 //! connection carries the cluster's secret.
 
 use crate::config::sync_policy;
+use crate::control::follows_others;
 use crate::lock::lock;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -27,7 +28,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A request is well under 200 bytes.
+/// A request is a few hundred bytes at most.
 const REQUEST_LEN_MAX: usize = 4096;
 /// How often this thread looks whether its own timers run late.
 const SELF_CHECK_PERIOD: Duration = Duration::from_millis(100);
@@ -131,7 +132,11 @@ async fn answer(
         }
         node.clock.hear_heartbeat(&request);
         let impaired = health.0.get().is_some_and(|at| at.elapsed() < IMPAIRED_FOR);
-        let reply = reply(node, impaired, request.sequence);
+        let mut reply = reply(node, impaired, request.sequence);
+        let is_sender =
+            |it: &v1::SentinelInfo| it.id == request.sentinel && it.api_addr == request.api_addr;
+        reply.follows_others =
+            !request.api_addr.is_empty() && follows_others(&topology.borrow(), is_sender);
         out.clear();
         out.extend_from_slice(&(reply.encoded_len() as u32).to_le_bytes());
         reply.encode(&mut out).expect("a BytesMut grows");
@@ -169,6 +174,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         short_of_room: node.room.is_short(),
         disk_left_bytes: node.room.left(),
         links: Some(node.links.count_heard(clock::monotonic()) as u32),
+        follows_others: false,
         persistence: if goes_by_it { mode.into() } else { 0 },
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }

@@ -278,11 +278,13 @@ pub enum Bug {
     LookupsFreeForScripts = 178,
     /// Followers do not wait for their primary to come through a record.
     AllTryAtOnce = 179,
+    /// The sentinels give worker ids that a shard has retired.
+    RetiredIdsGiven = 180,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 80] = [
+    const OF_TESTS: [Self; 81] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -363,6 +365,7 @@ impl Bug {
         Self::CopySteersOriginal,
         Self::LookupsFreeForScripts,
         Self::AllTryAtOnce,
+        Self::RetiredIdsGiven,
     ];
 
     /// All others.

@@ -174,6 +174,7 @@ fn spawn_watcher(
 ) -> anyhow::Result<thread::JoinHandle<()>> {
     let identity = Identity {
         sentinel: SentinelId(config.id),
+        api_addr: config.own().map(|own| own.api_addr.clone()).unwrap_or_default(),
         cluster_id: Bytes::copy_from_slice(&config.cluster_id.0),
         secret: secret.clone(),
         mtls: mtls.clone(),

@@ -24,13 +24,13 @@ use crate::core::checks;
 use crate::core::group::{ProposeError, Published};
 use crate::core::metadata::backups::{BackupChange, BackupStep, BeginBackup};
 use crate::core::metadata::command::{
-    AmendFailover, ChangeUsers, RecordEvent, RegisterNode, RegisterProxy, RemoveNode, SetDuty,
-    SetSettings,
+    AmendFailover, ChangeUsers, RecordEvent, RegisterNode, RemoveNode, SetDuty, SetSettings,
 };
 use crate::core::metadata::resharding::ReshardStep;
 use crate::core::metadata::{Command, Outcome, Rejection};
 use crate::core::observer::Input;
 use crate::core::plans::Wanted;
+use crate::core::proxies;
 use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::resharding::plan;
@@ -156,6 +156,7 @@ impl Service {
             last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
             replicas: node.replicas.clone(),
             short_of_room: node.short_of_room,
+            follows_others: node.follows_others,
             unreached: node.is_unlinked(),
             persistence: node.persistence.into(),
         });
@@ -320,18 +321,9 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
-        // The sentinels may have lost their data, and would give worker ids that are in use.
-        if self.sentinel.group.published().topology.shards.is_empty() {
-            return Err(Status::unavailable("the cluster has no shards yet"));
-        }
-        let command = Command::RegisterProxy(RegisterProxy {
-            client_addr: request.client_addr,
-            admin_addr: request.admin_addr,
-            workers: request.workers,
-            proxy: request.proxy_id,
-            keeps: request.keeps,
-            tls: request.tls,
-        });
+        let command =
+            proxies::register(clock::monotonic(), self.sentinel.observer().view(), request);
+        let command = command.map_err(Status::unavailable)?;
         let Outcome::ProxyRegistered { id, workers } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };

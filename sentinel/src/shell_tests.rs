@@ -76,6 +76,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     let config = config();
     let secret = bytes::Bytes::copy_from_slice(&config.load_secret().unwrap());
     let identity = Identity {
+        api_addr: String::new(),
         mtls: Mtls::default(),
         sentinel: SentinelId(1),
         cluster_id: config.cluster_id.0.to_vec().into(),

@@ -43,6 +43,7 @@ const REPLY_LEN_MAX: usize = 1024 * 1024;
 #[derive(Clone)]
 pub(crate) struct Identity {
     pub(crate) sentinel: SentinelId,
+    pub(crate) api_addr: String,
     pub(crate) cluster_id: bytes::Bytes,
     pub(crate) secret: bytes::Bytes,
     pub(crate) mtls: Mtls,
@@ -202,6 +203,7 @@ async fn converse(
         cluster_id: identity.cluster_id.clone(),
         secret: identity.secret.clone(),
         sentinel: identity.sentinel.0,
+        api_addr: identity.api_addr.clone(),
         ..Default::default()
     };
     let (mut input, mut output) = (BytesMut::with_capacity(1024), BytesMut::new());

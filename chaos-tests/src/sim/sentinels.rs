@@ -21,9 +21,10 @@ use holdfast_sentinel::core::group::{
     self, Group, GroupConfig, ProposeResult, Published, stored_snapshot,
 };
 use holdfast_sentinel::core::heard::Heard;
-use holdfast_sentinel::core::metadata::command::{RegisterNode, RegisterProxy};
+use holdfast_sentinel::core::metadata::command::RegisterNode;
 use holdfast_sentinel::core::metadata::{Command, Metadata, Outcome};
 use holdfast_sentinel::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
+use holdfast_sentinel::core::proxies;
 use holdfast_sentinel::core::view::{ClusterView, Primary};
 
 use super::CLUSTER;
@@ -293,16 +294,17 @@ impl World {
                 Input::Proxy(ProxyId(proxy_id))
             }
             Rpc::RegisterProxy { proxy, attempt, request } => {
-                let command = Command::RegisterProxy(RegisterProxy {
-                    client_addr: format!("proxy:{proxy}"),
-                    admin_addr: format!("admin:{proxy}"),
-                    workers: request.workers,
-                    proxy: request.proxy_id,
-                    keeps: request.keeps,
-                    tls: request.tls,
+                let (client_addr, admin_addr) =
+                    (format!("proxy:{proxy}"), format!("admin:{proxy}"));
+                let request = v1::RegisterProxyRequest { client_addr, admin_addr, ..request };
+                let refused = self.with_sentinel(at, |p, now| {
+                    let command = proxies::register(now.monotonic, p.observer.view(), request);
+                    command.map(|it| p.propose(now, it, Asker::Proxy { proxy, attempt })).is_err()
                 });
-                let asker = Asker::Proxy { proxy, attempt };
-                self.with_sentinel(at, |p, now| p.propose(now, command, asker));
+                if refused == Some(true) {
+                    let answer = Rpc::Registered { attempt, reply: None };
+                    self.send(Proc::Sentinel(at), Proc::Proxy(proxy), answer);
+                }
                 return self.settle_sentinel(at);
             }
             Rpc::Wake => {

@@ -382,7 +382,7 @@ impl Round<'_> {
             && !is_changing_besides(shard, Some(raft_id))
             && !voters.contains(&raft_id)
             && live.count() > voters.len() / 2
-            && self.unknowing(&self.view.knowing_kept_copies).is_none();
+            && self.view.unknowing(&self.view.knowing_kept_copies).is_none();
         let command = Command::GiveUpPlace(GiveUpPlace {
             shard: shard.id,
             expected_epoch: shard.epoch,
@@ -408,13 +408,6 @@ impl Round<'_> {
             .then_some(voters)
     }
 
-    /// Another sentinel that is not among these.
-    fn unknowing(&self, knowing: &BTreeSet<SentinelId>) -> Option<u64> {
-        let topology = &self.view.topology;
-        let mut all = topology.sentinels.iter().map(|sentinel| sentinel.id);
-        all.find(|id| *id != topology.sentinel_leader && !knowing.contains(&SentinelId(*id)))
-    }
-
     /// Once all sentinels are `knowing`: an older build would pass over the record, and have other metadata from then on.
     fn return_place(
         &self,
@@ -423,7 +416,7 @@ impl Round<'_> {
         leaver: &v1::ReplicaInfo,
         knowing: &BTreeSet<SentinelId>,
     ) -> Next {
-        if let Some(id) = self.unknowing(knowing) {
+        if let Some(id) = self.view.unknowing(knowing) {
             return Next::Wait(format!(
                 "the copy on node {} stays when sentinel {id} is there with the present build",
                 leaver.node

@@ -36,6 +36,7 @@ pub mod observer;
 pub mod placement;
 pub mod plans;
 pub mod policy;
+pub mod proxies;
 pub mod quorum;
 pub mod recovery;
 pub mod refounding;

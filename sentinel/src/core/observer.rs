@@ -147,6 +147,7 @@ impl Observer {
             knows_returned_places: true,
             knows_kept_copies: true,
             knows_level_4: true,
+            knows_worker_floor: true,
             ..Default::default()
         };
         Self {
@@ -260,15 +261,16 @@ impl Observer {
             Input::Group(published) => self.follow(now.monotonic, &published, out),
             Input::Opinion(opinion) => {
                 let sender = SentinelId(opinion.sentinel);
-                self.view.old_sentinels.remove(&sender);
-                self.view.old_sentinels.extend((!opinion.knows_moves).then_some(sender));
-                self.view.below_level_4.remove(&sender);
-                self.view.below_level_4.extend((!opinion.knows_level_4).then_some(sender));
-                let knowing = &mut self.view.knowing_returned_places;
-                knowing.remove(&sender);
-                knowing.extend(opinion.knows_returned_places.then_some(sender));
-                self.view.knowing_kept_copies.remove(&sender);
-                self.view.knowing_kept_copies.extend(opinion.knows_kept_copies.then_some(sender));
+                for (set, belongs) in [
+                    (&mut self.view.old_sentinels, !opinion.knows_moves),
+                    (&mut self.view.below_level_4, !opinion.knows_level_4),
+                    (&mut self.view.knowing_returned_places, opinion.knows_returned_places),
+                    (&mut self.view.knowing_kept_copies, opinion.knows_kept_copies),
+                    (&mut self.view.knowing_worker_floor, opinion.knows_worker_floor),
+                ] {
+                    set.remove(&sender);
+                    set.extend(belongs.then_some(sender));
+                }
                 if Some(SentinelId(opinion.sentinel)) == self.known_leader
                     && !opinion.stored.is_empty()
                 {

@@ -56,6 +56,8 @@ pub struct NodeView {
     /// The highest behaviour level that it knows.
     pub level: u32,
     pub replicas: Vec<v1::ReplicaStatus>,
+    /// It takes orders from sentinels at other addresses.
+    pub follows_others: bool,
     /// A proxy has a link to it.
     linked: bool,
     /// Since when none has.
@@ -111,6 +113,8 @@ pub struct ClusterView {
     pub knowing_returned_places: BTreeSet<SentinelId>,
     /// And that it does so for a voter's place too, and lets a learner's be given up.
     pub knowing_kept_copies: BTreeSet<SentinelId>,
+    /// And that it gives worker ids above those that shards have retired.
+    pub knowing_worker_floor: BTreeSet<SentinelId>,
     /// Whose builds would give other worker ids from behaviour level 4 on.
     pub below_level_4: BTreeSet<SentinelId>,
     /// The co-location rules that proxies have said they go by; `None`: its build does not say.
@@ -152,6 +156,7 @@ impl NodeView {
             persistence: v1::PersistenceMode::Unspecified,
             level: 0,
             replicas: Vec::new(),
+            follows_others: false,
             linked: false,
             unlinked_since: None,
             left_out_since: None,
@@ -263,6 +268,7 @@ impl ClusterView {
             persistence: reply.persistence(),
             level: reply.level,
             replicas: reply.replicas,
+            follows_others: reply.follows_others,
             linked: reply.links.is_some_and(|links| links > 0),
             unlinked_since,
             left_out_since,
@@ -293,6 +299,12 @@ impl ClusterView {
 
     pub fn shard(&self, id: ShardId) -> Option<&v1::ShardInfo> {
         self.topology.shards.iter().find(|s| s.id() == id)
+    }
+
+    /// A sentinel beside the leader that is not among the `knowing`.
+    pub fn unknowing(&self, knowing: &BTreeSet<SentinelId>) -> Option<u64> {
+        let mut all = self.topology.sentinels.iter().map(|sentinel| sentinel.id);
+        all.find(|id| *id != self.topology.sentinel_leader && !knowing.contains(&SentinelId(*id)))
     }
 
     /// Whether a replica was last heard to run on a folder that was put back.

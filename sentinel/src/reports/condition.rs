@@ -83,6 +83,12 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                     report.add(Condition::Healthy, text);
                 }
             }
+            Some(seen) if seen.follows_others => {
+                let text = format!(
+                    "node {name} follows sentinels at other addresses: if these have moved, restart it with their new ones"
+                );
+                report.add(Condition::Degraded, text);
+            }
             Some(seen) if seen.unreached && hosts(topology, node.id) => {
                 let leads = seen.replicas.iter().any(|replica| replica.serving);
                 let text = format!("no proxy reaches node {name} at {}", node.link_addr);

@@ -208,6 +208,9 @@ pub struct RegisterProxy {
     /// What it speaks at `client_addr`.
     #[prost(bool, tag = "6")]
     pub tls: bool,
+    /// The new ids are higher than this one.
+    #[prost(uint64, tag = "7")]
+    pub floor: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -550,7 +550,8 @@ impl Metadata {
             let text = format!("a proxy has 1 to {PROXY_WORKERS_MAX} workers, not {count}");
             return Err(Rejection::Invalid(text));
         }
-        let first = self.last_worker_id.max(self.worker_ids_passed()) + 1;
+        let passed = self.last_worker_id.max(self.worker_ids_passed());
+        let first = passed.max(command.floor) + 1;
         let next_worker = first + u64::from(count);
         let workers: Vec<u64> = (first..next_worker).collect();
         let topology = self.topology_mut()?;
@@ -564,6 +565,11 @@ impl Metadata {
             self.add_proxy(command, workers.clone())?
         };
         self.last_worker_id = next_worker - 1;
+        if command.floor > passed {
+            let text = "a shard has retired worker ids that these sentinels never gave, and they go on above them: \
+                        were their folders put back, or do others run on copies of them?";
+            self.event("worker-ids-skipped", 0, 0, text.to_owned());
+        }
         Ok(Outcome::ProxyRegistered { id, workers })
     }
 

@@ -798,3 +798,18 @@ fn an_empty_cluster_goes_on_from_a_nodes_topology_and_gives_no_id_again() {
     };
     assert!(workers[0] > 2);
 }
+
+#[test]
+fn worker_ids_go_on_above_a_floor() {
+    let mut state = Metadata::default();
+    apply(&mut state, found(1, 1)).unwrap();
+    for (id, floor, worker) in [(1, 70_000, 70_001), (2, 70_000, 70_002), (3, 0, 70_003)] {
+        let command =
+            Command::RegisterProxy(RegisterProxy { workers: 1, floor, ..Default::default() });
+        assert_eq!(
+            apply(&mut state, command),
+            Ok(Outcome::ProxyRegistered { id, workers: vec![worker] })
+        );
+    }
+    assert_eq!(state.events_after(0, 0).filter(|it| it.kind == "worker-ids-skipped").count(), 1);
+}

@@ -1,0 +1,112 @@
+//! Whether a proxy is registered, and above which ids its workers begin: both depend on what other sentinels have done
+//! with the same nodes, which run on copies of these ones' folders.
+
+use std::time::Duration;
+
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::v1;
+
+use super::metadata::Command;
+use super::metadata::command::RegisterProxy;
+use super::view::ClusterView;
+
+/// A node that lives answers its first heartbeat sooner.
+const FIRST_HEARD_WITHIN: Duration = Duration::from_secs(1);
+/// No sentinel gives such an id, and the sources of messages have room for a third more.
+const FLOOR_MAX: u64 = 3 << 38;
+
+/// The change that registers a proxy, or why it has to ask again.
+pub fn register(
+    now: Duration,
+    view: &ClusterView,
+    request: v1::RegisterProxyRequest,
+) -> Result<Command, &'static str> {
+    // The sentinels may have lost their data, and would give worker ids that are in use.
+    if view.topology.shards.is_empty() {
+        return Err("the cluster has no shards yet");
+    }
+    if request.proxy_id == 0 {
+        check_nodes(now, view)?;
+    }
+    let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
+    let (proxy, floor) = (request.proxy_id, worker_floor(view));
+    Ok(Command::RegisterProxy(RegisterProxy {
+        client_addr,
+        admin_addr,
+        workers,
+        proxy,
+        keeps,
+        tls,
+        floor,
+    }))
+}
+
+/// The metadata of a copied deployment name the original's nodes: its proxies would bring their clients to the original's data.
+fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
+    let nodes = || view.nodes.values();
+    let own = nodes().filter(|it| it.incarnation != 0 && !it.follows_others).count();
+    // One that has gone since must not stand against those that have come over.
+    let foreign =
+        nodes().filter(|it| it.follows_others && (own == 0 || !it.verdict.is_down())).count();
+    let unheard =
+        nodes().filter(|it| it.incarnation == 0 && now < it.last_reply + FIRST_HEARD_WITHIN);
+    if foreign > 0 && foreign >= own {
+        Err(
+            "the nodes follow sentinels at other addresses. If all sentinels have moved, restart the nodes with their new \
+             addresses first. If this is a copy of a deployment, stop it: those nodes are the original's",
+        )
+    } else if foreign + unheard.count() > own {
+        Err("the nodes were not heard yet")
+    } else {
+        Ok(())
+    }
+}
+
+/// A shard refuses every session up to the last id that it has retired, whoever told it to.
+fn worker_floor(view: &ClusterView) -> u64 {
+    // An older build would give other ids for the same record.
+    if view.unknowing(&view.knowing_worker_floor).is_some() || bugs::active(Bug::RetiredIdsGiven) {
+        return 0;
+    }
+    let replicas = view.nodes.values().flat_map(|node| &node.replicas);
+    replicas.map(|it| it.last_retired_worker).filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::view::testing::*;
+    use super::*;
+    use holdfast_proto::ids::SentinelId;
+
+    fn floor(now: Duration, view: &ClusterView, proxy_id: u64) -> Option<u64> {
+        match register(now, view, v1::RegisterProxyRequest { proxy_id, ..Default::default() }) {
+            Ok(Command::RegisterProxy(command)) => Some(command.floor),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn workers_begin_above_what_any_shard_has_retired() {
+        let mut view = three_nodes();
+        topology_mut(&mut view).sentinels = vec![v1::SentinelInfo { id: 2, ..Default::default() }];
+        status_mut(&mut view, 2).last_retired_worker = 70_000;
+        status_mut(&mut view, 3).last_retired_worker = u64::MAX;
+        assert_eq!(floor(ms(0), &view, 4), Some(0));
+        view.knowing_worker_floor.insert(SentinelId(2));
+        assert_eq!(floor(ms(0), &view, 4), Some(70_000));
+    }
+
+    #[test]
+    fn no_new_proxy_is_led_to_the_nodes_of_other_sentinels() {
+        let mut view = ClusterView::default();
+        view.adopt(ms(0), &three_nodes().topology);
+        assert!(floor(ms(0), &view, 0).is_none() && floor(FIRST_HEARD_WITHIN, &view, 0).is_some());
+        for (node, follows_others, is_taken) in
+            [(1, true, false), (2, false, false), (3, false, true)]
+        {
+            view.heartbeat(ms(2_000), v1::HeartbeatReply { follows_others, ..reply(node) });
+            assert_eq!(floor(ms(2_000), &view, 0).is_some(), is_taken, "{node}");
+            assert!(floor(ms(2_000), &view, 4).is_some(), "one that runs gets new sessions");
+        }
+    }
+}
