@@ -25,6 +25,7 @@ mod tracking;
 mod transaction;
 mod turns;
 mod users;
+mod watch;
 
 pub(crate) use census::Census;
 pub(crate) use local::{LatencyMonitor, Sleepers};

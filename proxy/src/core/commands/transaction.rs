@@ -1,8 +1,4 @@
-//! MULTI, EXEC, WATCH: commands are queued here and travel as one record.
-//!
-//! WATCH reads the versions of its keys from their shard; EXEC carries them along and the shard
-//! compares when it applies the record. So no node keeps state for a connection, and a transaction
-//! survives a failover like any other write.
+//! MULTI and EXEC: commands are queued here and travel as one record.
 
 use super::Resolved;
 use super::census::Footprint;
@@ -15,16 +11,16 @@ use super::routing::Route;
 use super::script::spread_of_cache;
 use super::users::Account;
 use crate::core::allowance::STEPS_PER_REPLY_BYTE;
-use crate::core::clients::{Client, Stall, Watches, is_heavy_in_transaction, is_long_write};
+use crate::core::clients::{Stall, Watches, is_heavy_in_transaction, is_long_write};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
-use crate::core::upstream::{Handle, Kind, Owner, Request};
+use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{ClientKey, WorkerCore, respond, stats};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::command::{self, Edition, flag};
-use holdfast_proto::frame::{ReadOp, RecordOp, Watch, flags};
+use holdfast_proto::frame::{RecordOp, flags};
 use holdfast_proto::placement::Placement;
-use holdfast_proto::resp::{RawRequest, ReplyScanner, encode, parse_array};
+use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::slot::Slot;
 use std::collections::VecDeque;
 
@@ -34,8 +30,6 @@ const TRANSACTION_BYTES_MAX: usize = 256 * 1024 * 1024;
 const ANSWER_BYTES: usize = 64 * 1024;
 /// Its commands for all workers: each may wait a second for a proxy.
 const FOR_WORKERS_MAX: usize = 64;
-/// Watched keys of a client; the record counts them in 16 bits.
-const WATCHES_MAX: usize = u16::MAX as usize;
 
 /// The commands queued since MULTI.
 #[derive(Default)]
@@ -130,7 +124,7 @@ enum Part {
 
 impl WorkerCore {
     /// Redis lets the transaction go on, Valkey aborts it.
-    fn refuse_nested(&mut self, index: ClientIndex, name: &str, text: &str) {
+    pub(super) fn refuse_nested(&mut self, index: ClientIndex, name: &str, text: &str) {
         if self.settings.compatibility != Edition::Valkey {
             return self.reply_error(index, text);
         }
@@ -155,13 +149,6 @@ impl WorkerCore {
             return self.reply_error(index, respond::DISCARD_WITHOUT_MULTI);
         }
         client.forget_watches();
-        self.reply_with(index, encode::ok);
-    }
-
-    pub(crate) fn handle_unwatch(&mut self, index: ClientIndex) {
-        if let Some(client) = self.clients.get_mut(index) {
-            client.forget_watches();
-        }
         self.reply_with(index, encode::ok);
     }
 
@@ -659,71 +646,6 @@ impl WorkerCore {
             self.go_on_with_exec(index, rest);
         }
     }
-
-    pub(crate) fn handle_watch(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        request: RawRequest,
-    ) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        if client.transaction.is_some() {
-            return self.refuse_nested(index, "watch", respond::WATCH_INSIDE_MULTI);
-        }
-        let db = self.db_of(index);
-        let (shard, slot) = match self.route(db, resolved.spec, &request) {
-            Route::One { shard, slot } => (shard, slot),
-            Route::Unserved => return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
-            _ => return self.reject(index, resolved.index, respond::CROSSSLOT),
-        };
-        let Some(client) = self.clients.get(index) else { return };
-        let watched = client.watches.as_deref();
-        let too_many = watched.map_or(0, |w| w.list.len()) + request.len() > WATCHES_MAX;
-        if too_many || watched.is_some_and(|watches| watches.shard != shard) {
-            return self.reject(index, resolved.index, respond::CROSSSLOT);
-        }
-        let mut keys = BytesMut::with_capacity(request.raw.len());
-        encode::array(&mut keys, request.len() - 1);
-        for key in request.iter().skip(1) {
-            encode::bulk(&mut keys, key);
-        }
-        let kind = Kind::Read(ReadOp::WatchVersions);
-        let body = keys.freeze();
-        if let Some((reply, _)) = self.submit_for(index, resolved.index, kind, shard, slot, body, 0)
-            && let Some(client) = self.clients.get_mut(index)
-        {
-            // EXEC must have the versions when it leaves.
-            client.stall = Stall::Reply(reply);
-        }
-    }
-
-    /// The versions that WATCH asked for.
-    pub(crate) fn take_watches(
-        &mut self,
-        index: ClientIndex,
-        request: &Request,
-        mut payload: &[u8],
-    ) {
-        let Request { shard, slot, db, .. } = *request;
-        if let Some(client) = self.clients.get_mut(index) {
-            let watches = client.watches.get_or_insert_with(|| {
-                Box::new(Watches { shard, slot, list: Vec::new(), slots: Vec::new() })
-            });
-            let mut keys = smallvec::SmallVec::new();
-            if parse_array(&request.body, &mut keys).is_ok() {
-                let rules = &self.settings.colocation_rules;
-                watches.slots.extend(keys.iter().map(|key| rules.slot_of(db, key)));
-            }
-            if watches.shard != shard {
-                client.watch_broken = true;
-            } else {
-                while payload.len() >= 12 {
-                    let (index, version) = (payload.get_u32_le(), payload.get_u64_le());
-                    watches.list.push(Watch { index, version });
-                }
-            }
-        }
-    }
 }
 
 impl Transaction {
@@ -785,13 +707,6 @@ impl Transaction {
     /// Commands queued so far.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
-    }
-}
-
-impl Client {
-    pub(crate) fn forget_watches(&mut self) {
-        self.watches = None;
-        self.watch_broken = false;
     }
 }
 
