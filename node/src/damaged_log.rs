@@ -5,10 +5,11 @@ use crate::lock::lock;
 use crate::node::stored_replicas;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::readable_part;
-use holdfast_consensus::log::side_record::SideRecord;
+use holdfast_consensus::log::side_record::{SideRecord, cache_id};
 use holdfast_consensus::state::CheckpointMeta;
 use holdfast_consensus::{LogError, LogReader, LogStore, LogWrite, StoredState};
 use holdfast_platform::room::Room;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,8 +23,13 @@ pub(crate) fn open_store(
     room: &Room,
     has_other_copies: bool,
 ) -> Result<RaftEngineStore, LogError> {
+    let mut synced = SideRecord::synced_before_cut(folder, &cache_id(folder)?);
+    if bugs::active(Bug::TornTakenForDamage) {
+        synced.clear();
+    }
     let open = || {
-        let mut store = RaftEngineStore::open(folder, &RaftEngineOptions::for_disk(room))?;
+        let mut store =
+            RaftEngineStore::open_after_cut(folder, &RaftEngineOptions::for_disk(room), &synced)?;
         stored_replicas(&mut store).map(|_| store)
     };
     let error = match open() {
@@ -177,6 +183,24 @@ mod tests {
                     .unwrap();
             }
             assert_eq!(given_up(&folder).unwrap().len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_loss_of_power_may_tear_any_entry_that_was_not_synced() {
+        use holdfast_consensus::log::side_record::SyncedTo;
+        for (synced, is_cut, last) in [(4, true, 4), (5, true, 6), (4, false, 6)] {
+            let (_root, folder, room) = damaged_at(5);
+            // Nobody has read it yet.
+            std::fs::remove_file(folder.join("damage")).unwrap();
+            let boot = if is_cut { "earlier".to_owned() } else { cache_id(&folder).unwrap() };
+            let mut store = open_store(&folder, &room, false).unwrap();
+            let mut side = SideRecord::open(&folder, &boot, SyncPolicy::Os, &mut store).unwrap();
+            let to = SyncedTo { raft_id: REPLICA, index: LogIndex(synced), term: Term(1) };
+            side.update(&[(SHARD, to)].into()).unwrap();
+            drop(store);
+            let stored = open_store(&folder, &room, false).unwrap().load(SHARD).unwrap().unwrap();
+            assert_eq!(stored.last.0, LogIndex(last), "{synced}, {is_cut}");
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 use anyhow::Context;
 use bytes::Bytes;
-use holdfast_consensus::log::side_record::{SideRecord, boot_id};
+use holdfast_consensus::log::side_record::{SideRecord, cache_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
@@ -715,7 +715,7 @@ fn open_log(
     let folder = data.raft_dir();
     let mut store = damaged_log::open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
-    let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
+    let side = SideRecord::open(&folder, &cache_id(&folder)?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
     let stored = stored_replicas(&mut store).context("read the log")?;
     // Old checkpoints go by what the log records, and the last process may have ended before it synced that.

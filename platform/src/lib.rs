@@ -19,6 +19,7 @@ pub mod durable;
 pub mod faults;
 pub mod http;
 pub mod metrics;
+pub mod mounts;
 pub mod mtls;
 pub mod names;
 pub mod power;

@@ -280,11 +280,15 @@ pub enum Bug {
     AllTryAtOnce = 179,
     /// The sentinels give worker ids that a shard has retired.
     RetiredIdsGiven = 180,
+    /// The next process goes on behind pages of the log whose sync has failed.
+    FailedSyncForgotten = 181,
+    /// An entry that a loss of power has torn stays in the log, unless it is the last.
+    TornTakenForDamage = 182,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 81] = [
+    const OF_TESTS: [Self; 83] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -366,6 +370,8 @@ impl Bug {
         Self::LookupsFreeForScripts,
         Self::AllTryAtOnce,
         Self::RetiredIdsGiven,
+        Self::FailedSyncForgotten,
+        Self::TornTakenForDamage,
     ];
 
     /// All others.

@@ -79,6 +79,8 @@ fn save(folder: &Path, ages: &Known) -> io::Result<()> {
     let temporary = folder.join(FILE).with_extension("tmp");
     room::guard(folder);
     fs::write(&temporary, bytes)?;
+    // Or one loss of power may leave all sentinels an empty file.
+    fs::File::open(&temporary)?.sync_all()?;
     fs::rename(temporary, folder.join(FILE))
 }
 

@@ -9,6 +9,7 @@
 //! So no entry of a longer, divergent log can survive behind the snapshot.
 
 mod purge;
+mod torn;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,6 +25,7 @@ use prost::Message as _;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use self::purge::Purge;
+use super::failed_sync;
 use super::files::{APPENDED, LogFiles};
 use super::open_files::OpenFiles;
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
@@ -175,6 +177,9 @@ impl RaftEngineStore {
             // Once: who has no other log may not need that entry.
             std::fs::remove_file(dir.join(DAMAGE))?;
             return Err(LogError::Corrupt(damage));
+        }
+        if failed_sync::is_noted(dir)? && !bugs::active(Bug::FailedSyncForgotten) {
+            failed_sync::write_anew(log_files(dir)?)?;
         }
         // All are mended, also behind one that is beyond that: the log may be read for `holdfast recover`.
         let checked: Vec<_> = log_files(dir)?.iter().map(|path| check_header(path)).collect();
@@ -550,7 +555,7 @@ impl LogSyncer for Syncer {
                 continue;
             }
             match File::open(path) {
-                Ok(file) => sync_data(path, &file),
+                Ok(file) => failed_sync::sync_or_end(path, || file.sync_data()),
                 // Purged meanwhile.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
@@ -559,13 +564,6 @@ impl LogSyncer for Syncer {
         self.synced_to = files.pop();
         faults::reach(Point::AfterFsync);
         Ok(())
-    }
-}
-
-fn sync_data(path: &Path, file: &File) {
-    let synced = faults::before_sync();
-    if let Err(error) = synced.and_then(|()| power::sync(path, || file.sync_data())) {
-        durable::fail("sync the log", error);
     }
 }
 

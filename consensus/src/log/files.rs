@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
+use super::failed_sync::sync_or_end;
 use super::open_files::{OpenFile, OpenFiles};
 use holdfast_platform::durable;
 use holdfast_platform::faults::{self, Point};
@@ -24,6 +25,8 @@ pub(super) const APPENDED: &str = "raftlog";
 thread_local! {
     /// The [`number_of`] the file that this thread has read from last: raft-engine does not tell where an entry is.
     pub(super) static LAST_READ: Cell<Option<u64>> = const { Cell::new(None) };
+    /// And from where in it.
+    pub(super) static LAST_READ_AT: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Of a file that entries are appended to.
@@ -192,12 +195,8 @@ impl Handle for LogHandle {
     }
 
     fn sync(&self) -> Result<()> {
-        let synced = faults::before_sync();
-        let synced = synced.and_then(|()| power::sync(&self.file.path, || self.file.get().sync()));
-        match synced {
-            Ok(()) => faults::reach(Point::AfterFsync),
-            Err(error) => durable::fail("sync the log", error),
-        }
+        sync_or_end(&self.file.path, || self.file.get().sync().map_err(with_number));
+        faults::reach(Point::AfterFsync);
         Ok(())
     }
 }
@@ -257,7 +256,7 @@ impl Read for LogFileReader {
 
 impl Seek for LogFileReader {
     fn seek(&mut self, to: SeekFrom) -> Result<u64> {
-        self.reader.seek(to)
+        self.reader.seek(to).inspect(|at| LAST_READ_AT.set(*at))
     }
 }
 

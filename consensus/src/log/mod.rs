@@ -10,6 +10,7 @@ use crate::convert::decode_change;
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 
 pub mod engine;
+mod failed_sync;
 mod files;
 pub mod memory;
 mod open_files;

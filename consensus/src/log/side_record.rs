@@ -1,7 +1,7 @@
 //! The amnesia rule: may this replica run on what is on disk, or may it have lost entries that it
 //! acknowledged?
 //!
-//! A small file beside the log records the boot id of the machine, whether the process ended
+//! A small file beside the log records the boot id of the machine and the mounting of the volume, whether the process ended
 //! cleanly, the sync policy, and for each group the last entry known to be synced. A replica that
 //! may have lost something must not vote: it could vote a leader in that lacks an acknowledged entry.
 //! One that only lost the unsynced end of its log to a power cut is held: the group may go on from it if
@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use super::votes::{Noting, Vote, Votes};
 use super::writer::SyncPolicy;
-use super::{LogError, LogStore, LogWrite};
+use super::{LogError, LogStore, LogWrite, failed_sync};
 use crate::state::StoredState;
-use holdfast_platform::durable;
-use holdfast_platform::power;
+use holdfast_platform::{durable, mounts, power};
 
 const FILE: &str = "durable.json";
+/// In a [`cache_id`].
+const MOUNT: &str = ", mount ";
 
 /// The last entry of a group that is known to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,12 +82,14 @@ pub struct SideRecord {
     record: Record,
     /// There was no record although logs may exist.
     missing: bool,
+    /// See [`failed_sync`].
+    sync_failed: bool,
     votes: Votes,
 }
 
 impl SideRecord {
     /// Reads the record of `dir` and notes that a process runs under `policy` from now on. `boot_id` is
-    /// [`boot_id`], `log` what the record is about.
+    /// [`cache_id`], `log` what the record is about.
     pub fn open(
         dir: &Path,
         boot_id: &str,
@@ -97,7 +100,25 @@ impl SideRecord {
         let mut side = Self::read(dir)?;
         side.votes = Votes::open(dir)?;
         side.begin(boot_id, policy, log)?;
+        if std::mem::take(&mut side.sync_failed) {
+            failed_sync::forget(dir)?;
+        }
         Ok(side)
+    }
+
+    /// Before [`Self::open`]: how far the logs were synced, if acknowledged entries behind that may be lost. Else none.
+    pub fn synced_before_cut(dir: &Path, boot_id: &str) -> BTreeMap<ShardId, LogIndex> {
+        // An error shows when it is opened.
+        let cut = Self::read(dir).ok().filter(|side| side.is_cut(boot_id));
+        let groups = cut.into_iter().flat_map(|side| side.record.groups);
+        groups.map(|(shard, group)| (ShardId(shard), LogIndex(group.index))).collect()
+    }
+
+    fn is_cut(&self, boot_id: &str) -> bool {
+        let Record { clean, unsynced_acks, boot_id: former, .. } = &self.record;
+        // Only what both know of.
+        let is_other = former.split(MOUNT).zip(boot_id.split(MOUNT)).any(|(a, b)| a != b);
+        !self.missing && !clean && *unsynced_acks && (is_other || self.sync_failed)
     }
 
     /// Whether `dir` has one that is not damaged. An error of the system shows when it is opened.
@@ -116,7 +137,8 @@ impl SideRecord {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Record::default(), true),
             Err(error) => return Err(error.into()),
         };
-        Ok(Self { path: Some(path), record, missing, votes: Votes::default() })
+        let sync_failed = failed_sync::is_noted(dir)?;
+        Ok(Self { path: Some(path), record, missing, sync_failed, votes: Votes::default() })
     }
 
     /// A process runs from now on; [`SideRecord::open`] says so by itself. Simulated machines keep their
@@ -127,8 +149,9 @@ impl SideRecord {
         policy: SyncPolicy,
         log: &mut dyn LogStore,
     ) -> Result<(), LogError> {
+        let is_cut = self.is_cut(boot_id);
         let record = &mut self.record;
-        if !self.missing && !record.clean && record.unsynced_acks && record.boot_id != boot_id {
+        if is_cut {
             for (shard, group) in &mut record.groups {
                 let stored = log.load(ShardId(*shard))?;
                 // A log that goes on under a new id is recorded under that only when its end is recorded next.
@@ -310,6 +333,13 @@ impl SideRecord {
         durable::replace(path, &bytes)?;
         Ok(())
     }
+}
+
+/// Changes when the system may have lost what was written in `dir` and not synced: with each boot, and when the volume is
+/// mounted anew.
+pub fn cache_id(dir: &Path) -> Result<String, LogError> {
+    let boot = boot_id()?;
+    Ok(mounts::number_of(dir).map(|mount| format!("{boot}{MOUNT}{mount}")).unwrap_or(boot))
 }
 
 /// Changes with each boot of the machine.
