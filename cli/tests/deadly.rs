@@ -108,16 +108,13 @@ async fn what_never_ends_or_panics_costs_only_the_primary() {
         let (before, deadly) = (cluster.pids("node"), format!("deadly-{how}"));
         let mut client = cluster.connect().await.unwrap();
         // Not a cheap command, which would hang the thread that fills the log.
-        client.push(&["INCR", "before"]);
         client.push(&["SUNIONSTORE", "victim", &deadly]);
         client.push(&["INCR", "behind"]);
         client.flush().await.unwrap();
-        client.reply().await.unwrap();
         assert!(client.reply().await.unwrap().is_error(), "{how}");
         let behind = client.reply().await.unwrap();
-        // On a busy machine the proxy gives up waiting.
+        // On a busy machine the proxy gives up waiting; and with a second one so soon, all behind it is refused.
         assert!(behind.is_error() || behind == Value::Integer(1), "{how}: {behind:?}");
-        assert_eq!(ask(&cluster, &["GET", "before"]).await, Value::Bulk(round.to_string().into()));
         ask(&cluster, &["DEL", "behind"]).await;
         let begun = Instant::now();
         while cluster.pids("node") == before || set_aside(&cluster).await.len() < round {
@@ -168,6 +165,16 @@ async fn two_copies_go_on_though_their_primary_was_given_up() {
 
 #[tokio::test]
 async fn many_deadly_records_in_the_log_cost_no_more_deaths_than_a_few() {
+    survive_many("RPUSH").await;
+}
+
+/// Not a cheap command, so the primary decides; the proxy sends the others again to the next one.
+#[tokio::test]
+async fn many_deadly_records_end_no_primary_after_the_other() {
+    survive_many("SUNIONSTORE").await;
+}
+
+async fn survive_many(command: &str) {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
     fill(&cluster).await;
@@ -175,8 +182,14 @@ async fn many_deadly_records_in_the_log_cost_no_more_deaths_than_a_few() {
     for _ in 0..12 {
         let mut client = cluster.connect().await.unwrap();
         // Each gets an entry of its own, and its client leaves.
-        let sent = client.call(&["RPUSH", "victim", "deadly-loop"]);
+        let words = [command, "victim", "deadly-loop"];
+        let sent = client.call(&words);
         assert!(tokio::time::timeout(Duration::from_millis(100), sent).await.is_err());
+    }
+    // It stands behind them in their lane, and may be refused with them.
+    let begun = Instant::now();
+    while ask(&cluster, &["PERSIST", "victim"]).await.is_error() {
+        assert!(begun.elapsed() < 3 * SERVES_WITHIN);
     }
     assert_eq!(ask(&cluster, &["EXISTS", "victim"]).await, Value::Integer(0));
     assert_eq!(ask(&cluster, &["DBSIZE"]).await, Value::Integer(KEYS as i64));

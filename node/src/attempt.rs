@@ -18,8 +18,17 @@ const POLL: Duration = Duration::from_millis(2);
 
 const NONE: u8 = 0;
 const RUNNING: u8 = 1;
-const GIVEN_UP: u8 = 2;
-const CLOSED: u8 = 3;
+const CLOSED: u8 = 2;
+
+/// An attempt is given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Why {
+    /// Its record ends the process.
+    Deadly = 3,
+    /// That of another shard does. This one is put off: it may be as deadly, and the next primary is to go first with it.
+    Bystander = 4,
+}
 
 /// What a primary's executor, its consensus loop and whoever ends the process tell each other.
 #[derive(Debug, Default)]
@@ -37,32 +46,34 @@ impl Attempt {
     }
 
     /// The process is to end. False: no attempt is being made, so nothing is to be decided first.
-    pub(crate) fn give_up(&self) -> bool {
-        self.change(RUNNING, GIVEN_UP)
+    pub(crate) fn give_up(&self, why: Why) -> bool {
+        self.change(RUNNING, why as u8)
     }
 
-    /// It was given up, and the process waits for the consensus loop. The mark does not change any more.
-    pub(crate) fn awaits_decision(&self) -> bool {
-        self.0.load(Ordering::Acquire) == GIVEN_UP
+    /// While the process waits for the consensus loop. The executor does not touch its mark any more.
+    pub(crate) fn given_up(&self) -> Option<Why> {
+        let state = self.0.load(Ordering::Acquire);
+        [Why::Deadly, Why::Bystander].into_iter().find(|why| *why as u8 == state)
     }
 
-    /// The decision is committed, or there will be none.
+    /// Of one that was given up: the decision is committed, or there will be none.
     pub(crate) fn close(&self) {
-        self.change(GIVEN_UP, CLOSED);
-    }
-
-    /// Gives it up, and blocks until the process may end.
-    pub(crate) fn abandon(&self) {
-        self.give_up();
-        let mut waited = Duration::ZERO;
-        while self.awaits_decision() && waited < DECIDED_WITHIN {
-            std::thread::sleep(POLL);
-            waited += POLL;
-        }
+        self.0.store(CLOSED, Ordering::Release);
     }
 
     fn change(&self, from: u8, to: u8) -> bool {
         self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}
+
+/// Blocks until the process may end.
+pub(crate) fn await_decisions<'a>(attempts: impl Iterator<Item = &'a Attempt>) {
+    let mut waited = Duration::ZERO;
+    for attempt in attempts {
+        while attempt.given_up().is_some() && waited < DECIDED_WITHIN {
+            std::thread::sleep(POLL);
+            waited += POLL;
+        }
     }
 }
 
@@ -79,7 +90,8 @@ pub(crate) fn made_by_this_thread(attempt: &Arc<Attempt>) {
 pub(crate) fn abandon_own() {
     // Not while the thread ends; then nothing is being applied.
     if let Ok(Some(attempt)) = OWN.try_with(RefCell::take) {
-        attempt.abandon();
+        attempt.give_up(Why::Deadly);
+        await_decisions(std::iter::once(&*attempt));
     }
 }
 
@@ -92,7 +104,7 @@ mod tests {
     fn what_has_ended_cannot_be_given_up() {
         let attempt = Attempt::default();
         attempt.make(|| {});
-        assert!(!attempt.give_up() && !attempt.awaits_decision());
+        assert!(!attempt.give_up(Why::Deadly) && attempt.given_up().is_none());
     }
 
     #[test]
@@ -100,12 +112,12 @@ mod tests {
         let (attempt, (tell, told)) = (Arc::new(Attempt::default()), mpsc::channel());
         let executor = Arc::clone(&attempt);
         std::thread::spawn(move || {
-            executor.make(|| tell.send(executor.give_up()).unwrap());
+            executor.make(|| tell.send(executor.give_up(Why::Deadly)).unwrap());
             tell.send(false).unwrap();
         });
-        assert!(told.recv().unwrap() && attempt.awaits_decision());
+        assert!(told.recv().unwrap() && attempt.given_up() == Some(Why::Deadly));
         attempt.close();
-        assert!(!attempt.awaits_decision());
+        assert!(attempt.given_up().is_none());
         assert!(told.recv_timeout(Duration::from_millis(200)).is_err());
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
+use crate::attempt::{Why, await_decisions};
 use crate::backlog::Backlog;
 use crate::mark::Mark;
 use crate::shard_shared::ShardShared;
@@ -130,8 +131,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
                 } else {
                     mark.blame()
                 }
-                // This blocks the thread, which has nothing left to do that matters.
-                shared.attempt.abandon();
+                spare_followers(&node, shared.shard);
                 let me = rustix::process::getpid();
                 // Does not return if it succeeds, and it does: everybody may signal themselves. An orderly end would
                 // wait for the thread.
@@ -139,6 +139,16 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             }
         }
     }
+}
+
+/// Blocks the thread, which has nothing left to do that matters.
+fn spare_followers(node: &NodeShared, stuck: ShardId) {
+    let shards = node.shards.all();
+    for handle in shards.iter() {
+        let why = if handle.shared.shard == stuck { Why::Deadly } else { Why::Bystander };
+        handle.shared.attempt.give_up(why);
+    }
+    await_decisions(shards.iter().map(|handle| &*handle.shared.attempt));
 }
 
 /// The number under which the kernel tells of the calling thread; 0: this system does not.

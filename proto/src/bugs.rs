@@ -284,11 +284,13 @@ pub enum Bug {
     FailedSyncForgotten = 181,
     /// An entry that a loss of power has torn stays in the log, unless it is the last.
     TornTakenForDamage = 182,
+    /// Of many deadly records that are under way, each ends a primary.
+    PrimaryForEachRecord = 183,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 83] = [
+    const OF_TESTS: [Self; 84] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -372,6 +374,7 @@ impl Bug {
         Self::RetiredIdsGiven,
         Self::FailedSyncForgotten,
         Self::TornTakenForDamage,
+        Self::PrimaryForEachRecord,
     ];
 
     /// All others.

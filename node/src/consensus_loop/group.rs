@@ -16,7 +16,6 @@ use super::trail::Trail;
 use super::{APPEND, HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
-use crate::mark::Place;
 use crate::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
 use crate::records::{InternalRecord, WriteChunk, answer_chunk};
 use crate::shard_shared::Follower;
@@ -28,12 +27,13 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs;
 use holdfast_proto::frame::{
-    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, SetAside, is_durable, sets_aside,
+    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, is_durable, sets_aside,
 };
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
 use orders::Awaited;
+use remedies::{Aftermath, decisions_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -121,6 +121,7 @@ pub(crate) struct Group {
     impasse: Impasse,
     /// The process ends when this entry is committed. Nothing is proposed behind it: the next primary could not put that off.
     last_decision: Option<LogIndex>,
+    aftermath: Aftermath,
     scrubs: Scrubs,
     catch_up: CatchUp,
     backlog_reported: Option<Duration>,
@@ -180,6 +181,7 @@ impl Group {
             followers_in: 0,
             impasse: Impasse::default(),
             last_decision: None,
+            aftermath: Aftermath::default(),
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             catch_up: CatchUp::new(clock::monotonic()),
             backlog_reported: None,
@@ -457,7 +459,7 @@ impl Group {
                 break;
             }
             let was_in_flight = !self.in_flight.is_empty();
-            self.carry_out(shell, out);
+            self.carry_out(now, shell, out);
             for answer in std::mem::take(&mut self.answers) {
                 // It may be too late, as any message.
                 let _ = self.replica.step(now, answer);
@@ -468,7 +470,7 @@ impl Group {
             }
             self.propose(now, shell);
         }
-        self.give_to_executor();
+        self.give_to_executor(now, shell);
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
             if self.handle.shared.standstill().is_some() {
@@ -584,7 +586,7 @@ impl Group {
     }
 
     /// Carries out the replica's outputs in their order of duties.
-    fn carry_out(&mut self, shell: &mut Shell, out: &mut Outputs) {
+    fn carry_out(&mut self, now: Duration, shell: &mut Shell, out: &mut Outputs) {
         let shard = self.shard();
         // Whoever gets these messages may lead at once, while this thread waits for a processor: what this
         // replica may do no longer ends before they leave.
@@ -629,7 +631,7 @@ impl Group {
         }
         if !out.committed.is_empty() {
             self.take_committed(std::mem::take(&mut out.committed));
-            self.give_to_executor();
+            self.give_to_executor(now, shell);
             shell.let_executors_run();
         }
         if let Some(serving) = out.serving.take() {
@@ -665,11 +667,9 @@ impl Group {
                 self.note_committed(entry);
             }
         }
-        for entry in committed.iter().filter(|entry| sets_aside(&entry.data)) {
-            let decision = SetAside::of_entry(&entry.data);
-            let place = decision.map(|SetAside { index, record }| Place { index, record });
-            if let Some(first) = place.and_then(Place::backlog_from) {
-                self.handle.shared.backlog.decide(first, entry.index);
+        for (place, at) in decisions_in(&committed) {
+            if let Some(first) = place.backlog_from() {
+                self.handle.shared.backlog.decide(first, at);
             }
         }
         while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
@@ -679,10 +679,11 @@ impl Group {
         self.trail.add(committed);
     }
 
-    fn give_to_executor(&mut self) {
+    fn give_to_executor(&mut self, now: Duration, shell: &Shell) {
         let committed = self.trail.take();
         let Some(last) = committed.last() else { return };
         self.given_to_executor = last.index;
+        self.note_decisions(now, shell, &committed);
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
         self.arrears.add(last.index, bytes, self.handle.shared.applied_index());
         self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);

@@ -1,6 +1,6 @@
 //! A replica's executor in a simulation, which may be slow or meet a deadly record.
 
-use crate::attempt::DECIDED_WITHIN;
+use crate::attempt::{DECIDED_WITHIN, Why};
 use crate::executor::Executor;
 use crate::mailbox::Mailbox;
 use crate::mark::Place;
@@ -49,7 +49,7 @@ impl Hosted {
         match self.slow {
             None => return false,
             Some(Slow::GivenUp(end)) => {
-                if clock::instant() >= end || !self.shared.attempt.awaits_decision() {
+                if clock::instant() >= end || self.shared.attempt.given_up().is_none() {
                     stop.fatal(DEADLY);
                 }
                 return true;
@@ -103,8 +103,10 @@ impl Hosted {
             executor.blame();
             // Or it is killed meanwhile: before the decision is proposed, or before it is committed.
             let waits = [Duration::ZERO, 10 * SLOW_LOOK, DECIDED_WITHIN, DECIDED_WITHIN];
-            let wait = waits[self.shared.reached().0 as usize % waits.len()];
-            if !wait.is_zero() && self.shared.attempt.give_up() {
+            let choice = self.shared.reached().0 as usize;
+            let wait = waits[choice % waits.len()];
+            let why = if choice.is_multiple_of(5) { Why::Bystander } else { Why::Deadly };
+            if !wait.is_zero() && self.shared.attempt.give_up(why) {
                 return self.slow = Some(Slow::GivenUp(clock::instant() + wait));
             }
         }

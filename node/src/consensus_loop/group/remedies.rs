@@ -1,11 +1,13 @@
 //! A leader's decisions that records of the log are not to be executed.
 
 use super::Group;
+use crate::attempt::Why;
 use crate::consensus_loop::Shell;
 use crate::consensus_loop::impasse::{Heard, WayOut};
-use crate::mark::Place;
+use crate::mark::{Note, Place};
 use crate::messages::HostEvent;
-use holdfast_consensus::Replica;
+use holdfast_consensus::{Committed, Replica};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::LogIndex;
 use std::sync::atomic::Ordering;
@@ -14,25 +16,36 @@ use std::time::Duration;
 /// Between two events about backlogs.
 const BACKLOG_REPORT_PAUSE: Duration = Duration::from_secs(60);
 
+/// Proxies have sent again by then what was under way with a deadly record.
+const AFTERMATH: Duration = Duration::from_secs(5);
+
+/// What came into the log soon after a record was set aside.
+#[derive(Default)]
+pub(super) struct Aftermath {
+    until: Duration,
+    last: LogIndex,
+}
+
+/// What each is about, and its entry.
+pub(super) fn decisions_in(entries: &[Committed]) -> impl Iterator<Item = (Place, LogIndex)> {
+    entries.iter().filter_map(|entry| {
+        let SetAside { index, record } = SetAside::of_entry(&entry.data)?;
+        Some((Place { index, record }, entry.index))
+    })
+}
+
 impl Group {
     /// The process is about to end for a record: spares the others, and lets it go when that is done ([`crate::attempt`]).
     pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
-        if !self.handle.shared.attempt.awaits_decision() {
-            return;
+        let Some(why) = self.handle.shared.attempt.given_up() else { return };
+        self.last_decision = self.last_decision.or_else(|| self.decide_attempt(now, shell, why));
+        if !self.leads || self.last_decision.is_none_or(|index| index <= self.given_to_executor) {
+            self.handle.shared.attempt.close();
         }
-        self.last_decision = self.last_decision.or_else(|| self.set_attempt_aside(now, shell));
-        let shared = &self.handle.shared;
-        match (self.last_decision.filter(|_| self.leads), shared.mark.get()) {
-            (Some(index), _) if index > self.given_to_executor => return,
-            // The next process waits for the decision, also if it could do without the record's reads.
-            (Some(_), Some(mark)) => mark.blame(),
-            _ => {}
-        }
-        shared.attempt.close();
     }
 
     /// Returns the last entry that it has proposed.
-    fn set_attempt_aside(&mut self, now: Duration, shell: &Shell) -> Option<LogIndex> {
+    fn decide_attempt(&mut self, now: Duration, shell: &Shell, why: Why) -> Option<LogIndex> {
         let shared = &self.handle.shared;
         let place @ Place { index, record } = shared.mark.get()?.busy()?;
         let members = self.replica.progress();
@@ -49,10 +62,47 @@ impl Group {
             let entry = decision.entry(level, shared.cluster_time_ms());
             self.replica.propose(now, entry).ok().map(|(_, at)| at)
         };
-        let at = propose(SetAside { index, record })?;
-        tracing::warn!(shard = %shared.shard, %index, record, "a record is set aside before the others try it");
-        // More of its kind may be behind it, which the next primary could not decide about.
-        propose(SetAside::backlog(index, record + 1)).or(Some(at))
+        tracing::warn!(shard = %shared.shard, %index, record, ?why, "a record is given up before the others try it");
+        match why {
+            Why::Bystander => propose(SetAside::backlog(index, record)),
+            // Each further one would cost a primary again.
+            Why::Deadly if index <= self.aftermath.last => {
+                propose(SetAside { index, record: SetAside::REST })
+            }
+            Why::Deadly => {
+                let at = propose(SetAside { index, record })?;
+                // More of its kind may be behind it, which the next primary could not decide about.
+                propose(SetAside::backlog(index, record + 1)).or(Some(at))
+            }
+        }
+    }
+
+    /// These entries go to the executor now.
+    pub(super) fn note_decisions(&mut self, now: Duration, shell: &Shell, entries: &[Committed]) {
+        let shared = &self.handle.shared;
+        for (place, at) in decisions_in(entries) {
+            if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
+                self.aftermath.until = now + AFTERMATH;
+            }
+            if let Some(mark) = shared.mark.get().filter(|_| self.last_decision.is_some()) {
+                // This executor never looks at them, and the next may come to the record first.
+                mark.note(Note { place, decided_at: Some(at) });
+            } else if self.leads && place.record == SetAside::REST {
+                let text = format!(
+                    "a second record has ended processes: nothing that clients have in the log from entry {} \
+                     on is executed, and they are told so",
+                    place.index.0
+                );
+                shell.event(HostEvent::Report {
+                    shard: shared.shard,
+                    kind: "record-set-aside",
+                    text,
+                });
+            }
+        }
+        if now < self.aftermath.until {
+            self.aftermath.last = self.given_to_executor;
+        }
     }
 
     /// Goes on where the executor does not.
@@ -101,14 +151,8 @@ impl Group {
                 let proposed = self.replica.propose_remedy(now, entry);
                 if proposed.is_err() {
                     self.impasse.again();
-                } else if with_rest {
-                    let text = format!(
-                        "a second record has ended processes: nothing that clients have in the log from entry {} \
-                         on is executed, and they are told so",
-                        index.0
-                    );
-                    shell.event(HostEvent::Report { shard, kind: "record-set-aside", text });
-                } else if !self.impasse.is_ordered(index)
+                } else if !with_rest
+                    && !self.impasse.is_ordered(index)
                     && shared.mark.get().is_some_and(|mark| !mark.has_decision_from(index))
                 {
                     shared.backlog.inherit(self.term, index);
