@@ -101,7 +101,8 @@ fn node(instance: &str, port: u16) -> v1::NodeInfo {
 
 fn proxy(client_addr: &str, workers: u32) -> v1::RegisterProxyRequest {
     let client_addr = client_addr.to_owned();
-    v1::RegisterProxyRequest { client_addr, workers, ..Default::default() }
+    // As one that was retired: one that starts would wait for nodes, and none answers here.
+    v1::RegisterProxyRequest { client_addr, workers, proxy_id: u64::MAX, ..Default::default() }
 }
 
 async fn until_leader(client: &SentinelClient, but: u64) -> u64 {

@@ -55,7 +55,7 @@ fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
             "the nodes follow sentinels at other addresses. If all sentinels have moved, restart the nodes with their new \
              addresses first. If this is a copy of a deployment, stop it: those nodes are the original's",
         )
-    } else if foreign + unheard.count() > own {
+    } else if own == 0 || foreign + unheard.count() > own {
         Err("the nodes were not heard yet")
     } else {
         Ok(())
@@ -100,7 +100,7 @@ mod tests {
     fn no_new_proxy_is_led_to_the_nodes_of_other_sentinels() {
         let mut view = ClusterView::default();
         view.adopt(ms(0), &three_nodes().topology);
-        assert!(floor(ms(0), &view, 0).is_none() && floor(FIRST_HEARD_WITHIN, &view, 0).is_some());
+        assert!(floor(ms(2_000), &view, 0).is_none(), "those of the original may come first");
         for (node, follows_others, is_taken) in
             [(1, true, false), (2, false, false), (3, false, true)]
         {
