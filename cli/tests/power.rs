@@ -98,6 +98,21 @@ async fn with_every_write_synced_a_power_cut_costs_nothing() {
 }
 
 #[tokio::test]
+async fn a_cache_whose_volumes_have_failed_is_recovered_and_not_emptied() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = options("none");
+    let cluster = boot(folder.path(), &options, "0").await;
+    let count = write(&cluster, "key", Duration::from_millis(300)).await.len();
+    for node in cluster.names("node") {
+        std::fs::write(cluster.folder.join(node).join("raft/sync-failed"), "").unwrap();
+    }
+    cluster.kill_all();
+    let cluster = boot(folder.path(), &options, "0").await;
+    assert!(found(&cluster, "key", count).await.into_iter().all(|there| there));
+    assert_eq!(recoveries(&cluster).await.len(), 2);
+}
+
+#[tokio::test]
 async fn a_stricter_mode_holds_when_its_order_ends_also_for_earlier_writes() {
     let folder = tempfile::tempdir().unwrap();
     let options = options("none");

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Those that have a folder in `/sys/fs` for each device, for as long as it is mounted anywhere.
 const KINDS: [&str; 3] = ["ext4", "xfs", "f2fs"];
@@ -12,12 +12,29 @@ const KINDS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 ///
 /// The id of the mount would not do: each container, and each start of a unit of systemd, has its own for the same cache.
 pub fn number_of(path: &Path) -> Option<u64> {
-    let device = path.ancestors().find_map(|it| fs::metadata(it).ok())?.dev();
+    let path = std::path::absolute(path).ok()?;
+    let path = path.ancestors().find(|it| it.exists())?;
+    let folder = folder_of_device(path).or_else(|| folder_of_btrfs(path))?;
+    Some(fs::metadata(folder).ok()?.ino())
+}
+
+fn folder_of_device(path: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(path).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let device = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-    let folder =
-        |kind| fs::metadata(Path::new("/sys/fs").join(kind).join(device.file_name()?)).ok();
-    KINDS.into_iter().find_map(folder).map(|folder| folder.ino())
+    let name = device.file_name()?;
+    KINDS.into_iter().map(|kind| Path::new("/sys/fs").join(kind).join(name)).find(|it| it.exists())
+}
+
+/// It is named by a UUID, whose first and third word make the half of the file system's id that all subvolumes share.
+fn folder_of_btrfs(path: &Path) -> Option<PathBuf> {
+    let id = rustix::fs::statvfs(path).ok()?.f_fsid as u32;
+    let mut folders = fs::read_dir("/sys/fs/btrfs").ok()?.filter_map(Result::ok);
+    let is_it = |folder: &fs::DirEntry| {
+        let uuid = u128::from_str_radix(&folder.file_name().to_string_lossy().replace('-', ""), 16);
+        uuid.is_ok_and(|uuid| (uuid >> 96 ^ uuid >> 32) as u32 == id)
+    };
+    folders.find(is_it).map(|folder| folder.path())
 }
 
 #[cfg(test)]

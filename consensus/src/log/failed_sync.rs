@@ -40,7 +40,15 @@ pub(super) fn write_anew(mut files: Vec<PathBuf>) -> io::Result<()> {
         let (mut old, mut new) = (File::open(&path)?, DurableFile::create(&temporary)?);
         // Not by the system's copy, which may share the blocks that were never written.
         let mut part = vec![0; 1 << 20];
-        while let len @ 1.. = old.read(&mut part)? {
+        // ext4 refuses to read such blocks once they have left the cache.
+        let fail = |error| {
+            let what = format!(
+                "read {} after a failed sync (unmount its volume and mount it again)",
+                path.display()
+            );
+            durable::fail(&what, error)
+        };
+        while let len @ 1.. = old.read(&mut part).unwrap_or_else(fail) {
             new.write(&part[..len]);
         }
         new.sync();

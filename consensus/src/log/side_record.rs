@@ -84,6 +84,7 @@ pub struct SideRecord {
     missing: bool,
     /// See [`failed_sync`].
     sync_failed: bool,
+    cut_within_boot: bool,
     votes: Votes,
 }
 
@@ -138,7 +139,7 @@ impl SideRecord {
             Err(error) => return Err(error.into()),
         };
         let sync_failed = failed_sync::is_noted(dir)?;
-        Ok(Self { path: Some(path), record, missing, sync_failed, votes: Votes::default() })
+        Ok(Self { path: Some(path), record, missing, sync_failed, ..Self::default() })
     }
 
     /// A process runs from now on; [`SideRecord::open`] says so by itself. Simulated machines keep their
@@ -151,6 +152,8 @@ impl SideRecord {
     ) -> Result<(), LogError> {
         let is_cut = self.is_cut(boot_id);
         let record = &mut self.record;
+        self.cut_within_boot =
+            is_cut && record.boot_id.split(MOUNT).next() == boot_id.split(MOUNT).next();
         if is_cut {
             for (shard, group) in &mut record.groups {
                 let stored = log.load(ShardId(*shard))?;
@@ -174,6 +177,12 @@ impl SideRecord {
         record.clean = false;
         record.unsynced_acks = policy != SyncPolicy::Always;
         self.save()
+    }
+
+    /// Whether this process has found its logs cut though the machine has run on. Nothing may be missing then: a volume can be
+    /// mounted anew in good order after a process was killed.
+    pub fn is_cut_within_boot(&self) -> bool {
+        self.cut_within_boot
     }
 
     /// The process goes by another policy from now on.

@@ -198,6 +198,12 @@ impl LogWriterHandle {
         }
     }
 
+    /// See [`SideRecord::is_cut_within_boot`].
+    pub fn is_cut_within_boot(&self) -> bool {
+        let side = self.side.lock().expect("no panic while locked");
+        side.as_ref().is_some_and(SideRecord::is_cut_within_boot)
+    }
+
     /// Whether a replica may run on what [`LogWriterHandle::load`] found.
     pub fn decide(
         &self,

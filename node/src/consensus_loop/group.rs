@@ -244,7 +244,11 @@ impl Group {
     fn end_recovery(&mut self, now: Duration, shell: &Shell) {
         let Some(number) = self.replica.wants_recovery() else { return };
         let mut records = vec![InternalRecord::recover()];
-        if self.volatile && self.lossless != Some(number) && !self.replica.is_refounded() {
+        if self.volatile
+            && self.lossless != Some(number)
+            && !self.replica.is_refounded()
+            && !shell.log.is_cut_within_boot()
+        {
             records.push(InternalRecord::flush());
         }
         let mut own = Pending::default();

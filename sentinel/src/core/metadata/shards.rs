@@ -318,7 +318,10 @@ fn recovery_text(command: &RecoverShard, mode: v1::PersistenceMode) -> String {
         );
     }
     let lost = match mode {
-        Mode::None => "all its data are gone, as persistence is \"none\"".to_owned(),
+        Mode::None => {
+            "all its data are gone, as persistence is \"none\", unless only volumes have failed"
+                .to_owned()
+        }
         _ if command.last_entry_ms == 0 => "what was not synced is lost".to_owned(),
         _ => {
             let last = date_and_time(command.last_entry_ms);
