@@ -318,6 +318,7 @@ impl Group {
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
         self.trail.tick(now);
+        self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(&shell.node.room);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();

@@ -22,8 +22,18 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// What came into the log soon after a record was set aside.
 #[derive(Default)]
 pub(super) struct Aftermath {
+    decision: LogIndex,
     until: Duration,
     last: LogIndex,
+}
+
+impl Aftermath {
+    /// It begins only when the decision is applied: nobody serves before.
+    pub(super) fn tick(&mut self, now: Duration, applied: LogIndex) {
+        if applied < self.decision {
+            self.until = now + AFTERMATH;
+        }
+    }
 }
 
 /// What each is about, and its entry.
@@ -38,8 +48,17 @@ impl Group {
     /// The process is about to end for a record: spares the others, and lets it go when that is done ([`crate::attempt`]).
     pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
         let Some(why) = self.handle.shared.attempt.given_up() else { return };
-        self.last_decision = self.last_decision.or_else(|| self.decide_attempt(now, shell, why));
-        if !self.leads || self.last_decision.is_none_or(|index| index <= self.given_to_executor) {
+        self.last_decision = self.last_decision.or_else(|| {
+            let at = self.decide_attempt(now, shell, why)?;
+            tracing::warn!(shard = %self.shard(), %at, ?why, "a record is given up before the others try it");
+            Some(at)
+        });
+        let waits = match self.last_decision {
+            Some(index) => self.leads && index > self.given_to_executor,
+            // A new primary has still to hear the others, and a change of the members ends soon.
+            None => self.serves && self.replica.progress().len() > 1,
+        };
+        if !waits {
             self.handle.shared.attempt.close();
         }
     }
@@ -62,7 +81,6 @@ impl Group {
             let entry = decision.entry(level, shared.cluster_time_ms());
             self.replica.propose(now, entry).ok().map(|(_, at)| at)
         };
-        tracing::warn!(shard = %shared.shard, %index, record, ?why, "a record is given up before the others try it");
         match why {
             Why::Bystander => propose(SetAside::backlog(index, record)),
             // Each further one would cost a primary again.
@@ -82,7 +100,7 @@ impl Group {
         let shared = &self.handle.shared;
         for (place, at) in decisions_in(entries) {
             if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
-                self.aftermath.until = now + AFTERMATH;
+                (self.aftermath.decision, self.aftermath.until) = (at, now + AFTERMATH);
             }
             if let Some(mark) = shared.mark.get().filter(|_| self.last_decision.is_some()) {
                 // This executor never looks at them, and the next may come to the record first.
