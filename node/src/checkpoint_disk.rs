@@ -114,8 +114,7 @@ impl CheckpointDisk for Files {
     }
 
     fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
-        let found =
-            Life::of_this_process(folder).and_then(|life| Ok((Mark::of_folder(folder)?, life)));
+        let found = Life::of_this_process().and_then(|life| Ok((Mark::of_folder(folder)?, life)));
         let (mark, life) = found.unwrap_or_else(|error| {
             tracing::warn!(%error, "if a record ends this process, the next one will not know which");
             (Mark::forgetful(), Life::default())
@@ -182,7 +181,7 @@ fn load_described(
 ) -> anyhow::Result<Engine> {
     let (begun, index) = (Instant::now(), file.index);
     let load = || load_file(folder, &file, config);
-    let engine = match Life::of_this_process(folder).and_then(|life| Loads::of(folder, life)) {
+    let engine = match Life::of_this_process().and_then(|life| Loads::of(folder, life)) {
         Ok(loads) => loads.watch(load),
         Err(error) => {
             tracing::warn!(%shard, %error, "if the checkpoint ends this process, the next one will not know");

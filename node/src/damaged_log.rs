@@ -5,7 +5,7 @@ use crate::lock::lock;
 use crate::node::stored_replicas;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::readable_part;
-use holdfast_consensus::log::side_record::{SideRecord, cache_id};
+use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::state::CheckpointMeta;
 use holdfast_consensus::{LogError, LogReader, LogStore, LogWrite, StoredState};
 use holdfast_platform::room::Room;
@@ -23,7 +23,7 @@ pub(crate) fn open_store(
     room: &Room,
     has_other_copies: bool,
 ) -> Result<RaftEngineStore, LogError> {
-    let mut synced = SideRecord::synced_before_cut(folder, &cache_id(folder)?);
+    let mut synced = SideRecord::synced_before_cut(folder, &boot_id()?);
     if bugs::active(Bug::TornTakenForDamage) {
         synced.clear();
     }
@@ -193,7 +193,7 @@ mod tests {
             let (_root, folder, room) = damaged_at(5);
             // Nobody has read it yet.
             std::fs::remove_file(folder.join("damage")).unwrap();
-            let boot = if is_cut { "earlier".to_owned() } else { cache_id(&folder).unwrap() };
+            let boot = if is_cut { "earlier".to_owned() } else { boot_id().unwrap() };
             let mut store = open_store(&folder, &room, false).unwrap();
             let mut side = SideRecord::open(&folder, &boot, SyncPolicy::Os, &mut store).unwrap();
             let to = SyncedTo { raft_id: REPLICA, index: LogIndex(synced), term: Term(1) };

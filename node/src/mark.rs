@@ -9,7 +9,7 @@
 //! What becomes of a record that is *feared* is decided by the group: `consensus_loop/impasse.rs`.
 
 use crate::page::{Page, WORDS};
-use holdfast_consensus::log::side_record::cache_id;
+use holdfast_consensus::log::side_record::boot_id;
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use std::cell::RefCell;
@@ -71,15 +71,15 @@ pub(crate) struct Note {
 /// What a process has in common with the one before it, or not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Life {
-    /// Since when the machine runs, and the folder's volume is mounted.
+    /// Since when the machine runs.
     pub(crate) boot: u64,
     /// Which program it is.
     pub(crate) build: u64,
 }
 
 impl Life {
-    pub(crate) fn of_this_process(folder: &Path) -> std::io::Result<Self> {
-        let boot = cache_id(folder).map_err(std::io::Error::other)?;
+    pub(crate) fn of_this_process() -> std::io::Result<Self> {
+        let boot = boot_id().map_err(std::io::Error::other)?;
         // Its file may have another name by now, or none.
         let program = std::fs::metadata("/proc/self/exe")
             .or_else(|_| std::fs::metadata(std::env::current_exe()?))?;
@@ -382,11 +382,15 @@ pub(crate) fn judge(marks: &[Mark]) {
     }
 }
 
-/// The same with all replicas of a data directory.
-pub(crate) fn judge_folders(folders: impl Iterator<Item = std::path::PathBuf>) {
+/// The same with all replicas of a data directory. `are_old`: their volume may have lost what was last written, so they
+/// are forgotten as after a loss of power.
+pub(crate) fn judge_folders(folders: impl Iterator<Item = std::path::PathBuf>, are_old: bool) {
     let with_mark = folders.filter(|folder| folder.join(FILE).exists());
     let marks: Vec<Mark> = with_mark.filter_map(|folder| Mark::of_folder(&folder).ok()).collect();
     judge(&marks);
+    if are_old {
+        marks.iter().for_each(|mark| mark.set(BOOT, 0));
+    }
 }
 
 /// An operator has ended the process, and may be removing what ended earlier ones: too little memory, above all.

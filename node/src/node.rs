@@ -21,7 +21,7 @@ use crate::{
 };
 use anyhow::Context;
 use bytes::Bytes;
-use holdfast_consensus::log::side_record::{SideRecord, cache_id};
+use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
@@ -160,7 +160,8 @@ impl Node {
             .context("start the control runtime")?;
         let mut age = Age::read(&data.path, &identity.instance, data.count_start()?)
             .context("read the age of the data folder")?;
-        mark::judge_folders(data.shard_dirs());
+        let remounted = holdfast_platform::mounts::has_changed(&data.raft_dir(), &boot_id()?);
+        mark::judge_folders(data.shard_dirs(), remounted);
         let stop = Stop::new();
         let clock = ClusterClock::default();
         let joining = Joining {
@@ -715,7 +716,7 @@ fn open_log(
     let folder = data.raft_dir();
     let mut store = damaged_log::open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
-    let side = SideRecord::open(&folder, &cache_id(&folder)?, policy, &mut store)
+    let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
     let stored = stored_replicas(&mut store).context("read the log")?;
     // Old checkpoints go by what the log records, and the last process may have ended before it synced that.

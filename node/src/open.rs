@@ -208,10 +208,7 @@ impl DataDisk {
     ) -> anyhow::Result<Option<Kept>> {
         let name = format!("keeping-{shard:#}");
         std::fs::create_dir_all(self.folder(shard))?;
-        let tries = Loads::of(
-            &self.folder(shard).join("keeping"),
-            Life::of_this_process(&self.folder(shard))?,
-        )?;
+        let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
         let advice = tries.advice(stored.raft_id, Duration::ZERO);
         anyhow::ensure!(advice == Advice::Load, "its log ends processes");
         let keep = move || {
@@ -291,7 +288,7 @@ impl ReplicaDisk for DataDisk {
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         let folder = self.folder(shard);
-        let loads = Life::of_this_process(&folder).and_then(|life| Loads::of(&folder, life));
+        let loads = Life::of_this_process().and_then(|life| Loads::of(&folder, life));
         match loads.map_or(Advice::Load, |loads| loads.advice(raft_id, self.began.elapsed())) {
             Advice::Load => load_checkpoint(&folder, shard, index, config),
             Advice::Replace => Err(Deadly { shard, index }.into()),

@@ -1,19 +1,37 @@
 //! Tells one mounting of a file system from the next. A volume that fails and is mounted again has lost what was not
 //! synced, as in a loss of power, while its machine has run on.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// Those that have a folder in `/sys/fs` for each device, for as long as it is mounted anywhere.
 const KINDS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 
+/// In a folder: the boot id and the number of the mounting under which it was last used.
+const FILE: &str = "mounting";
+
+/// Whether the volume of `folder` was mounted anew since [`note`], within this `boot`.
+pub fn has_changed(folder: &Path, boot: &str) -> bool {
+    let noted = fs::read_to_string(folder.join(FILE)).unwrap_or_default();
+    let former = noted.rsplit_once(' ').filter(|(of, _)| *of == boot);
+    former.zip(number_of(folder)).is_some_and(|((_, former), now)| former != now.to_string())
+}
+
+/// The folder is used from now on.
+pub fn note(folder: &Path, boot: &str) -> io::Result<()> {
+    let text = number_of(folder).map(|number| format!("{boot} {number}")).unwrap_or_default();
+    let path = folder.join(FILE);
+    if fs::read_to_string(&path).unwrap_or_default() == text {
+        return Ok(());
+    }
+    crate::durable::replace(&path, text.as_bytes())
+}
+
 /// Of the file system that has `path`; within one boot no number comes again. `None`: the system does not tell.
 ///
 /// The id of the mount would not do: each container, and each start of a unit of systemd, has its own for the same cache.
-pub fn number_of(path: &Path) -> Option<u64> {
-    let path = std::path::absolute(path).ok()?;
-    let path = path.ancestors().find(|it| it.exists())?;
+fn number_of(path: &Path) -> Option<u64> {
     let folder = folder_of_device(path).or_else(|| folder_of_btrfs(path))?;
     Some(fs::metadata(folder).ok()?.ino())
 }
@@ -43,19 +61,22 @@ mod tests {
 
     #[test]
     #[ignore = "needs root and a loop device: .ci/long"]
-    fn a_volume_has_another_number_only_when_it_is_mounted_anew() {
+    fn a_volume_has_changed_only_when_it_is_mounted_anew() {
         let root = tempfile::tempdir().unwrap();
-        let after = |script: &str, folder: &str| {
+        let [a, b] = ["a", "b"].map(|name| root.path().join(name));
+        let run = |script: &str| {
             let mut shell = std::process::Command::new("sh");
             assert!(shell.args(["-ec", script]).current_dir(&root).status().unwrap().success());
-            number_of(&root.path().join(folder))
         };
-        let first =
-            after("truncate -s 16M disk; mkfs.ext4 -q disk; mkdir a b; mount -o loop disk a", "a");
-        let bound = after("mount --bind a b; umount a", "b/not-made-yet");
-        let second = after("umount b; mount -o loop disk a", "a");
-        after("umount a", "a");
-        assert!(first.is_some() && bound == first, "{first:?}, {bound:?}");
-        assert!(second.is_some() && second != first);
+        run("truncate -s 16M disk; mkfs.ext4 -q disk; mkdir a b; mount -o loop disk a");
+        note(&a, "boot").unwrap();
+        run("mount --bind a b; umount a");
+        let bound = has_changed(&b, "boot");
+        run("umount b; mount -o loop disk a");
+        let anew = ["boot", "next boot"].map(|boot| has_changed(&a, boot));
+        note(&a, "boot").unwrap();
+        let noted = has_changed(&a, "boot");
+        run("umount a");
+        assert_eq!((bound, anew, noted), (false, [true, false], false));
     }
 }

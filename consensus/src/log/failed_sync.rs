@@ -1,7 +1,7 @@
 //! After a failed sync Linux takes the pages for written. The next process would read them from the cache, sync without an
 //! error, and go on behind what the disk never got; or they are dropped, as by a loss of power. So it is told.
 //!
-//! A file system that takes no such note any more has to be mounted anew, which shows too ([`super::side_record::cache_id`]).
+//! A file system that takes no such note any more has to be mounted anew, which shows too ([`holdfast_platform::mounts`]).
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -69,22 +69,20 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     /// What becomes of a replica whose process was killed, and whether its file is written anew.
-    fn restart([former, next]: [&str; 2], sync_failed: bool) -> (Decision, bool) {
+    fn restart(meanwhile: impl FnOnce(&Path)) -> (Decision, bool) {
         let (folder, shard, raft_id) = (tempfile::tempdir().unwrap(), ShardId(1), RaftId(7));
-        let start = |cache| {
+        let start = || {
             let mut store =
                 RaftEngineStore::open(folder.path(), &RaftEngineOptions::default()).unwrap();
-            (SideRecord::open(folder.path(), cache, SyncPolicy::Os, &mut store).unwrap(), store)
+            (SideRecord::open(folder.path(), "boot", SyncPolicy::Os, &mut store).unwrap(), store)
         };
         let first =
             LogWrite { shard, raft_id, reset: Some(Default::default()), ..Default::default() };
-        start(former).1.write(&[first], true).unwrap();
-        drop(start(former));
+        start().1.write(&[first], true).unwrap();
+        drop(start());
         let old = File::open(folder.path().join("0000000000000001.raftlog")).unwrap();
-        if sync_failed {
-            File::create(folder.path().join(NOTE)).unwrap();
-        }
-        let (side, mut store) = start(next);
+        meanwhile(folder.path());
+        let (side, mut store) = start();
         assert!(!is_noted(folder.path()).unwrap());
         (
             side.decide(shard, raft_id, store.load(shard).unwrap().as_ref()),
@@ -94,13 +92,18 @@ mod tests {
 
     #[test]
     fn nothing_is_built_on_pages_whose_sync_has_failed() {
-        assert_eq!(restart(["a", "a"], true), (Decision::Cut(0), true));
+        assert_eq!(restart(|_| {}), (Decision::Run, false));
+        assert_eq!(restart(|dir| fs::write(dir.join(NOTE), "").unwrap()), (Decision::Cut(0), true));
     }
 
     #[test]
     fn a_volume_that_was_mounted_anew_has_lost_power() {
-        assert_eq!(restart(["a, mount 5", "a, mount 6"], false), (Decision::Cut(0), false));
-        assert_eq!(restart(["a, mount 5", "a, mount 5"], false), (Decision::Run, false));
-        assert_eq!(restart(["a", "a, mount 6"], false).0, Decision::Run, "after an upgrade");
+        let mut is_told = false;
+        let (decision, _) = restart(|dir| {
+            is_told = dir.join("mounting").exists();
+            fs::write(dir.join("mounting"), "boot 0").unwrap();
+        });
+        // Not every file system tells.
+        assert_eq!(decision, if is_told { Decision::Cut(0) } else { Decision::Run });
     }
 }

@@ -1,7 +1,7 @@
 //! The amnesia rule: may this replica run on what is on disk, or may it have lost entries that it
 //! acknowledged?
 //!
-//! A small file beside the log records the boot id of the machine and the mounting of the volume, whether the process ended
+//! A small file beside the log records the boot id of the machine, whether the process ended
 //! cleanly, the sync policy, and for each group the last entry known to be synced. A replica that
 //! may have lost something must not vote: it could vote a leader in that lacks an acknowledged entry.
 //! One that only lost the unsynced end of its log to a power cut is held: the group may go on from it if
@@ -24,8 +24,6 @@ use crate::state::StoredState;
 use holdfast_platform::{durable, mounts, power};
 
 const FILE: &str = "durable.json";
-/// In a [`cache_id`].
-const MOUNT: &str = ", mount ";
 
 /// The last entry of a group that is known to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,15 +80,13 @@ pub struct SideRecord {
     record: Record,
     /// There was no record although logs may exist.
     missing: bool,
-    /// See [`failed_sync`].
-    sync_failed: bool,
     cut_within_boot: bool,
     votes: Votes,
 }
 
 impl SideRecord {
     /// Reads the record of `dir` and notes that a process runs under `policy` from now on. `boot_id` is
-    /// [`cache_id`], `log` what the record is about.
+    /// [`boot_id`], `log` what the record is about.
     pub fn open(
         dir: &Path,
         boot_id: &str,
@@ -101,9 +97,10 @@ impl SideRecord {
         let mut side = Self::read(dir)?;
         side.votes = Votes::open(dir)?;
         side.begin(boot_id, policy, log)?;
-        if std::mem::take(&mut side.sync_failed) {
+        if failed_sync::is_noted(dir)? {
             failed_sync::forget(dir)?;
         }
+        mounts::note(dir, boot_id)?;
         Ok(side)
     }
 
@@ -117,9 +114,11 @@ impl SideRecord {
 
     fn is_cut(&self, boot_id: &str) -> bool {
         let Record { clean, unsynced_acks, boot_id: former, .. } = &self.record;
-        // Only what both know of.
-        let is_other = former.split(MOUNT).zip(boot_id.split(MOUNT)).any(|(a, b)| a != b);
-        !self.missing && !clean && *unsynced_acks && (is_other || self.sync_failed)
+        let dir = self.path.as_deref().and_then(Path::parent);
+        let volume_failed = dir.is_some_and(|dir| {
+            mounts::has_changed(dir, boot_id) || failed_sync::is_noted(dir).unwrap_or(true)
+        });
+        !self.missing && !clean && *unsynced_acks && (former != boot_id || volume_failed)
     }
 
     /// Whether `dir` has one that is not damaged. An error of the system shows when it is opened.
@@ -138,8 +137,7 @@ impl SideRecord {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Record::default(), true),
             Err(error) => return Err(error.into()),
         };
-        let sync_failed = failed_sync::is_noted(dir)?;
-        Ok(Self { path: Some(path), record, missing, sync_failed, ..Self::default() })
+        Ok(Self { path: Some(path), record, missing, ..Self::default() })
     }
 
     /// A process runs from now on; [`SideRecord::open`] says so by itself. Simulated machines keep their
@@ -152,8 +150,7 @@ impl SideRecord {
     ) -> Result<(), LogError> {
         let is_cut = self.is_cut(boot_id);
         let record = &mut self.record;
-        self.cut_within_boot =
-            is_cut && record.boot_id.split(MOUNT).next() == boot_id.split(MOUNT).next();
+        self.cut_within_boot = is_cut && record.boot_id == boot_id;
         if is_cut {
             for (shard, group) in &mut record.groups {
                 let stored = log.load(ShardId(*shard))?;
@@ -342,13 +339,6 @@ impl SideRecord {
         durable::replace(path, &bytes)?;
         Ok(())
     }
-}
-
-/// Changes when the system may have lost what was written in `dir` and not synced: with each boot, and when the volume is
-/// mounted anew.
-pub fn cache_id(dir: &Path) -> Result<String, LogError> {
-    let boot = boot_id()?;
-    Ok(mounts::number_of(dir).map(|mount| format!("{boot}{MOUNT}{mount}")).unwrap_or(boot))
 }
 
 /// Changes with each boot of the machine.
