@@ -82,6 +82,7 @@ pub(crate) struct GroupParts {
     pub(crate) persistence: v1::PersistenceMode,
     /// The shard's last one.
     pub(crate) recovery: v1::ShardRecovery,
+    pub(crate) trail: crate::consensus_loop::Trail,
 }
 
 /// Where the outcome of an order goes; the asker may have given up. `None`: no such replica here.

@@ -3,6 +3,7 @@
 use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
+use crate::consensus_loop::Trail;
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::damaged_log::{self, LogVisitor};
@@ -445,6 +446,11 @@ pub(crate) fn open(
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
+    let trail = found
+        .stored
+        .as_ref()
+        .map(|stored| Trail::resume(&*found.reader, shard, stored))
+        .unwrap_or_default();
     let replica =
         Replica::new(config, found.stored, found.reader).map_err(|error| match error {
             holdfast_consensus::OpenError::Amnesia(reason) => OpenError::Amnesia(reason),
@@ -474,7 +480,7 @@ pub(crate) fn open(
     });
     let persistence = what.spec.persistence();
     let recovery = what.info.recovery.clone().unwrap_or_default();
-    let parts = GroupParts { replica, handle: handle.clone(), seed, persistence, recovery };
+    let parts = GroupParts { replica, handle: handle.clone(), seed, persistence, recovery, trail };
     Ok(Opened { handle, executor, parts })
 }
 

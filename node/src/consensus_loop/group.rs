@@ -170,7 +170,7 @@ impl Group {
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
             arrears: Arrears::default(),
-            trail: Trail::default(),
+            trail: parts.trail,
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
@@ -478,7 +478,7 @@ impl Group {
         self.give_to_executor(now, shell);
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
-            if self.handle.shared.standstill().is_some() {
+            if self.handle.shared.standstill().is_some() || self.trail.holds_any() {
                 self.replica.stand_still();
             }
         }

@@ -18,6 +18,7 @@ mod shard_clock;
 mod trail;
 
 pub(crate) use group::{Group, recovery_of};
+pub(crate) use trail::Trail;
 
 use crate::links::Replies;
 use crate::loops::Told;

@@ -4,15 +4,16 @@
 //! When the primary is gone its last entries wait for the first one of the next term: what it has decided about them is
 //! committed by then, or never. Nothing but the survival of processes depends on any of this.
 
-use holdfast_consensus::Committed;
-use holdfast_proto::ids::{LogIndex, Term};
+use holdfast_consensus::{Committed, LogReader, StoredState};
+use holdfast_proto::frame::SetAside;
+use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use std::time::Duration;
 
 /// Longer than an election without sentinels takes. A replica that has no leader then applies what it has.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(super) struct Trail {
+pub(crate) struct Trail {
     primary: Option<Primary>,
     /// Committed, and not given to the executor.
     held: Vec<Committed>,
@@ -27,6 +28,31 @@ struct Primary {
 }
 
 impl Trail {
+    /// Of a replica that is opened. Its log may end with a primary's decisions, of which it does not know yet whether they hold.
+    pub(crate) fn resume(log: &dyn LogReader, shard: ShardId, stored: &StoredState) -> Self {
+        /// Two decisions, and the first entries of terms that came to nothing.
+        const LOOKED_AT: usize = 4;
+        let read = |index| {
+            let mut found = Vec::new();
+            // What cannot be read shows when it is needed.
+            log.entries(shard, LogIndex(index), LogIndex(index + 1), 0, &mut found).ok()?;
+            found.pop()
+        };
+        let open = (stored.hard_state.commit.0 + 1..=stored.last.0.0).rev().take(LOOKED_AT);
+        let resumed = open.filter_map(read).find_map(|entry| {
+            let about = read(SetAside::of_entry(&entry.data)?.index.0)
+                .filter(|it| it.term == entry.term)?;
+            let (term, settled) = (Term(entry.term), LogIndex(about.index - 1));
+            let primary = Some(Primary { term, settled, heard: Duration::ZERO });
+            Some(Self { primary, held: Vec::new(), decision: LogIndex(entry.index) })
+        });
+        resumed.unwrap_or_default()
+    }
+
+    pub(super) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// A leader says how far it has come. `serves`: it is sure to; one that does not may need the others to go on.
     pub(super) fn hear(&mut self, now: Duration, term: Term, settled: LogIndex, serves: bool) {
         match &mut self.primary {
@@ -127,5 +153,26 @@ mod tests {
         assert!(trail.take().is_empty(), "it is only slow");
         trail.tick(2 * SILENCE_MAX);
         assert_eq!(trail.take().len(), 2);
+    }
+
+    #[test]
+    fn a_restart_does_not_forget_that_a_decision_is_on_its_way() {
+        use holdfast_consensus::log::memory::MemoryStore;
+        use holdfast_consensus::state::Entry;
+        use holdfast_consensus::{LogStore, LogWrite};
+        for (decided_in, applied) in [(2, 1), (3, 2)] {
+            let (mut log, shard) = (MemoryStore::new(), ShardId(1));
+            let decision = SetAside { index: LogIndex(2), record: 0 }.entry(1, 0);
+            let entries = [(1, 2, "a".into()), (2, 2, "b".into()), (3, decided_in, decision)]
+                .map(|(index, term, data)| Entry { index, term, data, ..Default::default() });
+            let (raft_id, reset) = (holdfast_proto::ids::RaftId(1), Some(Default::default()));
+            let write =
+                LogWrite { shard, raft_id, reset, entries: entries.into(), ..Default::default() };
+            log.write(&[write], true).unwrap();
+            let mut trail =
+                Trail::resume(&*log.reader(), shard, &log.load(shard).unwrap().unwrap());
+            trail.tick(9 * SILENCE_MAX);
+            assert_eq!(commit(&mut trail, 2, &[1, 2]).len(), applied);
+        }
     }
 }

@@ -56,7 +56,7 @@ impl Group {
         let waits = match self.last_decision {
             Some(index) => self.leads && index > self.given_to_executor,
             // A new primary has still to hear the others, and a change of the members ends soon.
-            None => self.serves && self.replica.progress().len() > 1,
+            None => self.serves && self.replica.progress().iter().filter(|it| it.voter).count() > 1,
         };
         if !waits {
             self.handle.shared.attempt.close();
@@ -104,7 +104,12 @@ impl Group {
             }
             if let Some(mark) = shared.mark.get().filter(|_| self.last_decision.is_some()) {
                 // This executor never looks at them, and the next may come to the record first.
-                mark.note(Note { place, decided_at: Some(at) });
+                if mark.busy() == Some(place) {
+                    // It stands still until it meets the decision. With a note it would take the operator for told.
+                    mark.blame();
+                } else {
+                    mark.note(Note { place, decided_at: Some(at) });
+                }
             } else if self.leads && place.record == SetAside::REST {
                 let text = format!(
                     "a second record has ended processes: nothing that clients have in the log from entry {} \
