@@ -28,6 +28,18 @@ pub(super) struct Aftermath {
 }
 
 impl Aftermath {
+    fn decide(&mut self, now: Duration, place: Place, at: LogIndex) {
+        if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
+            (self.decision, self.until) = (at, now + AFTERMATH);
+        }
+    }
+
+    fn commit(&mut self, now: Duration, index: LogIndex) {
+        if now < self.until {
+            self.last = index;
+        }
+    }
+
     /// It begins only when the decision is applied: nobody serves before.
     pub(super) fn tick(&mut self, now: Duration, applied: LogIndex) {
         if applied < self.decision {
@@ -99,9 +111,7 @@ impl Group {
     pub(super) fn note_decisions(&mut self, now: Duration, shell: &Shell, entries: &[Committed]) {
         let shared = &self.handle.shared;
         for (place, at) in decisions_in(entries) {
-            if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
-                (self.aftermath.decision, self.aftermath.until) = (at, now + AFTERMATH);
-            }
+            self.aftermath.decide(now, place, at);
             if let Some(mark) = shared.mark.get().filter(|_| self.last_decision.is_some()) {
                 // This executor never looks at them, and the next may come to the record first.
                 if mark.busy() == Some(place) {
@@ -123,9 +133,7 @@ impl Group {
                 });
             }
         }
-        if now < self.aftermath.until {
-            self.aftermath.last = self.given_to_executor;
-        }
+        self.aftermath.commit(now, self.given_to_executor);
     }
 
     /// Goes on where the executor does not.
@@ -221,5 +229,21 @@ impl Group {
             }
             true
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_follows_soon_on_an_applied_decision_is_its_aftermath() {
+        let mut aftermath = Aftermath::default();
+        aftermath.decide(Duration::ZERO, Place { index: LogIndex(7), record: 0 }, LogIndex(9));
+        for (second, applied, committed) in [(8, 6, 10), (12, 10, 11), (13, 11, 12)] {
+            aftermath.tick(Duration::from_secs(second), LogIndex(applied));
+            aftermath.commit(Duration::from_secs(second), LogIndex(committed));
+        }
+        assert_eq!(aftermath.last, LogIndex(11));
     }
 }
