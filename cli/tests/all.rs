@@ -19,3 +19,4 @@ mod scripts;
 mod snapshot_reads;
 mod spares;
 mod startup_errors;
+mod volumes;

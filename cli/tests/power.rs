@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Between two syncs of `aof-everysec`, and the time of a sync on a busy disk.
-const UNSYNCED_MAX: Duration = Duration::from_millis(1_500);
+pub(crate) const UNSYNCED_MAX: Duration = Duration::from_millis(1_500);
 /// From the start of the processes until every shard serves.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
 
@@ -23,7 +23,7 @@ async fn call(connection: &mut Connection, words: &[&str]) -> Value {
 }
 
 /// Writes numbered keys for a while; when each was acknowledged.
-async fn write(cluster: &Cluster, name: &str, length: Duration) -> Vec<Instant> {
+pub(crate) async fn write(cluster: &Cluster, name: &str, length: Duration) -> Vec<Instant> {
     let (begun, mut acknowledged) = (Instant::now(), Vec::new());
     let mut client = cluster.connect().await.unwrap();
     while begun.elapsed() < length {
@@ -35,7 +35,7 @@ async fn write(cluster: &Cluster, name: &str, length: Duration) -> Vec<Instant> 
 }
 
 /// Which of the numbered keys are there.
-async fn found(cluster: &Cluster, name: &str, count: usize) -> Vec<bool> {
+pub(crate) async fn found(cluster: &Cluster, name: &str, count: usize) -> Vec<bool> {
     let mut client = cluster.connect().await.unwrap();
     let mut found = Vec::with_capacity(count);
     for number in 0..count {

@@ -160,6 +160,7 @@ impl Node {
             .context("start the control runtime")?;
         let mut age = Age::read(&data.path, &identity.instance, data.count_start()?)
             .context("read the age of the data folder")?;
+        room.find_log(&data.raft_dir());
         let remounted = holdfast_platform::mounts::has_changed(&data.raft_dir(), &boot_id()?);
         mark::judge_folders(data.shard_dirs(), remounted);
         let stop = Stop::new();

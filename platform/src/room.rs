@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -54,6 +54,16 @@ pub struct Room {
     /// Bytes that the reserve should have, and has.
     reserve_wanted: u64,
     reserve: Mutex<u64>,
+    log_disk: OnceLock<LogDisk>,
+}
+
+/// Another disk, which has the folder's log. It has no reserve: writes are refused when it is short, like those for the folder's own.
+#[derive(Debug)]
+struct LogDisk {
+    folder: PathBuf,
+    total: u64,
+    short_below: u64,
+    left: AtomicU64,
 }
 
 /// Room that a checkpoint will need: the folder is short of it before the log has taken that. Only a checkpoint lets
@@ -111,17 +121,26 @@ impl Room {
         Self { total, short_below, left: AtomicU64::new(total), ..Self::default() }
     }
 
+    /// The log is in this folder, which an operator may have linked to another disk, or mounted there.
+    pub fn find_log(&self, folder: &Path) {
+        let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
+        let apart = on_disk_of(folder).filter(|_| device(folder) != device(&self.folder));
+        if let Some((left, total)) = apart {
+            let (folder, short_below) = (folder.to_owned(), SHORT_BYTES.min(total / 8));
+            self.log_disk.get_or_init(|| LogDisk { folder, total, short_below, left: left.into() });
+            self.look();
+        }
+    }
+
     /// Looks how much is left, and fills the reserve up if that is plenty.
     pub fn look(&self) {
         self.end_if_replaced();
-        let left = match rustix::fs::statvfs(&self.folder) {
-            Ok(_) if faults::is_full() => 0,
-            // Not every file system counts its files.
-            Ok(disk) if disk.f_files > 0 && disk.f_favail < FILES_MIN => 0,
-            Ok(disk) => disk.f_bavail * disk.f_frsize,
-            // The disk will say what is wrong with it when it is written to.
-            Err(_) => return,
-        };
+        if let Some(log) = self.log_disk.get()
+            && let Some(left) = left_in(&log.folder)
+        {
+            log.left.store(left, Ordering::Relaxed);
+        }
+        let Some(left) = left_in(&self.folder) else { return };
         self.note_left(left);
         let wanted = self.reserve_wanted;
         let mut reserve = lock(&self.reserve);
@@ -152,17 +171,23 @@ impl Room {
 
     /// How often to [`look`](Self::look). Room that is taken at one stroke is missed by the next write in any case.
     pub fn look_period(&self) -> Duration {
-        Duration::from_millis(if self.left() >= PLENTY_BYTES { 1000 } else { 100 })
+        let least = self.left().min(self.left_for_log().unwrap_or(u64::MAX));
+        Duration::from_millis(if least >= PLENTY_BYTES { 1000 } else { 100 })
     }
 
     /// So many bytes are left.
     pub fn note_left(&self, left: u64) {
         self.left.store(left, Ordering::Relaxed);
         // A little more before it counts as enough again: it would go back and forth otherwise.
-        let enough = self.short_below / 4 * if self.is_short() { 5 } else { 4 };
-        let short = left < enough + self.earmarked.load(Ordering::Relaxed);
+        let quarters = if self.is_short() { 5 } else { 4 };
+        let short_log =
+            self.log_disk.get().filter(|log| log.left() < log.short_below / 4 * quarters);
+        let short = short_log.is_some()
+            || left < self.short_below / 4 * quarters + self.earmarked.load(Ordering::Relaxed);
         if self.short.swap(short, Ordering::Relaxed) != short {
-            let folder = self.folder.display();
+            let (folder, left) =
+                short_log.map_or((&self.folder, left), |log| (&log.folder, log.left()));
+            let folder = folder.display();
             if short {
                 tracing::warn!(%folder, left, "the disk is nearly full");
             } else {
@@ -186,7 +211,18 @@ impl Room {
         self.left() >= 2 * self.short_below + self.earmarked.load(Ordering::Relaxed) + bytes
     }
 
-    /// How much that is.
+    /// The same of the disk that has the log.
+    pub fn can_spare_for_log(&self, bytes: u64) -> bool {
+        let apart = self.log_disk.get().map(|log| log.left() >= 2 * log.short_below + bytes);
+        apart.unwrap_or_else(|| self.can_spare(bytes))
+    }
+
+    /// Bytes left on the disk of the log, if that is another one.
+    fn left_for_log(&self) -> Option<u64> {
+        self.log_disk.get().map(LogDisk::left)
+    }
+
+    /// How much can be [spared](Self::can_spare).
     pub fn spare(&self) -> u64 {
         self.left().saturating_sub(2 * self.short_below + self.earmarked.load(Ordering::Relaxed))
     }
@@ -212,6 +248,12 @@ impl Room {
         if self.total == 0 { bytes } else { bytes.min(self.total / part) }
     }
 
+    /// The same of the disk that has the log.
+    pub fn at_most_for_log(&self, bytes: u64, part: u64) -> u64 {
+        let apart = self.log_disk.get().map(|log| bytes.min(log.total / part));
+        apart.unwrap_or_else(|| self.at_most(bytes, part))
+    }
+
     /// So many replicas have their logs here.
     pub fn note_logs(&self, count: usize) {
         self.logs.store(count as u64, Ordering::Relaxed);
@@ -219,7 +261,7 @@ impl Room {
 
     /// `bytes`, or one log's share of that part of the disk if it is less.
     pub fn share_of_a_log(&self, bytes: u64, part: u64) -> u64 {
-        self.at_most(bytes, part * self.logs.load(Ordering::Relaxed).max(1))
+        self.at_most_for_log(bytes, part * self.logs.load(Ordering::Relaxed).max(1))
     }
 
     /// Gives a part of the reserve to whoever writes next; false if there is none.
@@ -237,6 +279,20 @@ impl Room {
         tracing::warn!(left = *reserve, "the disk is full, the reserve is used");
         cut.is_ok()
     }
+}
+
+impl LogDisk {
+    fn left(&self) -> u64 {
+        self.left.load(Ordering::Relaxed)
+    }
+}
+
+/// `None`: the disk will say what is wrong with it when it is written to.
+fn left_in(folder: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    // Not every file system counts its files.
+    let is_full = faults::is_full() || (disk.f_files > 0 && disk.f_favail < FILES_MIN);
+    Some(if is_full { 0 } else { disk.f_bavail * disk.f_frsize })
 }
 
 fn put_aside(path: &Path, bytes: u64) -> io::Result<()> {

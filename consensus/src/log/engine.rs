@@ -127,8 +127,8 @@ impl RaftEngineOptions {
     pub fn for_disk(room: &Room) -> Self {
         let Self { file_bytes, purge_bytes } = Self::default();
         Self {
-            file_bytes: room.at_most(file_bytes, 64).max(1 << 20),
-            purge_bytes: room.at_most(purge_bytes, 8),
+            file_bytes: room.at_most_for_log(file_bytes, 64).max(1 << 20),
+            purge_bytes: room.at_most_for_log(purge_bytes, 8),
         }
     }
 }

@@ -282,7 +282,10 @@ impl CheckpointJob {
 }
 
 fn log_bytes_max(used_memory: u64, room: &Room) -> u64 {
-    room.share_of_a_log(room.at_most(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART), LOGS_DISK_PART)
+    room.share_of_a_log(
+        room.at_most_for_log(LOG_BYTES_MIN.max(used_memory), LOG_DISK_PART),
+        LOGS_DISK_PART,
+    )
 }
 
 impl Executor {

@@ -53,13 +53,13 @@ impl Purge {
     /// For one thread at a time.
     pub(super) fn run(&self) -> Result<(), LogError> {
         let (files, room) = (self.files()?, room::around(&self.dir));
-        let has_room = |bytes| room.as_ref().is_none_or(|room| room.can_spare(bytes));
+        let has_room = |bytes| room.as_ref().is_none_or(|room| room.can_spare_for_log(bytes));
         // The log goes on growing meanwhile, unless writes are refused.
         let eighths = if room.as_ref().is_some_and(|room| room.is_short()) { 7 } else { 4 };
         let fits = room::on_disk_of(&self.dir).map_or(u64::MAX, |(left, _)| left / 8 * eighths);
         let is_tight = files.sum() > fits
             || files.sum() > self.slack
-                && room.as_ref().is_none_or(|room| !room.can_spare(files.sum()));
+                && room.as_ref().is_none_or(|room| !room.can_spare_for_log(files.sum()));
         if is_tight && let Some(alive) = self.alive() {
             self.free_what_fits(&files, &alive, fits)?;
             if alive.sum() > fits {
