@@ -131,6 +131,61 @@ async fn what_never_ends_or_panics_costs_only_the_primary() {
     }
 }
 
+/// Sends a transaction of minutes of writes to each of these lists at once, and finds nothing of them.
+async fn break_off_transactions(cluster: &Cluster, lists: &[&str]) {
+    let mut clients = Vec::new();
+    for list in lists {
+        let mut client = cluster.connect().await.unwrap();
+        let push = [&["RPUSH", list][..], &["x"; 50_000]].concat();
+        for _ in 0..4 {
+            call(&mut client, &push).await;
+        }
+        client.push(&["MULTI"]);
+        client.push(&["RPUSH", list, "torn"]);
+        (0..100_000).for_each(|_| client.push(&["LINSERT", list, "BEFORE", "absent", "y"]));
+        client.flush().await.unwrap();
+        for _ in 0..100_002 {
+            client.reply().await.unwrap();
+        }
+        clients.push(client);
+    }
+    let pids = cluster.pids("node");
+    for client in &mut clients {
+        client.push(&["EXEC"]);
+        client.flush().await.unwrap();
+    }
+    for (client, list) in clients.iter_mut().zip(lists) {
+        // On a busy machine the proxy gives up waiting.
+        assert!(client.reply().await.unwrap().is_error());
+        assert_eq!(ask(cluster, &["LLEN", list]).await, Value::Integer(200_000));
+    }
+    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+    assert_eq!(cluster.pids("node"), pids);
+}
+
+#[tokio::test]
+async fn a_transaction_whose_writes_take_too_long_ends_no_process() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(2, 3), "0").await.unwrap();
+    assert_ne!(shard_of(&cluster, "a").await, shard_of(&cluster, "b").await);
+    break_off_transactions(&cluster, &["a", "b"]).await;
+}
+
+#[tokio::test]
+async fn a_record_that_is_broken_off_ends_no_process_of_one_or_two_copies() {
+    for copies in [1, 2] {
+        let folder = tempfile::tempdir().unwrap();
+        let options = options(2, copies);
+        let cluster = Cluster::start_after_boot(folder.path(), &options, "0").await.unwrap();
+        fill(&cluster).await;
+        let pids = cluster.pids("node");
+        survive(&cluster, "tear", 1).await;
+        survive(&cluster, "tear", 2).await;
+        cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+        assert_eq!(cluster.pids("node"), pids, "{copies}");
+    }
+}
+
 #[tokio::test]
 async fn a_single_copy_goes_on_as_well() {
     let folder = tempfile::tempdir().unwrap();

@@ -129,6 +129,35 @@ fn only_the_transaction_that_was_meant_is_overdue() {
 }
 
 #[test]
+fn only_the_transaction_that_was_meant_is_broken_off() {
+    let (mut client, overdue) = (Client::new(), Arc::new(crate::Overdue::default()));
+    client.engine.heed(Arc::clone(&overdue));
+    client.exec(&[], &["INCR n"]);
+    assert!(!overdue.break_off(overdue.transaction()), "it has ended");
+    assert_eq!(client.exec(&[], &["INCR n"])[0].2, "*1\r\n:2\r\n");
+    assert!(!client.engine.is_torn() && overdue.break_off(overdue.transaction() + 1));
+    assert_eq!(client.exec(&[], &["INCR n"])[0].2, "*1\r\n");
+    assert!(client.engine.is_torn());
+}
+
+#[test]
+fn a_script_of_the_log_that_is_broken_off_tears_the_state() {
+    let (mut client, busy) = (Client::new(), Arc::new(crate::BusyScript::default()));
+    client.engine.report_scripts_to(Arc::clone(&busy));
+    let watchdog = std::thread::spawn(move || {
+        while !busy.run().is_some_and(|run| !busy.break_off(run + 1) && busy.break_off(run)) {
+            std::thread::yield_now();
+        }
+    });
+    let endless = "EVAL redis.call('incr','n');while(true)do\tend 0";
+    // It may use up its budget before the other thread gets a processor.
+    while !watchdog.is_finished() && !client.engine.is_torn() {
+        client.exec(&[], &[endless]);
+    }
+    assert!(client.engine.is_torn());
+}
+
+#[test]
 fn a_transaction_that_would_store_the_same_for_minutes_is_not_begun() {
     let mut client = Client::new();
     let members: String = (0..20_000).map(|number| format!(" m{number}")).collect();
@@ -341,6 +370,25 @@ fn writes_behind_long_replies_are_put_off() {
     use AnswerStatus::{Busy, Reply};
     assert_eq!(statuses(1, 2..7), [Reply, Reply, Reply, Reply, Busy]);
     assert_eq!(statuses(2, 6..7), [Reply]);
+}
+
+#[test]
+fn long_replies_that_may_differ_have_a_bound_too() {
+    let mut client = Client::new();
+    client.run("SETRANGE long 60000000 x");
+    let (level, time_ms) = (crate::LEVEL, client.time_ms);
+    let batch = BatchHeader { level, count: 7, time_ms, seed: 1, grow_to: 0 };
+    let mut out = Outcomes::new();
+    for (index, read) in (0..).zip(["GET long"; 6].into_iter().chain(["STRLEN long"])) {
+        let commands = ["SUNION s", read, "INCR n"].map(encode).concat();
+        let body = [&[0, 0, 3, 0, 0, 0][..], &commands].concat();
+        let header = client.header(RecordOp::Exec, u64::from(index) + 2);
+        client.engine.apply(&batch, index, &header, &body, &mut out);
+    }
+    let replies: Vec<&[u8]> = out.iter().map(|(_, reply)| reply).collect();
+    assert!(replies[4].ends_with(b"x\r\n:5\r\n"));
+    assert!(replies[5].starts_with(b"-ERR The transaction was executed"));
+    assert_eq!(replies[6], b"*3\r\n*0\r\n:60000001\r\n:7\r\n");
 }
 
 /// It would fill terabytes with zeros.

@@ -332,6 +332,13 @@ impl Engine {
         self.overdue = overdue;
     }
 
+    /// A record was broken off half-way ([`Overdue::break_off`], [`BusyScript::break_off`](crate::BusyScript::break_off)). No log
+    /// leads to this state: nothing of it, nor of that record's outcomes, may be shown or saved.
+    #[inline]
+    pub fn is_torn(&self) -> bool {
+        self.space.torn
+    }
+
     /// How keys' use is followed from now on. Not replicated: each replica may do as it likes.
     pub fn set_eviction(&mut self, config: EvictionConfig) {
         self.space.eviction = config;

@@ -6,6 +6,9 @@
 //!
 //! So a transaction may be answered though one of its reads never ends, and another replica or a replay may begin that one. Who
 //! ends the process then has to see to it that the next leaves it out ([`Overdue::has_read`], [`Overdue::hurry`]).
+//!
+//! Writes cannot be left out. But a transaction can be *broken off* between two commands, by whoever is ready to lose the
+//! engine for that: its state is then [torn](crate::Engine::is_torn).
 
 use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +23,10 @@ pub struct Overdue {
     begun: AtomicU64,
     /// Those up to this one are overdue.
     until: AtomicU64,
-    /// All are, from their beginning.
+    /// The one that is to be broken off, and the last that has come to its end.
+    broken_off: AtomicU64,
+    ended: AtomicU64,
+    /// All are overdue, from their beginning.
     hurried: AtomicBool,
     read: AtomicBool,
     unpacked_bytes: AtomicU64,
@@ -40,6 +46,12 @@ impl Overdue {
     /// If that transaction still runs, its further slow reads are answered with an error. False: that was said before.
     pub fn declare(&self, transaction: u64) -> bool {
         self.until.fetch_max(transaction, Ordering::Relaxed) < transaction
+    }
+
+    /// If that transaction still runs, it ends before its next command. False: it does not run any more.
+    pub fn break_off(&self, transaction: u64) -> bool {
+        self.broken_off.store(transaction, Ordering::Relaxed);
+        self.ended.load(Ordering::Relaxed) < transaction
     }
 
     /// Whether transactions are overdue from their beginning. For the engine's thread.
@@ -67,11 +79,16 @@ impl Overdue {
 
     pub(crate) fn end(&self) {
         self.read.store(false, Ordering::Relaxed);
+        self.ended.store(self.begun.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     pub(crate) fn begin(&self) {
         // Only the engine's thread begins any.
         self.begun.store(self.begun.load(Ordering::Relaxed) + 1, Ordering::Release);
+    }
+
+    pub(crate) fn is_broken_off(&self) -> bool {
+        self.broken_off.load(Ordering::Relaxed) == self.begun.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_declared(&self) -> bool {

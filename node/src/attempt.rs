@@ -5,13 +5,16 @@
 //! Nobody can have been told what came of the record: it is of the primary's own term, an executor whose *attempt* is given up
 //! never goes on, and a later primary answers nothing before it has come to the decision. Where there is no such decision,
 //! the others meet the record too, and decide together after their restarts (`consensus_loop/impasse.rs`).
+//!
+//! A transaction or a script that takes too long need not cost a process at all: the watchdog has it *broken off*. That tears the
+//! replica's state, so its executor ends, and the replica is opened anew as the next process would open it. The node's other shards go on.
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-/// The process ends after so long, whether or not the decision is committed.
+/// The process ends after so long, or the replica is opened anew, whether or not the decision is committed.
 pub(crate) const DECIDED_WITHIN: Duration = Duration::from_secs(1);
 /// Who waits for that looks so often: once in a process's life, and perhaps in a panic, where no lock is to be trusted.
 const POLL: Duration = Duration::from_millis(2);
@@ -32,13 +35,16 @@ pub(crate) enum Why {
 
 /// What a primary's executor, its consensus loop and whoever ends the process tell each other.
 #[derive(Debug, Default)]
-pub(crate) struct Attempt(AtomicU8);
+pub(crate) struct Attempt {
+    state: AtomicU8,
+    broken_off: AtomicBool,
+}
 
 impl Attempt {
     /// Executes the record that the mark names. Never returns if the attempt is given up meanwhile.
     #[inline]
     pub(crate) fn make(&self, execute: impl FnOnce()) {
-        self.0.store(RUNNING, Ordering::Release);
+        self.state.store(RUNNING, Ordering::Release);
         execute();
         while !self.change(RUNNING, NONE) {
             std::thread::park();
@@ -50,19 +56,33 @@ impl Attempt {
         self.change(RUNNING, why as u8)
     }
 
+    /// The executor has ended within the record that the mark names. `went_first`: that was made as an attempt.
+    pub(crate) fn break_off(&self, went_first: bool) {
+        self.state.store(if went_first { Why::Deadly as u8 } else { CLOSED }, Ordering::Release);
+        self.broken_off.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_broken_off(&self) -> bool {
+        self.broken_off.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.state.load(Ordering::Relaxed) == RUNNING
+    }
+
     /// While the process waits for the consensus loop. The executor does not touch its mark any more.
     pub(crate) fn given_up(&self) -> Option<Why> {
-        let state = self.0.load(Ordering::Acquire);
+        let state = self.state.load(Ordering::Acquire);
         [Why::Deadly, Why::Bystander].into_iter().find(|why| *why as u8 == state)
     }
 
     /// Of one that was given up: the decision is committed, or there will be none.
     pub(crate) fn close(&self) {
-        self.0.store(CLOSED, Ordering::Release);
+        self.state.store(CLOSED, Ordering::Release);
     }
 
     fn change(&self, from: u8, to: u8) -> bool {
-        self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+        self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 

@@ -254,8 +254,12 @@ impl Mark {
         self.set(HOW, Evidence::Blamed as u64);
     }
 
-    /// The process ends now for reads that the next can do without: the record is not to be feared.
-    pub(crate) fn hurry(&self) {
+    /// What is being applied has taken too long. `reads`: perhaps for those, which the next executor can do without; then
+    /// the record is not to be feared.
+    pub(crate) fn blame_for_slowness(&self, reads: bool) {
+        if !reads {
+            return self.blame();
+        }
         self.set(HURRIED, self.word(BUSY));
         self.set(HOW, Evidence::Excused as u64);
     }
@@ -535,7 +539,7 @@ mod tests {
         assert_eq!(until(10), 0);
         marks[0].try_alone();
         marks[0].enter(LogIndex(11), LogIndex(10));
-        marks[0].hurry();
+        marks[0].blame_for_slowness(true);
         again(&marks);
         assert!(marks.iter().all(|mark| mark.notes().is_empty()));
         assert_eq!([10, 11].map(until), [20, 0]);

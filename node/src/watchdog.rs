@@ -6,6 +6,8 @@
 //! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]). If it has begun some and does not
 //! end, the next process leaves all of them out.
 //!
+//! A transaction or script of the log that has not ended in time is broken off first, which costs only its replica's state (`crate::attempt`).
+//!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
 use crate::attempt::{Why, await_decisions};
@@ -14,6 +16,7 @@ use crate::mark::Mark;
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,15 +35,26 @@ const AT_LEAST: Duration = Duration::from_secs(4);
 /// A script's budget ends it after some seconds.
 const SCRIPT: Duration = Duration::from_secs(20);
 
+/// What is broken off ends with the command that it is at. That may be the one which never does.
+const LAST_COMMAND: Duration = Duration::from_secs(2);
+
 /// A record that was applied before, and perhaps answered, has so many times as long: to fear it stops the shard. Not for
 /// ever, since after a restart of the machine that is assumed of the whole log.
 const AGAIN: u32 = 8;
 /// The same for one that the primary has come through: it may just have made it, and this machine be slower.
 const SETTLED: u32 = 2;
 
-/// What each executor was doing when it was last seen to begin with something else, and its processor time then.
 #[derive(Debug, Default)]
-struct Watchdog(BTreeMap<ShardId, (Doing, Duration)>);
+struct Watchdog(BTreeMap<ShardId, Watched>);
+
+/// What an executor was doing when it was last seen to begin with something else.
+#[derive(Debug)]
+struct Watched {
+    doing: Doing,
+    /// Its processor time then, and when that was first found to take too long.
+    since: Duration,
+    late_since: Option<Duration>,
+}
 
 /// What `RESTORE` had unpacked at the last look, and at the last one before the present thing.
 #[derive(Debug, Default)]
@@ -67,11 +81,18 @@ type Doing = (u32, u64);
 impl Watchdog {
     /// How long an executor has been at the same thing. `doing` changes with each.
     fn spent(&mut self, shard: ShardId, doing: Doing, used: Duration) -> Duration {
-        let since = self.0.entry(shard).or_insert((doing, used));
-        if since.0 != doing {
-            *since = (doing, used);
+        let begun = || Watched { doing, since: used, late_since: None };
+        let watched = self.0.entry(shard).or_insert_with(begun);
+        if watched.doing != doing {
+            *watched = begun();
         }
-        used.saturating_sub(since.1)
+        used.saturating_sub(watched.since)
+    }
+
+    /// It has spent too much: how long it has gone on since that was first said.
+    fn late(&mut self, shard: ShardId, used: Duration) -> Duration {
+        let since = self.0.get_mut(&shard).map_or(used, |it| *it.late_since.get_or_insert(used));
+        used.saturating_sub(since)
     }
 }
 
@@ -115,7 +136,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             }
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
-            let reads = shared.overdue.has_read();
+            let (script, reads) = (shared.script.run(), shared.overdue.has_read());
             // Before the mark too: what it has of the next thing would count for this one only.
             let (bytes, doing) = (shared.overdue.unpacked_bytes(), (thread, mark.doing()));
             let spent = watchdog.spent(shared.shard, doing, used);
@@ -124,13 +145,13 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
-            if spent > patience(mark, &shared.backlog, allowed, reads) {
+            if spent <= patience(mark, &shared.backlog, allowed, reads) {
+                continue;
+            }
+            let late = watchdog.late(shared.shard, used);
+            if late > LAST_COMMAND || (late.is_zero() && !break_off(shared, transaction, script)) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
-                if reads {
-                    mark.hurry()
-                } else {
-                    mark.blame()
-                }
+                mark.blame_for_slowness(reads);
                 spare_followers(&node, shared.shard);
                 let me = rustix::process::getpid();
                 // Does not return if it succeeds, and it does: everybody may signal themselves. An orderly end would
@@ -139,6 +160,14 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             }
         }
     }
+}
+
+/// Whether the executor is at something that will heed it.
+fn break_off(shared: &ShardShared, transaction: u64, script: Option<u32>) -> bool {
+    // A transaction may be at a script.
+    !bugs::active(Bug::NothingBrokenOff)
+        && (shared.overdue.break_off(transaction)
+            | script.is_some_and(|run| shared.script.break_off(run)))
 }
 
 /// Blocks the thread, which has nothing left to do that matters.
@@ -195,6 +224,17 @@ mod tests {
         assert!(!look(1, 7, 105, 24), "a script may take longer");
         assert!(!look(1, 8, 106, 4));
         assert!(!look(2, 7, 9, 4), "it sleeps");
+    }
+
+    #[test]
+    fn the_last_command_has_its_time_from_when_the_record_was_found_late() {
+        let mut watchdog = Watchdog::default();
+        let late = [(7, 100), (7, 130), (7, 131), (8, 132), (8, 140)].map(|(doing, used_s)| {
+            let used = Duration::from_secs(used_s);
+            let is_late = watchdog.spent(ShardId(1), (1, doing), used) > AT_LEAST;
+            is_late.then(|| watchdog.late(ShardId(1), used).as_secs())
+        });
+        assert_eq!(late, [None, Some(0), Some(1), None, Some(0)]);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `HOLDFAST_FAULTS=1` | read the file `faults` in the data folder, again whenever it changes |
 //! | `HOLDFAST_FAILPOINT=POINT:N` | SIGKILL itself when it passes POINT for the Nth time |
-//! | `HOLDFAST_DEADLY=HOW:TEXT` | applying a record that contains TEXT ends the process: HOW is `panic`, `abort`, `overflow` (of the stack), `kill` (by a signal) or `loop` (it never ends) |
+//! | `HOLDFAST_DEADLY=HOW:TEXT` | applying a record that contains TEXT ends the process: HOW is `panic`, `abort`, `overflow` (of the stack), `kill` (by a signal) or `loop` (it never ends); with `tear` it counts as broken off half-way |
 //! | `HOLDFAST_CLOCK_OFFSET_MS=N` | wall clock ahead (or behind, if negative) by N ms |
 //! | `HOLDFAST_CLOCK_RATE_PPM=N` | wall clock and lease clock run N millionths too fast (or slow) |
 //! | `HOLDFAST_BOOT_ID=TEXT` | the machine's boot id |
@@ -93,6 +93,8 @@ pub enum Death {
     Loop,
     /// It does not, and takes a quarter of a second of a processor.
     Slow,
+    /// It does not: it is executed, and then taken for one that was broken off.
+    Tear,
 }
 
 /// What a thread panics with when it applies a deadly record.
@@ -221,6 +223,7 @@ fn parse_deadly(text: &str) -> Option<(Death, String)> {
         "kill" => Death::Kill,
         "loop" => Death::Loop,
         "slow" => Death::Slow,
+        "tear" => Death::Tear,
         _ => return None,
     };
     (!text.is_empty()).then(|| (how, text.to_owned()))
@@ -311,21 +314,19 @@ pub fn make_deadly(record: Option<(Death, String)>) {
     *text = record;
 }
 
-/// A record is about to be applied. `is_executed`: not only answered again.
+/// A record is about to be applied. `is_executed`: not only answered again. True: it is to [tear](Death::Tear) the state.
 #[inline]
-pub fn strike(record: &[u8], is_executed: impl FnOnce() -> bool) {
-    if DEADLY.load(Ordering::Relaxed) && is_executed() {
-        strike_if_deadly(record);
-    }
+pub fn strike(record: &[u8], is_executed: impl FnOnce() -> bool) -> bool {
+    DEADLY.load(Ordering::Relaxed) && is_executed() && strike_if_deadly(record)
 }
 
 #[cold]
-fn strike_if_deadly(record: &[u8]) {
+fn strike_if_deadly(record: &[u8]) -> bool {
     let deadly = DEADLY_TEXT.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let Some((how, text)) = deadly else { return };
+    let Some((how, text)) = deadly else { return false };
     let is_it = record.windows(text.len()).any(|part| part == text.as_bytes());
     if SPARED.get() || !is_it {
-        return;
+        return false;
     }
     match how {
         Death::Panic => std::panic::panic_any(Struck),
@@ -341,7 +342,9 @@ fn strike_if_deadly(record: &[u8]) {
         Death::Loop => loop {
             std::hint::spin_loop();
         },
+        Death::Tear => {}
     }
+    how == Death::Tear
 }
 
 /// Uses up the stack.

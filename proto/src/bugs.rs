@@ -286,11 +286,17 @@ pub enum Bug {
     TornTakenForDamage = 182,
     /// Of many deadly records that are under way, each ends a primary.
     PrimaryForEachRecord = 183,
+    /// A transaction or script that takes too long ends its node, with all other shards.
+    NothingBrokenOff = 184,
+    /// What came in the same turn as a record that is broken off still sees the state.
+    TornStateRead = 185,
+    /// The replies of transactions that begin with a read like `SUNION` have no bound together.
+    UncountedRepliesPileUp = 186,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 84] = [
+    const OF_TESTS: [Self; 86] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -375,10 +381,12 @@ impl Bug {
         Self::FailedSyncForgotten,
         Self::TornTakenForDamage,
         Self::PrimaryForEachRecord,
+        Self::NothingBrokenOff,
+        Self::UncountedRepliesPileUp,
     ];
 
     /// All others.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 55] = [
         Self::PromiseBeforePersisted,
         Self::VoteNotStored,
         Self::ReadContextReused,
@@ -433,6 +441,7 @@ impl Bug {
         Self::LevelIgnored,
         Self::RetiredLanesKept,
         Self::DamagedCopyWorthless,
+        Self::TornStateRead,
     ];
 }
 

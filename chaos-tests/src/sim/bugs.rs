@@ -51,7 +51,7 @@ impl Run {
         // change is proposed.
         let alone = bug == Bug::LeadAfterRemoval;
         let kinds = match bug {
-            Bug::DeadlyRecordRetried | Bug::BacklogKept => &[PlanKind::Deadly],
+            Bug::DeadlyRecordRetried | Bug::BacklogKept | Bug::TornStateRead => &[PlanKind::Deadly],
             Bug::DamagedCopyWorthless => &[PlanKind::Medley],
             Bug::RulesUnknown => &[PlanKind::Rules],
             Bug::NoRecovery => &[PlanKind::Blackout],
@@ -85,6 +85,7 @@ fn is_promising(bug: Bug, plan: &Plan) -> bool {
         Bug::NoMassGuard => matches!(fault, Fault::Kill { down, .. } if down.as_secs() >= 6),
         Bug::DamagedCopyWorthless => matches!(fault, Fault::FlipLog { node: 0, .. }),
         Bug::BacklogKept => matches!(fault, Fault::Backlog { .. }),
+        Bug::TornStateRead => plan.tears() && matches!(fault, Fault::DeadlyRecord { .. }),
         Bug::OldFolderVotes => matches!(fault, Fault::Scene(Scene::LostTail { .. })),
         Bug::LanesLeftBehind => plan.only_moves_slots(),
         Bug::SnapshotNotValidated => plan.readers > 0,
@@ -129,6 +130,7 @@ const fn known(bug: Bug) -> Run {
         Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
         Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
         Bug::BacklogKept => Cluster(Deadly, 19),
+        Bug::TornStateRead => Cluster(Deadly, 2),
         Bug::OldFolderVotes => Cluster(Staged, 5),
         Bug::SleeperRetires => Cluster(Staged, 31),
         Bug::RefusedWithoutPlace => Cluster(Plain, 4),

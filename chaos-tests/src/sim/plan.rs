@@ -700,6 +700,11 @@ impl Plan {
         plan
     }
 
+    /// Whether its deadly records are broken off, and end no process.
+    pub(super) fn tears(&self) -> bool {
+        self.seed % 3 == 2
+    }
+
     /// One or a few, every few seconds. The faults are left unsorted.
     pub(super) fn add_deadly_records(&mut self, rng: &mut Rng, spared: Option<usize>) {
         let mut at = BEGIN + ms(rng.below(1_000));

@@ -25,6 +25,8 @@ const ALIKE_READS_MAX: u32 = 1000;
 
 const REPEATS_TOO_MUCH: &str = "EXECABORT Transaction discarded because of: \
     ERR its commands go through the same large keys too often, split it";
+const REPLY_DROPPED: &str =
+    "ERR The transaction was executed, but its reply was dropped: too many long ones are under way";
 
 impl Engine {
     /// Asks the record's lane; `true` if the record is to be executed, otherwise it is answered.
@@ -348,6 +350,10 @@ impl Engine {
         // Of the replies together. When it is used up the commands go on, and write no values.
         let mut room = REPLY_BYTES_MAX;
         for args in &exec.commands {
+            self.space.torn |= self.overdue.is_broken_off();
+            if self.space.torn {
+                return Some(());
+            }
             let before = out.len();
             place.position = *position;
             *position += 1;
@@ -370,6 +376,9 @@ impl Engine {
         if room == 0 {
             out.truncate(start);
             Reply::new(out, place.resp3).error(TOO_LONG);
+        } else if !self.space.scripting.queue.holds_reply(out.len() - start) {
+            out.truncate(start);
+            Reply::new(out, place.resp3).error(REPLY_DROPPED);
         }
         Some(())
     }

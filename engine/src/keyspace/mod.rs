@@ -69,6 +69,8 @@ pub(crate) struct Keyspace {
     pub(crate) charged: usize,
     /// See [`Engine::heed`](crate::Engine::heed).
     pub(crate) overdue: Option<std::sync::Arc<crate::Overdue>>,
+    /// See [`crate::Engine::is_torn`].
+    pub(crate) torn: bool,
     /// Steps that the patterns of the present record or read have taken outside of scripts.
     pub(crate) searched: usize,
     pub(crate) lookups: lookups::Lookups,
@@ -153,6 +155,7 @@ impl Keyspace {
             for_valkey: false,
             charged: 0,
             overdue: None,
+            torn: false,
             searched: 0,
             lookups: lookups::Lookups::default(),
             access_rng: Rng::new(seed, 1, 0),

@@ -3,7 +3,7 @@
 //!
 //! What runs on one replica only can be ended: reads and trials (`trial.rs`). A record of the log runs on every
 //! replica, and some may have run it to its end already: it has to end in the same place on all of them, which
-//! its budget sees to.
+//! its budget sees to. Whoever breaks it off all the same loses the engine.
 
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
@@ -73,6 +73,14 @@ impl BusyScript {
             Err(BEGINS) => Kill::Soon,
             Err(_) => Kill::Other,
         }
+    }
+
+    /// Ends the script of a record, if it is still that [run](BusyScript::run), and leaves the engine
+    /// [torn](crate::Engine::is_torn). False: it is none, or has ended.
+    pub fn break_off(&self, run: u32) -> bool {
+        let order = |state| matches!(state, BEGINS | LOGGED | KILLED).then_some(KILLED);
+        self.run() == Some(run)
+            && self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, order).is_ok()
     }
 
     pub(crate) fn begin(&self, what: Busy) {

@@ -145,6 +145,7 @@ fn run(
         let stopped = result.as_ref().err().and_then(|failure| failure.stopped);
         let mut host = shared.host();
         host.end(ctx, stopped.is_some());
+        ctx.keys.space().torn |= logged && !on_trial && stopped == Some(Stop::Order);
         let scripting = &mut ctx.keys.space().scripting;
         scripting.put_off = match stopped {
             Some(_) if on_trial => !host.changes,

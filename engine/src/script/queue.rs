@@ -5,9 +5,11 @@
 //! instructions, so that all replicas put off the same.
 //!
 //! Likewise a write that reads is put off when the replies before it in its entry are long: every replica holds them until the entry ends.
+//! Replies whose length may depend on the replica cannot count for that. Of those each replica drops what is too much for it.
 
 use super::trial::FIRST;
 use holdfast_proto::acl;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::RecordOp;
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -16,6 +18,8 @@ use smallvec::SmallVec;
 const TURN_SHARE: u64 = 25;
 
 const REPLIED_BYTES_MAX: usize = 64 << 20;
+/// The same for replies that do not count. More, since to drop one is worse than to put its record off.
+const UNCOUNTED_BYTES_MAX: usize = 4 * REPLIED_BYTES_MAX;
 /// An entry has too few records for shorter ones to add up to much.
 const LONG_REPLY_BYTES: usize = 4096;
 
@@ -30,6 +34,8 @@ pub(crate) struct Queue {
     turn: u64,
     /// Bytes of long replies.
     replied: usize,
+    /// Those of transactions that may have been others on another replica. Nothing of the state follows from this.
+    uncounted: usize,
     /// A reply of the present record may be longer on another replica, and leave less room for those behind it.
     differs: bool,
 }
@@ -41,6 +47,7 @@ impl Queue {
             used: 0,
             of_record: 0,
             replied: 0,
+            uncounted: 0,
             differs: false,
             turn: (script_budget / TURN_SHARE).clamp(1, FIRST),
         }
@@ -51,7 +58,7 @@ impl Queue {
     pub(crate) fn look(&mut self, seed: u64, index: u32) {
         (self.differs, self.of_record) = (false, 0);
         if index == 0 || seed != self.seed {
-            (self.seed, self.used, self.replied) = (seed, 0, 0);
+            (self.seed, self.used, self.replied, self.uncounted) = (seed, 0, 0, 0);
         }
     }
 
@@ -67,6 +74,17 @@ impl Queue {
         if bytes > LONG_REPLY_BYTES && !self.differs {
             self.replied += bytes;
         }
+    }
+
+    /// Whether the reply of the present transaction, which is so long, is held until the entry ends.
+    pub(crate) fn holds_reply(&mut self, bytes: usize) -> bool {
+        if self.differs && bytes > LONG_REPLY_BYTES {
+            if self.uncounted > UNCOUNTED_BYTES_MAX && !bugs::active(Bug::UncountedRepliesPileUp) {
+                return false;
+            }
+            self.uncounted += bytes;
+        }
+        true
     }
 
     /// Whether the replies of this record have been as long on every replica so far.

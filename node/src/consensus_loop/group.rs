@@ -33,7 +33,7 @@ use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
 use orders::Awaited;
-use remedies::{Aftermath, decisions_in};
+use remedies::{Aftermath, Seen, decisions_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -119,8 +119,9 @@ pub(crate) struct Group {
     /// Ticks until the others' progress is published again.
     followers_in: u32,
     impasse: Impasse,
-    /// The process ends when this entry is committed. Nothing is proposed behind it: the next primary could not put that off.
+    /// The process or the replica ends when this entry is committed. Nothing is proposed behind it: the next primary could not put that off.
     last_decision: Option<LogIndex>,
+    seen: Seen,
     aftermath: Aftermath,
     scrubs: Scrubs,
     catch_up: CatchUp,
@@ -181,6 +182,7 @@ impl Group {
             followers_in: 0,
             impasse: Impasse::default(),
             last_decision: None,
+            seen: Seen::default(),
             aftermath: Aftermath::default(),
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             catch_up: CatchUp::new(clock::monotonic()),
@@ -318,6 +320,7 @@ impl Group {
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
         self.trail.tick(now);
+        self.seen.tick(now, self.attempted());
         self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(&shell.node.room);
         if self.handle.shared.standstill().is_some() {

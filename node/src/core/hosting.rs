@@ -41,6 +41,7 @@ pub(crate) enum Input {
     BeginAgain {
         shard: ShardId,
         raft_id: RaftId,
+        hand_over: bool,
     },
     /// The leader knows of entries that a replica acknowledged and has lost.
     Amnesia {
@@ -206,12 +207,12 @@ impl Hosting {
                 self.places.remove(&shard);
             }
             Input::Restart { shard } => self.restart(now, shard, out),
-            Input::BeginAgain { shard, raft_id } => {
+            Input::BeginAgain { shard, raft_id, hand_over } => {
                 if let Some(place @ Place::Runs(_)) = self.places.get_mut(&shard)
                     && matches!(place, Place::Runs(runs) if *runs == raft_id)
                 {
                     *place = Place::Closing;
-                    out.push(Effect::Close { shard, hand_over: false });
+                    out.push(Effect::Close { shard, hand_over });
                 }
             }
             Input::Amnesia { raft_id, reason } => {

@@ -326,7 +326,9 @@ impl Executor {
             let _alone = lock(&node.trial);
             self.mark.try_alone();
             self.apply_entry(entry, treatment);
-            self.mark.acquit();
+            if !self.torn {
+                self.mark.acquit();
+            }
         } else {
             self.apply_entry(entry, treatment);
         }
@@ -375,8 +377,20 @@ impl Executor {
             return self.shared.publish_standstill(Some(standstill));
         }
         self.stopped = true;
-        let told = hosting::Input::BeginAgain { shard, raft_id };
+        let told = hosting::Input::BeginAgain { shard, raft_id, hand_over: false };
         self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
+    }
+
+    /// Ends within a record, and leaves the mark as a process would that ends for it. The consensus loop sees to the rest.
+    #[cold]
+    pub(super) fn break_off(&mut self, place: Place, went_first: bool) {
+        let shard = self.shared.shard;
+        tracing::error!(%shard, index = %place.index, record = place.record, "a record is broken off: the replica begins again");
+        (self.torn, self.stopped) = (true, true);
+        self.mark.blame_for_slowness(self.shared.overdue.has_read());
+        // To free the data is another thing to the watchdog.
+        self.mark.turn();
+        self.shared.attempt.break_off(went_first);
     }
 
     pub(super) fn refuse_with_rest(&mut self, batch: &BatchHeader, header: &RecordHeader) {

@@ -100,6 +100,8 @@ pub(crate) struct Executor {
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
     lost: bool,
+    /// It has stopped within a record: nothing may look at the state any more.
+    torn: bool,
     /// Whether answers go out: the role as of the last [`ToExecutor::RoleChanged`] or batch.
     primary: bool,
     replies: Replies,
@@ -149,6 +151,7 @@ impl Executor {
             mark,
             kept: None,
             lost: false,
+            torn: false,
             node,
             shared,
             inbox,
@@ -202,6 +205,10 @@ impl Executor {
             }
         }
         self.expire_holds();
+        if self.torn {
+            // To earlier entries and reads.
+            return self.replies.flush();
+        }
         self.effort.end_turn();
         self.settle();
         let now = clock::instant();
@@ -300,6 +307,9 @@ impl Executor {
     }
 
     fn handle(&mut self, input: ToExecutor) {
+        if self.torn && !bugs::active(bugs::Bug::TornStateRead) {
+            return;
+        }
         match input {
             ToExecutor::Committed(entries) => self.apply(entries),
             ToExecutor::Reads(batch) => self.take_reads(batch),
@@ -445,17 +455,22 @@ impl Executor {
             } else if self.aside.is_put_off(place) && header.is_command() {
                 self.engine.put_off_with_backlog(&batch, position, &header, &mut self.outcomes);
             } else {
+                let mut tears = false;
                 let mut execute = || {
-                    faults::strike(body, || {
+                    tears = faults::strike(body, || {
                         let next = self.engine.lane_next(header.slot, header.worker);
                         next.unwrap_or(1) == header.seq
                     });
                     self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
                 };
-                self.effort.spend_on(is_long, || match goes_first && header.is_command() {
+                let is_attempt = goes_first && header.is_command();
+                self.effort.spend_on(is_long, || match is_attempt {
                     true => self.shared.attempt.make(execute),
                     false => execute(),
                 });
+                if tears || self.engine.is_torn() {
+                    return self.break_off(place, is_attempt);
+                }
             }
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);

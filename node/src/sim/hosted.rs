@@ -115,7 +115,7 @@ impl Hosted {
 
     /// It stands within an entry.
     pub(super) fn has_given_up(&self) -> bool {
-        matches!(self.slow, Some(Slow::GivenUp(_)))
+        matches!(self.slow, Some(Slow::GivenUp(_))) || self.shared.attempt.is_broken_off()
     }
 }
 

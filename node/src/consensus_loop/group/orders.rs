@@ -48,6 +48,10 @@ impl Group {
             }
             Order::VoteFor(order) => self.vote_for(now, shell, order.lost),
             Order::Campaign(_) => refused("at another term".to_owned()),
+            Order::TransferLeader(_) if self.leads && self.seen.is_long(now) => refused(
+                "the primary is within a command that takes seconds: try again when that has ended"
+                    .to_owned(),
+            ),
             Order::TransferLeader(order) => {
                 let to = Some(RaftId(order.to_raft_id)).filter(|to| *to != RaftId(0));
                 match to.or_else(|| self.best_successor()) {

@@ -1,10 +1,11 @@
 //! A leader's decisions that records of the log are not to be executed.
 
 use super::Group;
-use crate::attempt::Why;
+use crate::attempt::{DECIDED_WITHIN, Why};
 use crate::consensus_loop::Shell;
 use crate::consensus_loop::impasse::{Heard, WayOut};
-use crate::mark::{Note, Place};
+use crate::core::hosting;
+use crate::mark::{self, Note, Place};
 use crate::messages::HostEvent;
 use holdfast_consensus::{Committed, Replica};
 use holdfast_proto::bugs::{self, Bug};
@@ -48,6 +49,37 @@ impl Aftermath {
     }
 }
 
+/// A hand-over within a record that has lasted so long is refused: the heir would begin it anew, and could not decide about it.
+const LONG_ATTEMPT: Duration = Duration::from_secs(1);
+
+/// What the consensus loop has seen of the executor's attempts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Seen {
+    #[default]
+    Nothing,
+    /// It has been at this record since then.
+    At(Place, Duration),
+    /// It has broken one off, and the replica stays until then for the decision.
+    BrokenOff(Duration),
+    /// The host is to open the replica anew.
+    Over,
+}
+
+impl Seen {
+    pub(super) fn tick(&mut self, now: Duration, at: Option<Place>) {
+        *self = match (*self, at) {
+            (Self::BrokenOff(_) | Self::Over, _) => return,
+            (Self::At(before, _), Some(place)) if before == place => return,
+            (_, Some(place)) => Self::At(place, now),
+            (_, None) => Self::Nothing,
+        };
+    }
+
+    pub(super) fn is_long(self, now: Duration) -> bool {
+        matches!(self, Self::At(_, since) if now >= since + LONG_ATTEMPT)
+    }
+}
+
 /// What each is about, and its entry.
 pub(super) fn decisions_in(entries: &[Committed]) -> impl Iterator<Item = (Place, LogIndex)> {
     entries.iter().filter_map(|entry| {
@@ -57,9 +89,49 @@ pub(super) fn decisions_in(entries: &[Committed]) -> impl Iterator<Item = (Place
 }
 
 impl Group {
-    /// The process is about to end for a record: spares the others, and lets it go when that is done ([`crate::attempt`]).
+    /// The record that the executor goes first with.
+    pub(super) fn attempted(&self) -> Option<Place> {
+        let shared = &self.handle.shared;
+        shared.mark.get().filter(|_| shared.attempt.is_running())?.busy()
+    }
+
+    /// The process or the executor is about to end for a record: spares the others, and lets it go when that is done ([`crate::attempt`]).
     pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
-        let Some(why) = self.handle.shared.attempt.given_up() else { return };
+        // First: then its state is that of one which is broken off.
+        let is_broken_off = self.handle.shared.attempt.is_broken_off();
+        if let Some(why) = self.handle.shared.attempt.given_up() {
+            self.spare_others(now, shell, why);
+        }
+        if is_broken_off {
+            self.begin_again(now, shell);
+        }
+    }
+
+    fn begin_again(&mut self, now: Duration, shell: &Shell) {
+        let until = match self.seen {
+            Seen::Over => return,
+            Seen::BrokenOff(until) => until,
+            Seen::Nothing | Seen::At(..) => now + DECIDED_WITHIN,
+        };
+        let shared = &self.handle.shared;
+        if shared.attempt.given_up().is_some() && now < until {
+            self.seen = Seen::BrokenOff(until);
+            return;
+        }
+        self.seen = Seen::Over;
+        shared.attempt.close();
+        if let Some(own) = shared.mark.get() {
+            mark::judge(std::slice::from_ref(own));
+        }
+        let (shard, raft_id) = (shared.shard, shared.raft_id);
+        shell.event(HostEvent::Replica(hosting::Input::BeginAgain {
+            shard,
+            raft_id,
+            hand_over: true,
+        }));
+    }
+
+    fn spare_others(&mut self, now: Duration, shell: &Shell, why: Why) {
         self.last_decision = self.last_decision.or_else(|| {
             let at = self.decide_attempt(now, shell, why)?;
             tracing::warn!(shard = %self.shard(), %at, ?why, "a record is given up before the others try it");
@@ -235,6 +307,25 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_attempt_is_long_when_it_stays_at_one_record() {
+        let mut seen = Seen::default();
+        let looks = [
+            (0, Some(1)),
+            (600, Some(1)),
+            (700, Some(2)),
+            (1_600, Some(2)),
+            (1_700, Some(2)),
+            (1_800, None),
+        ];
+        let long = looks.map(|(ms, record)| {
+            let now = Duration::from_millis(ms);
+            seen.tick(now, record.map(|record| Place { index: LogIndex(7), record }));
+            seen.is_long(now)
+        });
+        assert_eq!(long, [false, false, false, false, true, false]);
+    }
 
     #[test]
     fn what_follows_soon_on_an_applied_decision_is_its_aftermath() {
