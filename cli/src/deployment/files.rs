@@ -5,18 +5,20 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_platform::random;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use std::fs::{File, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
+
+const SECRET: u32 = 0o600;
 
 pub(crate) fn write_public(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     write(path, bytes, 0o644)
 }
 
-/// Readable by the owner only.
+/// Readable by the owner only. One that takes the place of another keeps its owner, and its group if that could read it.
 pub(crate) fn write_secret(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    write(path, bytes, 0o600)
+    write(path, bytes, SECRET)
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
@@ -27,12 +29,25 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
         let mut file = tempfile::Builder::new()
             .permissions(Permissions::from_mode(mode))
             .tempfile_in(folder)?;
+        if let Ok(former) = std::fs::metadata(&path)
+            && mode == SECRET
+        {
+            keep_readers(file.as_file(), &former)?;
+        }
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(&path)?;
         File::open(folder)?.sync_all()
     };
     write().with_context(|| format!("write {}", path.display()))
+}
+
+/// The processes may run as another user than the operator, and would notice only at their next start.
+fn keep_readers(secret: &File, former: &Metadata) -> std::io::Result<()> {
+    // Not the group of a file that everybody could read: that was an oversight.
+    let by_group = former.mode() & 0o044 == 0o040;
+    fchown(secret, Some(former.uid()), by_group.then(|| former.gid()))?;
+    secret.set_permissions(Permissions::from_mode(if by_group { SECRET | 0o040 } else { SECRET }))
 }
 
 /// Keeps other commands of this machine off a file or folder until what it returns is dropped.
@@ -80,6 +95,20 @@ mod tests {
                 });
             }
         });
+    }
+
+    #[test]
+    fn a_secret_that_is_replaced_keeps_its_readers() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("node-1.pem");
+        write_secret(&path, b"old").unwrap();
+        // Only root can give a file away.
+        let _ = std::os::unix::fs::chown(&path, Some(1234), Some(4321));
+        std::fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        let readers = || path.metadata().map(|it| (it.uid(), it.gid(), it.mode())).unwrap();
+        let before = readers();
+        write_secret(&path, b"new").unwrap();
+        assert_eq!(readers(), before);
     }
 
     #[test]
