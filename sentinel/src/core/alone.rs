@@ -19,6 +19,8 @@ use super::view::{ClusterView, HEARD_WITHIN, is_left_out};
 
 /// A process that died may be back by then. The other copy would not lead earlier anyway: a lease may hold.
 const PATIENCE: Duration = Duration::from_millis(300);
+/// The node of one lives, and loads it. The other one leads for about a second without it.
+const LOADING_PATIENCE: Duration = Duration::from_millis(600);
 /// Both are there, and do not elect: they cannot hear each other. Twice their own election timeout, and more.
 const APART_PATIENCE: Duration = Duration::from_secs(5);
 /// Between two orders that may have been refused, or lost.
@@ -97,8 +99,12 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         status.map(|status| (status.last_term, status.last_index))
     };
     let apart = || voters().min_by_key(end).filter(|_| view.serving(shard.id()).is_none());
-    let patience = if away.is_some() { PATIENCE } else { APART_PATIENCE };
-    if let Some(lost) = away.or_else(apart).filter(|_| voters().count() == 2) {
+    let loads =
+        || voters().find(|r| end(r).is_none()).filter(|_| view.serving(shard.id()).is_some());
+    let lost = away.map(|lost| (lost, PATIENCE));
+    let lost = lost.or_else(|| Some((loads()?, LOADING_PATIENCE)));
+    let lost = lost.or_else(|| Some((apart()?, APART_PATIENCE)));
+    if let Some((lost, patience)) = lost.filter(|_| voters().count() == 2) {
         let (left, status) = intact(now, view, shard, RaftId(lost.raft_id))?;
         let leads = status.role() == v1::RaftRole::Leader;
         let step = if leads || status.leader_raft_id == 0 {
@@ -214,6 +220,16 @@ mod tests {
         let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
         assert_eq!(next(&mut alone, 1300, &mut view), [Step::Record(decided)]);
         assert_eq!(next(&mut alone, 1350, &mut view), [], "its entry is on the way");
+    }
+
+    #[test]
+    fn a_primary_does_not_wait_for_a_standby_that_loads_its_data_again() {
+        let (mut alone, mut view) = (Alone::default(), two_copies());
+        view.nodes.get_mut(&NodeId(2)).unwrap().replicas.clear();
+        assert_eq!(next(&mut alone, 1000, &mut view), []);
+        assert_eq!(next(&mut alone, 1599, &mut view), []);
+        let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
+        assert_eq!(next(&mut alone, 1600, &mut view), [Step::Record(decided)]);
     }
 
     #[test]
