@@ -171,6 +171,21 @@ async fn a_transaction_whose_writes_take_too_long_ends_no_process() {
     break_off_transactions(&cluster, &["a", "b"]).await;
 }
 
+/// Nobody else would notice that its executor never comes to the order to stop.
+#[tokio::test]
+async fn a_replica_that_restarts_within_a_record_that_never_ends_comes_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 1), "0").await.unwrap();
+    fill(&cluster).await;
+    make_deadly(&cluster, "loop");
+    let (mut client, node) = (cluster.connect().await.unwrap(), cluster.primary(1).await.unwrap());
+    let sent = client.call(&["SUNIONSTORE", "victim", "deadly-loop"]);
+    assert!(tokio::time::timeout(Duration::from_secs(1), sent).await.is_err());
+    // It fails when the process ends.
+    let _ = cluster.access().restart_replica(1, node).await;
+    assert_eq!(ask(&cluster, &["DBSIZE"]).await, Value::Integer(KEYS as i64));
+}
+
 #[tokio::test]
 async fn a_record_that_is_broken_off_ends_no_process_of_one_or_two_copies() {
     for copies in [1, 2] {

@@ -358,12 +358,13 @@ impl Host {
                     let _ = tokio::time::timeout(RETAKE_TIMEOUT, retaken).await;
                 }
             }
-            node.shards.remove(shard);
+            node.shards.close(shard);
             let (done, closed) = oneshot::channel();
             node.consensus.send(ToConsensus::Close { shard, done });
             // The consensus thread may have stopped already.
             let _ = closed.await;
             let joined = tokio::task::spawn_blocking(move || executor.join()).await;
+            node.shards.closed(shard);
             if !matches!(joined, Ok(Ok(()))) {
                 tracing::error!(%shard, "the executor ended by a panic");
             }

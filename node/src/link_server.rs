@@ -268,6 +268,8 @@ impl<'a> Reader<'a> {
                 // Its silence is of this node's making.
                 self.link.hear(clock::monotonic());
                 tokio::time::sleep(PAUSE).await;
+                // What is counted for a replica that has closed is never taken.
+                self.refresh();
             }
             make_room(&mut buffer, READ_BYTES);
             if read.read_buf(&mut buffer).await? == 0 {

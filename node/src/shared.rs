@@ -54,6 +54,8 @@ pub(crate) struct NodeShared {
 pub(crate) struct Registry {
     version: AtomicUsize,
     shards: Mutex<BTreeMap<ShardId, ShardHandle>>,
+    /// Removed, and their executors may still be at something that never ends.
+    closing: Mutex<BTreeMap<ShardId, ShardHandle>>,
 }
 
 impl Registry {
@@ -66,6 +68,23 @@ impl Registry {
         let removed = lock(&self.shards).remove(&shard);
         self.version.fetch_add(1, Ordering::Release);
         removed
+    }
+
+    /// Removes one that is [watched](Self::watched) until its executor [has ended](Self::closed).
+    pub(crate) fn close(&self, shard: ShardId) {
+        let removed = self.remove(shard);
+        lock(&self.closing).extend(removed.map(|handle| (shard, handle)));
+    }
+
+    pub(crate) fn closed(&self, shard: ShardId) {
+        lock(&self.closing).remove(&shard);
+    }
+
+    /// All that have an executor.
+    pub(crate) fn watched(&self) -> Vec<ShardHandle> {
+        let mut all = self.all();
+        all.extend(lock(&self.closing).values().cloned());
+        all
     }
 
     pub(crate) fn get(&self, shard: ShardId) -> Option<ShardHandle> {

@@ -124,7 +124,7 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut unpacked: BTreeMap<ShardId, Unpacked> = BTreeMap::new();
     loop {
         beats.next().await;
-        for handle in node.shards.all() {
+        for handle in node.shards.watched() {
             let shared = &handle.shared;
             shared.age_status();
             let Some(mark) = shared.mark.get() else { continue };

@@ -227,6 +227,12 @@ impl Room {
         self.left().saturating_sub(2 * self.short_below + self.earmarked.load(Ordering::Relaxed))
     }
 
+    /// The same of the disk that has the log.
+    pub fn spare_for_log(&self) -> u64 {
+        let apart = self.log_disk.get().map(|log| log.left().saturating_sub(2 * log.short_below));
+        apart.unwrap_or_else(|| self.spare())
+    }
+
     /// What could be spared if so much were freed and nothing were earmarked.
     pub fn spare_after(&self, freed: u64) -> u64 {
         self.left().saturating_add(freed).saturating_sub(2 * self.short_below)

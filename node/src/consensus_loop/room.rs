@@ -110,7 +110,7 @@ impl Group {
         // A longer log would take longer to send than the next checkpoint. Room must stay to copy it: only so is it freed.
         let data_bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
         let lag = room.share_of_a_log(data_bytes, LAGS_DISK_PART);
-        self.replica.allow_lag(lag.min(room.spare() / 2));
+        self.replica.allow_lag(lag.min(room.spare_for_log() / 2));
         if room.is_short() {
             self.replica.shorten_log();
         }

@@ -206,8 +206,8 @@ impl Executor {
         }
         self.expire_holds();
         if self.torn {
-            // To earlier entries and reads.
-            return self.replies.flush();
+            // No message leaves: its record may be refused with the one that was broken off. Proxies ask the next primary again.
+            return;
         }
         self.effort.end_turn();
         self.settle();

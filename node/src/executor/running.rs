@@ -96,8 +96,10 @@ impl Executor {
         self.mark.turn();
         self.replies.refresh(&self.node.links);
         inputs.drain(..).for_each(|input| self.handle(input));
-        self.settle();
-        self.replies.flush();
+        if !self.torn {
+            self.settle();
+            self.replies.flush();
+        }
     }
 }
 

@@ -48,7 +48,8 @@ impl Group {
             }
             Order::VoteFor(order) => self.vote_for(now, shell, order.lost),
             Order::Campaign(_) => refused("at another term".to_owned()),
-            Order::TransferLeader(_) if self.leads && self.seen.is_long(now) => refused(
+            // The host names no heir, and closes the replica whatever the answer is.
+            Order::TransferLeader(order) if order.to_raft_id != 0 && self.leads && self.seen.is_long(now) => refused(
                 "the primary is within a command that takes seconds: try again when that has ended"
                     .to_owned(),
             ),
