@@ -300,11 +300,17 @@ fn end_this_process() {
 
 thread_local! {
     static SPARED: Cell<bool> = const { Cell::new(false) };
+    static TEARS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Deadly records do nothing on this thread.
 pub fn spare_this_thread(spared: bool) {
     SPARED.set(spared);
+}
+
+/// On this thread all deadly records [tear](Death::Tear): the threads of a search simulate different clusters.
+pub fn tear_on_this_thread(tears: bool) {
+    TEARS.set(tears);
 }
 
 /// From now on records that contain this text are deadly; `None`: no record is.
@@ -328,6 +334,7 @@ fn strike_if_deadly(record: &[u8]) -> bool {
     if SPARED.get() || !is_it {
         return false;
     }
+    let how = if TEARS.get() { Death::Tear } else { how };
     match how {
         Death::Panic => std::panic::panic_any(Struck),
         Death::Abort => std::process::abort(),

@@ -292,11 +292,19 @@ pub enum Bug {
     TornStateRead = 185,
     /// The replies of transactions that begin with a read like `SUNION` have no bound together.
     UncountedRepliesPileUp = 186,
+    /// Writes of clients that have left go to the next primary, however long they were stuck at the last.
+    DepartedSentAgain = 187,
+    /// Primaries are spread again at once when one has given up its place.
+    BalanceAmidTrouble = 188,
+    /// The watchdog does not look at a replica that closes.
+    ClosingUnwatched = 189,
+    /// A node opens whatever log it finds in its folder.
+    AnyLogTaken = 190,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 86] = [
+    const OF_TESTS: [Self; 90] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -383,6 +391,10 @@ impl Bug {
         Self::PrimaryForEachRecord,
         Self::NothingBrokenOff,
         Self::UncountedRepliesPileUp,
+        Self::DepartedSentAgain,
+        Self::BalanceAmidTrouble,
+        Self::ClosingUnwatched,
+        Self::AnyLogTaken,
     ];
 
     /// All others.

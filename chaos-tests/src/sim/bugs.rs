@@ -130,7 +130,7 @@ const fn known(bug: Bug) -> Run {
         Bug::CheckpointBeforeRecord => Cluster(Staged, 7),
         Bug::DeadlyRecordRetried => Cluster(Deadly, 0),
         Bug::BacklogKept => Cluster(Deadly, 19),
-        Bug::TornStateRead => Cluster(Deadly, 2),
+        Bug::TornStateRead => Cluster(Deadly, 149),
         Bug::OldFolderVotes => Cluster(Staged, 5),
         Bug::SleeperRetires => Cluster(Staged, 31),
         Bug::RefusedWithoutPlace => Cluster(Plain, 4),

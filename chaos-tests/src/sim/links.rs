@@ -645,7 +645,12 @@ fn check_answers(
                     listeners.note_handed_out(&message);
                     unusual.push(format!("Message {message:?}"));
                 }
-                Ok(Some(other)) => unusual.push(format!("{other:?}")),
+                Ok(Some(other)) => {
+                    if let Response::PrimaryIs { shard, .. } = other {
+                        conn.reads.announced(shard);
+                    }
+                    unusual.push(format!("{other:?}"));
+                }
                 _ => {}
             }
             bytes = bytes.get(4 + len..).unwrap_or_default();

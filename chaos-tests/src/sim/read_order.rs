@@ -31,6 +31,11 @@ impl ReadOrder {
         }
     }
 
+    /// The node serves in a new term. The proxy sends its reads again, and heeds no answer to what a former replica there has left.
+    pub(super) fn announced(&mut self, shard: ShardId) {
+        self.0.retain(|read| read.shard != shard);
+    }
+
     /// The tag of a read that this answer's has overtaken.
     pub(super) fn answered(&mut self, answer: &AnswerRef<'_>) -> Option<u64> {
         let at = self.0.iter().position(|read| read.tag == answer.tag)?;
