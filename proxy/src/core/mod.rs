@@ -699,6 +699,7 @@ impl WorkerCore {
         self.set_now(now);
         self.matching = Allowance::default();
         self.upstream.abandon_in_held_lanes(|asker| self.clients.is_connected(asker));
+        self.upstream.abandon_stuck(|asker| self.clients.is_connected(asker));
         let last_writes = self.clients.iter().flat_map(|(_, client)| &client.last_writes);
         self.upstream.tick(last_writes.map(|write| write.request));
         self.clients.end_pause(self.now_us);

@@ -255,6 +255,21 @@ fn so_do_those_whose_commands_might_have_waited() {
 }
 
 #[test]
+fn what_is_stuck_at_a_primary_goes_to_the_next_only_for_clients_that_stay() {
+    for (ticks, expected) in [(20, "GETEX a"), (36, "PING")] {
+        let mut world = World::new(1);
+        let [leaves, stays] = [(); 2].map(|()| world.client());
+        world.send(leaves, "GETEX a");
+        world.send(stays, "GETEX b");
+        world.received(0);
+        world.core.client_gone(leaves, world.now());
+        (0..ticks).for_each(|_| world.pass(100, &[0, 1, 2]));
+        world.primary_is(1, 1, 2);
+        assert_eq!(texts(&world.received(1)), [expected, "GETEX b"]);
+    }
+}
+
+#[test]
 fn writes_for_all_shards_take_turns_and_wait_where_they_end_with_their_clients() {
     let mut world = World::new(2);
     let clients = [(); 11].map(|()| world.client());

@@ -25,6 +25,10 @@ const PRIMARIES_PER_READ: u8 = 2;
 const BLAME_BROKEN: u8 = 3;
 const BLAME_SILENT: u8 = 1;
 
+/// A write that a living primary has not answered for so long may be behind one that costs it its place, after 4 s.
+const STUCK_US: u64 = 3_000_000;
+const STUCK_LOOK_US: u64 = 500_000;
+
 /// A command without effect: takes the place of a given-up write in its lane.
 pub(super) const FILLER: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -340,6 +344,30 @@ impl Upstream {
                         Some(_) => self.abandon_at(index),
                         None => self.drop_if_abandoned_wait(index),
                     }
+                }
+                index = self.requests.next_in_shard(index);
+            }
+        }
+    }
+
+    /// What is stuck at a primary is not sent to the next one if its client has left: it may be as deadly as what holds it up.
+    pub(crate) fn abandon_stuck(&mut self, is_connected: impl Fn(Asker) -> bool) {
+        if self.now_us < self.stuck_look_us || bugs::active(Bug::DepartedSentAgain) {
+            return;
+        }
+        self.stuck_look_us = self.now_us + STUCK_LOOK_US;
+        for shard in self.router.shards.indices() {
+            let shard = &self.router.shards[shard];
+            let mut index = if shard.outage.open { NONE } else { shard.list.head };
+            while index != NONE {
+                let request = self.requests.get(index);
+                if matches!(request.kind, Kind::Write(_))
+                    && request.progress == Progress::Sent
+                    && !request.was_blocked
+                    && self.now_us >= request.received_us + STUCK_US
+                    && request.owner.asker().is_some_and(|asker| !is_connected(asker))
+                {
+                    self.abandon_at(index);
                 }
                 index = self.requests.next_in_shard(index);
             }

@@ -137,6 +137,8 @@ pub(crate) struct Upstream {
     departed: BTreeMap<(ClientIndex, u32), u32>,
     /// Lanes in which a write of a backlog was put off since the last tick, and its seq.
     held_lanes: BTreeMap<Slot, u64>,
+    /// When writes that are stuck are looked for next.
+    stuck_look_us: u64,
     events: Vec<Event>,
     dirty_links: Vec<LinkIndex>,
     actions: Vec<Action>,
@@ -161,6 +163,7 @@ impl Upstream {
             hurry: false,
             departed: BTreeMap::new(),
             held_lanes: BTreeMap::new(),
+            stuck_look_us: 0,
             events: Vec::new(),
             dirty_links: Vec::new(),
             actions: Vec::new(),
