@@ -13,11 +13,11 @@ use holdfast_proto::v1;
 
 use super::metadata::copies::places;
 use super::quorum::Verdict;
-use super::view::{ClusterView, NodeView};
+use super::view::{ClusterView, NodeView, Primary};
 
 /// At most one transfer in this time.
 const MOVE_INTERVAL: Duration = Duration::from_secs(5);
-/// All nodes must have been up for this long before anything is moved for the sake of balance.
+/// All nodes must have been up for this long, and all primaries have stayed, before anything is moved for the sake of balance.
 const QUIET_BEFORE: Duration = Duration::from_secs(10);
 /// Nor for this long after an operator has moved a primary.
 const OPERATOR_PAUSE: Duration = Duration::from_secs(600);
@@ -103,6 +103,9 @@ pub struct Balancer {
     paused_until: Duration,
     /// Transfers for the sake of balance since there was one.
     tries: usize,
+    /// The last term in which each shard was seen to serve, and the shard of the last transfer.
+    terms: BTreeMap<ShardId, u64>,
+    moved: Option<ShardId>,
 }
 
 impl Balancer {
@@ -126,7 +129,10 @@ impl Balancer {
         let watched = view.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
         let up = |node: &v1::NodeInfo| view.verdict(node.id()) == Verdict::Up;
         // Who has nothing is missed by nobody.
-        let quiet = !busy && watched.into_iter().all(|node| up(node) || !view.hosts(node.id()));
+        let has_changed = self.note_terms(view) && !bugs::active(Bug::BalanceAmidTrouble);
+        let quiet = !busy
+            && !has_changed
+            && watched.into_iter().all(|node| up(node) || !view.hosts(node.id()));
         self.quiet_since = quiet.then(|| self.quiet_since.unwrap_or(now));
         if busy {
             return None;
@@ -141,8 +147,21 @@ impl Balancer {
         let next = away_from_trouble(view)
             .find(|transfer| rested || waited_for(transfer))
             .or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
-        self.last_move = Some(now);
+        (self.last_move, self.moved) = (Some(now), Some(next.shard));
         Some(next)
+    }
+
+    /// Whether a primary has changed by itself. It may have broken off a record, with more of the kind to come.
+    fn note_terms(&mut self, view: &ClusterView) -> bool {
+        self.terms.retain(|shard, _| view.shard(*shard).is_some());
+        let mut has_changed = false;
+        for shard in view.topology.shards.iter().map(v1::ShardInfo::id) {
+            let Some(Primary { term, .. }) = view.serving(shard) else { continue };
+            if self.terms.insert(shard, term).is_some_and(|former| former < term) {
+                has_changed |= self.moved.take_if(|moved| *moved == shard).is_none();
+            }
+        }
+        has_changed
     }
 
     /// Ever more rarely if it leads nowhere: a hand-over that fails may leave its shard without a primary for seconds.
@@ -408,6 +427,25 @@ mod tests {
         };
         assert_eq!(lag(2), Some(NodeId(3)));
         assert_eq!(lag(3), None);
+    }
+
+    #[test]
+    fn balance_waits_after_a_change_of_primary_that_it_has_not_ordered() {
+        let (mut view, mut balancer) = (unbalanced(), Balancer::default());
+        let mut moves_at = |seconds, changed: Option<ShardId>| {
+            let all = view.nodes.values_mut().flat_map(|node| &mut node.replicas);
+            all.filter(|it| Some(it.shard()) == changed).for_each(|it| it.term += 1);
+            balancer.next(Duration::from_secs(seconds), &view, false).map(|it| it.shard)
+        };
+        assert_eq!(moves_at(0, None), None);
+        let moved = moves_at(10, None);
+        assert!(moved.is_some() && moves_at(15, moved).is_some());
+        let other = [1, 2].map(ShardId).into_iter().find(|shard| Some(*shard) != moved);
+        let later = [(20, other), (21, None), (30, None), (31, None)];
+        assert_eq!(
+            later.map(|(at, changed)| moves_at(at, changed).is_some()),
+            [false, false, false, true]
+        );
     }
 
     #[test]
