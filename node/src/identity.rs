@@ -7,6 +7,7 @@
 //! age.json         by which an old copy of the directory is found out
 //! topology         the last topology heard of
 //! raft/            the log of all replicas
+//! log-opened       {instance} {count} of the last opening of the log; raft/ has the same, or is another log
 //! shard-<id>/      replica.json and the checkpoints of one replica
 //! kept/            data of only copies whose shards went on without them
 //! ```
@@ -24,6 +25,8 @@ use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "identity.json";
 const RECORD: &str = "raft/durable.json";
+/// In the directory and in the folder of its log, which may be on a disk of its own.
+const LOG_OPENED: &str = "log-opened";
 
 /// Why a data directory cannot be used. One clear line each: the process ends with it.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +49,10 @@ pub enum DataDirError {
         "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder, without what only this node has"
     )]
     Incomplete { path: PathBuf, lacks: &'static str },
+    #[error(
+        "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If its log is lost, start with an empty folder, without what only this node has"
+    )]
+    OtherLog { path: PathBuf, is: &'static str },
 }
 
 /// What names this node, durably.
@@ -113,6 +120,30 @@ impl DataDir {
 
     pub(crate) fn raft_dir(&self) -> PathBuf {
         self.path.join("raft")
+    }
+
+    /// Another node's log would be destroyed, and on an older one its replicas would vote as if they had promised nothing since.
+    /// Where either side has no note, nothing is known: an earlier build has used them, or the directory is new.
+    pub(crate) fn check_log(&self) -> Result<(), DataDirError> {
+        let is = match log_opened(&self.path).zip(log_opened(&self.raft_dir())) {
+            _ if bugs::active(Bug::AnyLogTaken) => return Ok(()),
+            Some(((own, _), (of_log, _))) if own != of_log => "the log of another node",
+            Some(((_, last), (_, of_log))) if of_log < last => "an older copy of this node's log",
+            _ => return Ok(()),
+        };
+        Err(DataDirError::OtherLog { path: self.path.clone(), is })
+    }
+
+    /// The log is open, and no replica has written to it yet: all copies of it are older ones from now on.
+    pub(crate) fn claim_log(&self, instance: &str) -> Result<(), DataDirError> {
+        // In this order a crash in between leaves the log ahead, which is no fault.
+        let folders = [self.raft_dir(), self.path.clone()];
+        let last = folders.iter().filter_map(|it| Some(log_opened(it)?.1)).max().unwrap_or(0);
+        let text = format!("{instance} {}\n", last.saturating_add(1));
+        folders.into_iter().map(|folder| folder.join(LOG_OPENED)).try_for_each(|path| {
+            durable::replace(&path, text.as_bytes())
+                .map_err(|source| DataDirError::Io { path, source })
+        })
     }
 
     pub(crate) fn kept_dir(&self) -> PathBuf {
@@ -183,6 +214,12 @@ impl DataDir {
     }
 }
 
+fn log_opened(folder: &Path) -> Option<(String, u64)> {
+    let text = fs::read_to_string(folder.join(LOG_OPENED)).ok()?;
+    let (instance, count) = text.trim_end().split_once(' ')?;
+    Some((instance.to_owned(), count.parse().ok()?))
+}
+
 fn new_uuid() -> String {
     let high = (random::number() & !0xf000) | 0x4000;
     let low = (random::number() & !(3 << 62)) | (2 << 62);
@@ -224,6 +261,31 @@ mod tests {
         assert!(refusal().contains("durable.json is missing"));
         fs::remove_file(folder.path().join(IDENTITY)).unwrap();
         assert!(refusal().contains("identity.json is missing"));
+    }
+
+    #[test]
+    fn a_log_of_another_node_or_an_older_copy_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let [own, other] = ["own", "other"].map(|name| {
+            let dir = DataDir::open(&root.path().join(name)).unwrap();
+            fs::create_dir(dir.raft_dir()).unwrap();
+            dir.check_log().and_then(|()| dir.claim_log(name)).unwrap();
+            dir
+        });
+        let note = |dir: &DataDir| fs::read(dir.raft_dir().join(LOG_OPENED)).unwrap();
+        let older = note(&own);
+        own.claim_log("own").unwrap();
+        let refusals = [note(&own), older, note(&other), Vec::new()].map(|note| {
+            fs::write(own.raft_dir().join(LOG_OPENED), note).unwrap();
+            match own.check_log() {
+                Err(DataDirError::OtherLog { is, .. }) => is,
+                checked => checked.map(|()| "").unwrap(),
+            }
+        });
+        assert_eq!(
+            refusals,
+            ["", "an older copy of this node's log", "the log of another node", ""]
+        );
     }
 
     #[test]

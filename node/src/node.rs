@@ -152,6 +152,8 @@ impl Node {
         }
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
         let identity = data.identity(&config.cluster_id.0)?;
+        data.check_log()?;
+        let instance = identity.instance.clone();
         let control = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(CONTROL_THREADS)
             .thread_name("control")
@@ -181,6 +183,7 @@ impl Node {
         let mode = wait_for_mode(&control, &cluster)?;
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
+        data.claim_log(&instance)?;
         let shared = Arc::new(NodeShared {
             cluster_id: config.cluster_id.0,
             secret,

@@ -365,6 +365,11 @@ pub fn insist<T>(path: &Path, mut write: impl FnMut() -> io::Result<T>) -> io::R
 /// Whether there is something again for a write that found no room.
 fn draw_on_reserve(path: &Path) -> bool {
     let Some(room) = around(path) else { return false };
+    if let Some(log) = room.log_disk.get().filter(|log| path.starts_with(&log.folder)) {
+        log.left.store(0, Ordering::Relaxed);
+        room.note_left(room.left());
+        return false;
+    }
     room.note_left(0);
     room.draw_on_reserve()
 }
