@@ -22,7 +22,7 @@ use crate::overdue::Overdue;
 use crate::random::Rng;
 use crate::reply::Reply;
 use crate::script::BusyScript;
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, flags};
+use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::parameters::EvictPolicy;
 use holdfast_proto::slot::Slot;
@@ -85,6 +85,9 @@ pub struct Stats {
 const GARBAGE_SLOTS: usize = 16;
 
 pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+/// For those who wait when a transaction is refused: they have sent none.
+const WAIT_REFUSED: &str =
+    "ERR This command was not executed: it was waiting when a transaction had to be set aside";
 
 /// Where a command stands: what decides its time, its random numbers and its protocol.
 #[derive(Clone, Copy)]
@@ -193,9 +196,14 @@ impl Engine {
             self.lanes.keep(header.slot, header.worker, Kept::from_bytes(&out.buf[start..]));
             out.finish(header.worker, header.tag, AnswerStatus::Reply, start);
         }
+        let is_exec = header.op == RecordOp::Exec;
         for waiter in self.space.waiters.remove_everyone() {
             let start = out.buf.len();
-            Reply::new(&mut out.buf, waiter.resp3).error(error);
+            Reply::new(&mut out.buf, waiter.resp3).error(if is_exec {
+                WAIT_REFUSED
+            } else {
+                error
+            });
             self.answer_waiter(&waiter, start, out);
         }
     }

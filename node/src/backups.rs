@@ -273,6 +273,7 @@ impl Job {
         let deadline = clock::monotonic() + CATCH_UP_TIMEOUT;
         while self.handle.shared.applied_index() < self.min_index {
             ensure!(clock::monotonic() < deadline, "the replica is too far behind its primary");
+            ensure!(!self.handle.shared.closed.load(Ordering::Relaxed), "the replica was closed");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         // The first answer may be about a checkpoint that was under way already.

@@ -1,6 +1,7 @@
 //! Carries out what [`Hosting`] decides about the replicas on this node, each with a thread of its
 //! own, and does what takes them time: fetching checkpoints, telling the sentinels.
 
+use crate::allocator;
 use crate::checkpoint_files;
 use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
@@ -367,6 +368,10 @@ impl Host {
             node.shards.closed(shard);
             if !matches!(joined, Ok(Ok(()))) {
                 tracing::error!(%shard, "the executor ended by a panic");
+            }
+            if node.stop.reason().is_none() {
+                // The next replica has another thread, and so another part of the heap. A busy node is never trimmed otherwise.
+                let _ = tokio::task::spawn_blocking(allocator::trim).await;
             }
             let _ = events.send(HostEvent::Replica(hosting::Input::Closed { shard }));
         });

@@ -116,6 +116,8 @@ pub(crate) struct ShardShared {
     pub(crate) script_on_trial: Arc<BusyScript>,
     /// By the watchdog: the executor's transaction takes too long.
     pub(crate) overdue: Arc<Overdue>,
+    /// The host has closed it: nothing here changes for long any more.
+    pub(crate) closed: AtomicBool,
     /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
     pub(crate) undecided: AtomicU64,
     /// How often the watchdog has looked since the consensus loop last published a status.
@@ -229,6 +231,7 @@ impl ShardShared {
             out_of_room: AtomicBool::new(false),
             script: Arc::default(),
             overdue: Arc::default(),
+            closed: AtomicBool::new(false),
             script_on_trial: Arc::default(),
             undecided: AtomicU64::new(0),
             looks_at_status: AtomicU64::new(0),

@@ -72,8 +72,10 @@ impl Registry {
 
     /// Removes one that is [watched](Self::watched) until its executor [has ended](Self::closed).
     pub(crate) fn close(&self, shard: ShardId) {
-        let removed = self.remove(shard);
-        lock(&self.closing).extend(removed.map(|handle| (shard, handle)));
+        if let Some(handle) = self.remove(shard) {
+            handle.shared.closed.store(true, Ordering::Relaxed);
+            lock(&self.closing).insert(shard, handle);
+        }
     }
 
     pub(crate) fn closed(&self, shard: ShardId) {

@@ -124,7 +124,8 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut unpacked: BTreeMap<ShardId, Unpacked> = BTreeMap::new();
     loop {
         beats.next().await;
-        for handle in node.shards.watched() {
+        let is_blind = bugs::active(Bug::ClosingUnwatched);
+        for handle in if is_blind { node.shards.all() } else { node.shards.watched() } {
             let shared = &handle.shared;
             shared.age_status();
             let Some(mark) = shared.mark.get() else { continue };

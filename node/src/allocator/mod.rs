@@ -64,8 +64,9 @@ pub fn trim_now_and_then() -> std::io::Result<()> {
     std::thread::Builder::new().name("trim".to_owned()).spawn::<_, ()>(run).map(drop)
 }
 
+/// Gives back what is free. Each part of the heap is locked meanwhile.
 #[allow(unsafe_code)]
-fn trim() {
+pub(crate) fn trim() {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, touches only free memory, and may be called from any thread.
     unsafe {
