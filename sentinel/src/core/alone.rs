@@ -99,8 +99,12 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         status.map(|status| (status.last_term, status.last_index))
     };
     let apart = || voters().min_by_key(end).filter(|_| view.serving(shard.id()).is_none());
-    let loads =
-        || voters().find(|r| end(r).is_none()).filter(|_| view.serving(shard.id()).is_some());
+    // Its node says so itself: to be unheard by this sentinel alone is not enough.
+    let is_loading = |replica: &&v1::ReplicaInfo| {
+        let node = view.nodes.get(&replica.node()).filter(|node| node.incarnation != 0);
+        end(replica).is_none() && node.is_some_and(|node| now < node.last_reply + HEARD_WITHIN)
+    };
+    let loads = || voters().find(is_loading).filter(|_| view.serving(shard.id()).is_some());
     let lost = away.map(|lost| (lost, PATIENCE));
     let lost = lost.or_else(|| Some((loads()?, LOADING_PATIENCE)));
     let lost = lost.or_else(|| Some((apart()?, APART_PATIENCE)));
@@ -225,7 +229,10 @@ mod tests {
     #[test]
     fn a_primary_does_not_wait_for_a_standby_that_loads_its_data_again() {
         let (mut alone, mut view) = (Alone::default(), two_copies());
-        view.nodes.get_mut(&NodeId(2)).unwrap().replicas.clear();
+        let standby = view.nodes.get_mut(&NodeId(2)).unwrap();
+        (standby.replicas, standby.incarnation) = (Vec::new(), 0);
+        assert_eq!([0, 900].map(|at| next(&mut alone, at, &mut view)), [[], []], "it is unheard");
+        view.nodes.get_mut(&NodeId(2)).unwrap().incarnation = 1;
         assert_eq!(next(&mut alone, 1000, &mut view), []);
         assert_eq!(next(&mut alone, 1599, &mut view), []);
         let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };

@@ -103,9 +103,9 @@ pub struct Balancer {
     paused_until: Duration,
     /// Transfers for the sake of balance since there was one.
     tries: usize,
-    /// The last term in which each shard was seen to serve, and the shard of the last transfer.
+    /// The last term in which each shard was seen to serve, and which the last transfer was to move where.
     terms: BTreeMap<ShardId, u64>,
-    moved: Option<ShardId>,
+    moved: Option<(ShardId, NodeId)>,
 }
 
 impl Balancer {
@@ -129,7 +129,7 @@ impl Balancer {
         let watched = view.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
         let up = |node: &v1::NodeInfo| view.verdict(node.id()) == Verdict::Up;
         // Who has nothing is missed by nobody.
-        let has_changed = self.note_terms(view) && !bugs::active(Bug::BalanceAmidTrouble);
+        let has_changed = self.note_terms(now, view) && !bugs::active(Bug::BalanceAmidTrouble);
         let quiet = !busy
             && !has_changed
             && watched.into_iter().all(|node| up(node) || !view.hosts(node.id()));
@@ -147,18 +147,20 @@ impl Balancer {
         let next = away_from_trouble(view)
             .find(|transfer| rested || waited_for(transfer))
             .or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
-        (self.last_move, self.moved) = (Some(now), Some(next.shard));
+        (self.last_move, self.moved) = (Some(now), Some((next.shard, next.to_node)));
         Some(next)
     }
 
     /// Whether a primary has changed by itself. It may have broken off a record, with more of the kind to come.
-    fn note_terms(&mut self, view: &ClusterView) -> bool {
+    fn note_terms(&mut self, now: Duration, view: &ClusterView) -> bool {
         self.terms.retain(|shard, _| view.shard(*shard).is_some());
         let mut has_changed = false;
         for shard in view.topology.shards.iter().map(v1::ShardInfo::id) {
-            let Some(Primary { term, .. }) = view.serving(shard) else { continue };
+            let Some(Primary { term, node }) = view.serving(shard) else { continue };
             if self.terms.insert(shard, term).is_some_and(|former| former < term) {
-                has_changed |= self.moved.take_if(|moved| *moved == shard).is_none();
+                // One that was refused says nothing about a later change.
+                let is_recent = self.last_move.is_some_and(|at| now <= at + MOVE_INTERVAL);
+                has_changed |= self.moved.take_if(|it| *it == (shard, node) && is_recent).is_none();
             }
         }
         has_changed
@@ -431,21 +433,19 @@ mod tests {
 
     #[test]
     fn balance_waits_after_a_change_of_primary_that_it_has_not_ordered() {
-        let (mut view, mut balancer) = (unbalanced(), Balancer::default());
-        let mut moves_at = |seconds, changed: Option<ShardId>| {
-            let all = view.nodes.values_mut().flat_map(|node| &mut node.replicas);
-            all.filter(|it| Some(it.shard()) == changed).for_each(|it| it.term += 1);
-            balancer.next(Duration::from_secs(seconds), &view, false).map(|it| it.shard)
-        };
-        assert_eq!(moves_at(0, None), None);
-        let moved = moves_at(10, None);
-        assert!(moved.is_some() && moves_at(15, moved).is_some());
-        let other = [1, 2].map(ShardId).into_iter().find(|shard| Some(*shard) != moved);
-        let later = [(20, other), (21, None), (30, None), (31, None)];
-        assert_eq!(
-            later.map(|(at, changed)| moves_at(at, changed).is_some()),
-            [false, false, false, true]
-        );
+        for (is_heir, next_s) in [(true, 15), (false, 22)] {
+            let (mut view, mut balancer) = (unbalanced(), Balancer::default());
+            let second = Duration::from_secs(1);
+            assert_eq!(balancer.next(Duration::ZERO, &view, false), None);
+            let Transfer { shard, to_node, from_node, .. } =
+                balancer.next(10 * second, &view, false).unwrap();
+            let node = view.nodes.get_mut(if is_heir { &to_node } else { &from_node }).unwrap();
+            let status = node.replicas.iter_mut().find(|it| it.shard() == shard).unwrap();
+            (status.term, status.role) = (status.term + 1, v1::RaftRole::Leader.into());
+            status.serving = true;
+            let next = (11..30).find(|at| balancer.next(*at * second, &view, false).is_some());
+            assert_eq!(next, Some(next_s));
+        }
     }
 
     #[test]
