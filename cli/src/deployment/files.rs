@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::random;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, XattrFlags, flock, fsetxattr, getxattr};
 use rustix::io::Errno;
 use std::fs::{File, Metadata, Permissions};
 use std::io::Write;
@@ -31,8 +31,12 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
             .tempfile_in(folder)?;
         if let Ok(former) = std::fs::metadata(&path)
             && mode == SECRET
+            && let Err(error) = keep_readers(file.as_file(), &path, &former)
         {
-            keep_readers(file.as_file(), &former)?;
+            let (path, user, group) = (path.display(), former.uid(), former.gid());
+            eprintln!(
+                "warning: {path} belonged to {user}:{group} and does not any more ({error}): see that its process can read it"
+            );
         }
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
@@ -43,11 +47,23 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
 }
 
 /// The processes may run as another user than the operator, and would notice only at their next start.
-fn keep_readers(secret: &File, former: &Metadata) -> std::io::Result<()> {
+fn keep_readers(secret: &File, path: &Path, former: &Metadata) -> std::io::Result<()> {
+    const ACL: &str = "system.posix_acl_access";
     // Not the group of a file that everybody could read: that was an oversight.
-    let by_group = former.mode() & 0o044 == 0o040;
-    fchown(secret, Some(former.uid()), by_group.then(|| former.gid()))?;
-    secret.set_permissions(Permissions::from_mode(if by_group { SECRET | 0o040 } else { SECRET }))
+    let is_shared = former.mode() & 0o044 == 0o040;
+    if is_shared {
+        fchown(secret, None, Some(former.gid()))?;
+        let mut acl = [0; 4096];
+        // With a list the bit is its mask, and says nothing about the group.
+        match getxattr(path, ACL, &mut acl[..]) {
+            Ok(len) => fsetxattr(secret, ACL, &acl[..len], XattrFlags::empty())?,
+            Err(Errno::NODATA | Errno::NOTSUP) => {
+                secret.set_permissions(Permissions::from_mode(SECRET | 0o040))?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    fchown(secret, Some(former.uid()), None)
 }
 
 /// Keeps other commands of this machine off a file or folder until what it returns is dropped.
