@@ -359,6 +359,8 @@ impl Host {
                     let _ = tokio::time::timeout(RETAKE_TIMEOUT, retaken).await;
                 }
             }
+            let used =
+                node.shards.get(shard).map(|it| it.shared.used_memory.load(Ordering::Relaxed));
             node.shards.close(shard);
             let (done, closed) = oneshot::channel();
             node.consensus.send(ToConsensus::Close { shard, done });
@@ -369,7 +371,7 @@ impl Host {
             if !matches!(joined, Ok(Ok(()))) {
                 tracing::error!(%shard, "the executor ended by a panic");
             }
-            if node.stop.reason().is_none() {
+            if used >= Some(allocator::BURST_BYTES) && node.stop.reason().is_none() {
                 // The next replica has another thread, and so another part of the heap. A busy node is never trimmed otherwise.
                 let _ = tokio::task::spawn_blocking(allocator::trim).await;
             }

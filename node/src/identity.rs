@@ -50,7 +50,7 @@ pub enum DataDirError {
     )]
     Incomplete { path: PathBuf, lacks: &'static str },
     #[error(
-        "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If its log is lost, start with an empty folder, without what only this node has"
+        "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If the right log is lost, see \"A node's log is damaged\" in docs/operations.md"
     )]
     OtherLog { path: PathBuf, is: &'static str },
 }

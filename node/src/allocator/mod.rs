@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
 /// So much log, or deleted data, makes it worth while.
-const BURST_BYTES: u64 = 16 << 20;
+pub(crate) const BURST_BYTES: u64 = 16 << 20;
 /// Less in a period is the shards' own records. Only then: the allocator is locked while it is trimmed.
 const QUIET_BYTES: u64 = 4096;
 /// Every so many looks: whether the process has this much more than twice its data.
