@@ -257,7 +257,7 @@ class Failover(unittest.TestCase):
                     if pipe.execute() != [count, count]:
                         raise AssertionError(f"{name}: push {count} is not there once")
             except Exception as error:
-                errors.append((name, count, repr(error)))
+                errors.append((name, count, f"{type(error).__name__}: {error}"))
             done[name] = count
 
         connect(2).flushall()
