@@ -174,13 +174,14 @@ async fn a_cluster_that_was_founded_again_without_its_volumes_leaves_the_first_o
         assert_eq!(increment(&cluster).await, count);
     }
 
+    let of_second = cluster.pids("proxy");
     put_back(&cluster, &SENTINELS, volumes.path());
     for name in NODES {
         put_back(&cluster, &[name], volumes.path());
         // Long enough for an election, and for a log to be overwritten.
         tokio::time::sleep(Duration::from_secs(3)).await;
     }
-    signal(&proxies, Signal::KILL);
+    until(&cluster, |_| cluster.pids("proxy").iter().all(|pid| !of_second.contains(pid))).await;
     await_proxy(&cluster).await;
     cluster.wait_healthy(LIMIT).await.unwrap();
     all_vote(&cluster).await;

@@ -108,6 +108,7 @@ pub fn frames() -> Vec<Vec<u8>> {
             secret: [2; 32],
             worker: WorkerId(3),
             origins: true,
+            founding: Default::default(),
         },
         Request::Write { shard: ShardId(1), record: record.freeze() },
         Request::Read(ReadRequest {

@@ -487,6 +487,7 @@ fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bo
 /// Tells the parts of this process what the cluster looks like.
 pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
     node.room.note_logs(hosting::replicas_on(topology, node.node).count());
+    node.links.set_founding(topology.founding());
     node.clock.follow(topology);
     let spec = Arc::new(topology.spec.clone().unwrap_or_default());
     for handle in node.shards.all() {

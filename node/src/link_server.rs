@@ -28,6 +28,7 @@ use holdfast_proto::frame::{
     RECORD_HEADER_LEN, RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::topology::Founding;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,6 +58,7 @@ pub(crate) struct Hello {
     pub(crate) worker: WorkerId,
     version: u16,
     origins: bool,
+    founding: Founding,
 }
 
 /// Accepts connections until the process stops, and passes them on to the threads that [`serve`].
@@ -137,7 +139,7 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
     let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), write));
     let mut reader = Reader::new(node, &link, worker);
     let result = tokio::select! {
-        result = reader.run(&mut read, buffer) => result,
+        result = reader.run(&mut read, buffer, hello.founding) => result,
         _ = writer => Ok(()),
     };
     part(node, &link);
@@ -181,7 +183,7 @@ async fn read_hello(
     buffer: &mut BytesMut,
 ) -> anyhow::Result<Hello> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
-        // A hello is 60 bytes; anything long is another protocol.
+        // A hello is 68 bytes; anything long is another protocol.
         let len = u32::from_le_bytes(*len) as usize;
         len < 256 && buffer.len() < 4 + len
     }) {
@@ -195,7 +197,8 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
     anyhow::ensure!(whole > 0, "the first frame is not a hello");
     let (request, len) = RequestRef::decode(buffer)?;
-    let RequestRef::Hello { version, cluster_id, secret, worker, origins } = request else {
+    let RequestRef::Hello { version, cluster_id, secret, worker, origins, founding } = request
+    else {
         anyhow::bail!("the first frame is not a hello");
     };
     anyhow::ensure!(
@@ -204,8 +207,17 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     );
     anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
     anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
+    check_founding(node, founding)?;
     let _ = buffer.split_to(len);
-    Ok(Hello { worker, version, origins })
+    Ok(Hello { worker, version, origins, founding })
+}
+
+/// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
+fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
+    let is_foreign =
+        workers.differs_from(node.links.founding()) && !bugs::active(Bug::ForeignProxyServed);
+    anyhow::ensure!(!is_foreign, "another founding of the cluster");
+    Ok(())
 }
 
 async fn write_link(link: Arc<Link>, write: WriteHalf) {
@@ -261,8 +273,15 @@ impl<'a> Reader<'a> {
         }
     }
 
-    async fn run(&mut self, read: &mut ReadHalf, mut buffer: BytesMut) -> anyhow::Result<()> {
+    async fn run(
+        &mut self,
+        read: &mut ReadHalf,
+        mut buffer: BytesMut,
+        founding: Founding,
+    ) -> anyhow::Result<()> {
         loop {
+            // A new node did not know its own at the hello.
+            check_founding(self.node, founding)?;
             self.handle(&mut buffer)?;
             while self.must_pause() {
                 // Its silence is of this node's making.

@@ -10,6 +10,7 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, Response, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
+use holdfast_proto::topology::Founding;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -223,6 +224,8 @@ pub(crate) struct LinkTable {
     ids: AtomicU64,
     /// Version of the cluster's metadata that this node acts by.
     follows: AtomicU64,
+    /// Their [`Founding`].
+    founding: AtomicU64,
 }
 
 impl LinkTable {
@@ -256,6 +259,15 @@ impl LinkTable {
         if self.follows.fetch_max(version, Ordering::SeqCst) < version {
             self.broadcast(&Response::Follows { version });
         }
+    }
+
+    /// Before any replica is opened.
+    pub(crate) fn set_founding(&self, founding: Founding) {
+        self.founding.store(founding.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn founding(&self) -> Founding {
+        Founding(self.founding.load(Ordering::SeqCst))
     }
 
     pub(crate) fn followed_version(&self) -> u64 {

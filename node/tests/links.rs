@@ -212,3 +212,20 @@ fn strangers_at_the_port_for_links_make_room() {
     assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest is sent away");
     assert_eq!(Client::new(&topology, 2, 1).write(&[b"SET", b"k", b"2"]), "+OK\r\n");
 }
+
+#[test]
+fn a_worker_of_another_founding_is_not_served() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    Client::new(&cluster.topology, 1, 1).write(&[b"INCR", b"n"]);
+    let addr = cluster.link_addr(1).to_owned();
+    let connect = |worker, founding| Link::of_founding(&addr, 1, worker, founding);
+    let mut early = connect(2, 8).unwrap();
+    cluster.change_topology(|topology| topology.spec.as_mut().unwrap().hash_seed = 7);
+    let is_refused = || connect(3, 8).is_err_and(|it| it.to_string().contains("another founding"));
+    wait_until("it is refused", PATIENCE, is_refused);
+    assert!(connect(3, 7).is_ok() && connect(3, 0).is_ok());
+    early.send(&Request::Ping { nonce: 1 }).unwrap();
+    while let Ok(response) = early.receive(PATIENCE) {
+        assert_ne!(response, Response::Pong { nonce: 1 });
+    }
+}

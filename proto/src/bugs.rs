@@ -300,11 +300,15 @@ pub enum Bug {
     ClosingUnwatched = 189,
     /// A node opens whatever log it finds in its folder.
     AnyLogTaken = 190,
+    /// Sentinels take a proxy of another founding for one of their own.
+    ForeignProxyStays = 191,
+    /// A node serves the workers of another founding.
+    ForeignProxyServed = 192,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 90] = [
+    const OF_TESTS: [Self; 92] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -395,6 +399,8 @@ impl Bug {
         Self::BalanceAmidTrouble,
         Self::ClosingUnwatched,
         Self::AnyLogTaken,
+        Self::ForeignProxyStays,
+        Self::ForeignProxyServed,
     ];
 
     /// All others.

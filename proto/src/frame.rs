@@ -17,6 +17,7 @@ pub use record::*;
 
 use crate::ids::{NodeId, ShardId, Term, WorkerId};
 use crate::slot::Slot;
+use crate::topology::Founding;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The tag of a [`RecordOp::Evict`] whose keys were chosen for having a time to live. Writes ahead of it may take that away.
@@ -88,8 +89,10 @@ pub enum Request {
         cluster_id: [u8; 16],
         secret: [u8; 32],
         worker: WorkerId,
-        /// Asks for [`Response::Origin`]. A last byte that older proxies do not send and older nodes do not look at.
+        /// Asks for [`Response::Origin`]. Older proxies end before this field or the next, and older nodes do not look at them.
         origins: bool,
+        /// Whose sentinels gave the worker its id.
+        founding: Founding,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -329,17 +332,23 @@ impl ReadRequest {
     }
 }
 
+/// `rest` is what follows the worker's id.
+fn founding_of_hello(rest: &[u8]) -> Founding {
+    Founding(rest.get(1..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes))
+}
+
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker, origins } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1);
+            Self::Hello { version, cluster_id, secret, worker, origins, founding } => {
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
                 out.put_slice(secret);
                 out.put_u64_le(worker.0);
                 out.put_u8(u8::from(*origins));
+                out.put_u64_le(founding.0);
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -373,6 +382,7 @@ impl Request {
                 secret: take(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(take(&mut body)?)),
                 origins: body.first() == Some(&1),
+                founding: founding_of_hello(&body),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -520,6 +530,7 @@ pub enum RequestRef<'a> {
         secret: &'a [u8; 32],
         worker: WorkerId,
         origins: bool,
+        founding: Founding,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -613,6 +624,7 @@ impl<'a> RequestRef<'a> {
                 secret: take_ref(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(*take_ref(&mut body)?)),
                 origins: body.first() == Some(&1),
+                founding: founding_of_hello(body),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

@@ -179,20 +179,10 @@ impl SentinelClient {
     /// Keeps the proxy's workers alive; `failovers` are what it saw since the last call.
     pub async fn proxy_heartbeat(
         &self,
-        proxy_id: u64,
-        failovers: Vec<v1::ProxyFailoverReport>,
-        tls: Option<v1::InternalTls>,
-        colocation_rules: Option<String>,
+        request: v1::ProxyHeartbeatRequest,
     ) -> Result<v1::ProxyHeartbeatReply, ClientError> {
         let secret = self.shared.secret.clone();
-        let request = v1::ProxyHeartbeatRequest {
-            proxy_id,
-            failovers,
-            secret,
-            tls,
-            knows_moves: true,
-            colocation_rules,
-        };
+        let request = v1::ProxyHeartbeatRequest { secret, knows_moves: true, ..request };
         self.change(request, |mut stub, r| async move { stub.proxy_heartbeat(r).await }).await
     }
 
@@ -508,7 +498,7 @@ impl SentinelClient {
         self.watch(known, |heard, current| heard.rank() > current.rank())
     }
 
-    /// The same for a process whose data belong to one [`Founding`](crate::topology::Founding).
+    /// The same for a process whose data or ids belong to one [`Founding`](crate::topology::Founding).
     pub fn watch_one_founding(
         &self,
         known: Option<v1::Topology>,

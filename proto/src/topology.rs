@@ -24,7 +24,7 @@ pub struct Rank {
 
 /// Tells clusters of one configuration apart. If all processes are started on empty folders, as when no volume is mounted, they
 /// found a second one, whose nodes, replicas and terms have the same numbers: its logs would be spliced into those of the first.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Founding(pub u64);
 
 impl Founding {

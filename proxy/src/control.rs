@@ -12,7 +12,7 @@ use holdfast_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Between heartbeats to the sentinels; they retire workers that are silent for much longer than
 /// any hold deadline.
@@ -148,6 +148,8 @@ pub(crate) struct ControlLoop {
     pub(crate) proof: siblings::Proof,
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
     pub(crate) inbox: mpsc::UnboundedReceiver<FromWorker>,
+    /// Sentinels and nodes are of another founding by now.
+    pub(crate) superseded: Arc<Notify>,
 }
 
 impl ControlLoop {
@@ -233,8 +235,14 @@ impl ControlLoop {
                     let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
                     let client_addr = self.client_addr.clone();
                     let (admin_addr, tls) = (self.admin_addr.clone(), self.tls);
-                    let request =
-                        v1::RegisterProxyRequest { client_addr, admin_addr, tls, ..request };
+                    let founding = self.topology.borrow().founding().0;
+                    let request = v1::RegisterProxyRequest {
+                        client_addr,
+                        admin_addr,
+                        tls,
+                        founding,
+                        ..request
+                    };
                     let (all, watched) = (self.workers.clone(), self.topology.clone());
                     tokio::spawn(async move {
                         let v1::RegisterProxyReply { proxy_id, workers, topology, .. } =
@@ -256,9 +264,19 @@ impl ControlLoop {
         let required = self.proof.mtls.is_required();
         let tls = self.proof.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required });
         let rules = placement::text_in(&self.topology.borrow()).unwrap_or_default().to_owned();
+        let request = v1::ProxyHeartbeatRequest {
+            proxy_id,
+            failovers,
+            tls,
+            colocation_rules: Some(rules),
+            founding: self.topology.borrow().founding().0,
+            ..Default::default()
+        };
+        let superseded = Arc::clone(&self.superseded);
         tokio::spawn(async move {
-            match sentinels.proxy_heartbeat(proxy_id, failovers, tls, Some(rules)).await {
-                Ok(v1::ProxyHeartbeatReply { known }) => {
+            match sentinels.proxy_heartbeat(request).await {
+                Ok(reply) if reply.superseded => superseded.notify_one(),
+                Ok(v1::ProxyHeartbeatReply { known, .. }) => {
                     let _ = told.send(registration::Input::Beaten { proxy_id, known });
                 }
                 Err(error) => tracing::debug!(%error, "heartbeat failed"),

@@ -22,12 +22,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 /// Connections that may wait to be accepted by one worker.
 const BACKLOG: i32 = 4096;
 
-/// Runs a proxy until SIGTERM or SIGINT.
+/// Runs a proxy until SIGTERM or SIGINT, or until its cluster is founded anew.
 pub fn run(config: Config) -> anyhow::Result<()> {
     faults::start(None).map_err(anyhow::Error::msg)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -132,7 +132,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let (workers, threads) =
         start_workers(&core, &reply.workers, &topology, listeners, &mtls, drain, &outbox)?;
     let ready = Arc::new(AtomicBool::new(true));
-    let topology = sentinels.watch_topology(Some(topology));
+    let topology = sentinels.watch_one_founding(Some(topology));
     let admin = Admin {
         mtls: mtls.clone(),
         workers: workers.clone(),
@@ -145,6 +145,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     if let (Some(files), Some(tls)) = (files, tls) {
         tokio::spawn(tls.follow(files, hangup));
     }
+    let superseded = Arc::new(Notify::new());
     let control = ControlLoop {
         topology,
         sentinels,
@@ -156,6 +157,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         admin_addr,
         proof: Proof { token: internal::token(&secret), mtls },
         inbox,
+        superseded: Arc::clone(&superseded),
     };
     tokio::spawn(control.run());
     holdfast_platform::systemd::notify_ready();
@@ -163,6 +165,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        // Its ids, lanes and terms, and what its clients watch or have cached, mean nothing there. Nothing can be drained.
+        () = superseded.notified() => anyhow::bail!(
+            "sentinels and nodes are of another founding of the cluster than when this proxy started: it ends, and can be started again"
+        ),
     }
     tracing::info!("draining");
     ready.store(false, Ordering::Relaxed);

@@ -356,6 +356,14 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
+        let foreign = proxies::answer_if_foreign(
+            clock::monotonic(),
+            self.sentinel.observer().view(),
+            &request,
+        );
+        if let Some(reply) = foreign {
+            return Ok(Response::new(reply));
+        }
         let id = request.proxy_id;
         let known =
             self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
@@ -371,7 +379,7 @@ impl Api for Service {
                 tracing::debug!(proxy = id, %error, "failover report not recorded");
             }
         }
-        Ok(Response::new(v1::ProxyHeartbeatReply { known }))
+        Ok(Response::new(v1::ProxyHeartbeatReply { known, superseded: false }))
     }
 
     async fn report_primary(

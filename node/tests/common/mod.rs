@@ -343,6 +343,15 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn connect(addr: &str, node: u64, worker: u64) -> std::io::Result<Self> {
+        Self::of_founding(addr, node, worker, 0)
+    }
+
+    pub(crate) fn of_founding(
+        addr: &str,
+        node: u64,
+        worker: u64,
+        founding: u64,
+    ) -> std::io::Result<Self> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         let mut link = Self { stream, buffer: BytesMut::new(), node };
@@ -352,6 +361,7 @@ impl Link {
             secret: SECRET,
             worker: WorkerId(worker),
             origins: false,
+            founding: holdfast_proto::topology::Founding(founding),
         })?;
         match link.receive(Duration::from_secs(2))? {
             Response::HelloOk { .. } => Ok(link),

@@ -247,7 +247,7 @@ impl Sentinel for FakeSentinel {
         &self,
         _: Call<v1::ProxyHeartbeatRequest>,
     ) -> Result<Reply<v1::ProxyHeartbeatReply>, Status> {
-        Ok(Reply::new(v1::ProxyHeartbeatReply { known: true }))
+        Ok(Reply::new(v1::ProxyHeartbeatReply { known: true, superseded: false }))
     }
 
     refused! {

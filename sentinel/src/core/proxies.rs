@@ -1,9 +1,10 @@
 //! Whether a proxy is registered, and above which ids its workers begin: both depend on what other sentinels have done
-//! with the same nodes, which run on copies of these ones' folders.
+//! with the same nodes, which run on copies of these ones' folders or are of another [`Founding`].
 
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 
 use super::metadata::Command;
@@ -25,6 +26,9 @@ pub fn register(
     if view.topology.shards.is_empty() {
         return Err("the cluster has no shards yet");
     }
+    if is_foreign(view, request.founding) {
+        return Err("this proxy has its ids from another founding of the cluster");
+    }
     if request.proxy_id == 0 {
         check_nodes(now, view)?;
     }
@@ -39,6 +43,31 @@ pub fn register(
         tls,
         floor,
     }))
+}
+
+/// The heartbeat of a proxy of another founding says nothing of the one that has its id here. That proxy is to end only when
+/// its next process can start: until then it may be serving with the nodes of its own founding.
+pub fn answer_if_foreign(
+    now: Duration,
+    view: &ClusterView,
+    beat: &v1::ProxyHeartbeatRequest,
+) -> Option<v1::ProxyHeartbeatReply> {
+    let answer = || v1::ProxyHeartbeatReply {
+        known: true,
+        superseded: check_nodes(now, view).is_ok() && most_nodes_live(view),
+    };
+    is_foreign(view, beat.founding).then(answer)
+}
+
+fn is_foreign(view: &ClusterView, founding: u64) -> bool {
+    view.topology.founding().differs_from(Founding(founding))
+        && !bugs::active(Bug::ForeignProxyStays)
+}
+
+/// Those of another founding answer no heartbeat.
+fn most_nodes_live(view: &ClusterView) -> bool {
+    let live = view.nodes.values().filter(|it| it.incarnation != 0 && !it.verdict.is_down());
+    2 * live.count() > view.nodes.len()
 }
 
 /// The metadata of a copied deployment name the original's nodes: its proxies would bring their clients to the original's data.
@@ -107,6 +136,23 @@ mod tests {
             view.heartbeat(ms(2_000), v1::HeartbeatReply { follows_others, ..reply(node) });
             assert_eq!(floor(ms(2_000), &view, 0).is_some(), is_taken, "{node}");
             assert!(floor(ms(2_000), &view, 4).is_some(), "one that runs gets new sessions");
+        }
+    }
+
+    #[test]
+    fn a_proxy_of_another_founding_gets_no_ids_and_ends_when_most_nodes_have_come_over() {
+        let (mut founded, mut view, now) = (three_nodes(), ClusterView::default(), ms(2_000));
+        topology_mut(&mut founded).spec.get_or_insert_default().hash_seed = 7;
+        view.adopt(ms(0), &founded.topology);
+        for (node, ends) in [(1, false), (2, true)] {
+            view.heartbeat(now, reply(node));
+            for (founding, expected) in [(0, None), (7, None), (8, Some(ends))] {
+                let beat = v1::ProxyHeartbeatRequest { founding, ..Default::default() };
+                assert_eq!(answer_if_foreign(now, &view, &beat).map(|it| it.superseded), expected);
+                let request =
+                    v1::RegisterProxyRequest { proxy_id: 4, founding, ..Default::default() };
+                assert_eq!(register(now, &view, request).is_ok(), expected.is_none());
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{LINK_VERSION, Request as Frame};
 use holdfast_proto::ids::{NodeId, WorkerId};
+use holdfast_proto::topology::Founding;
 
 /// A ping goes out this often. A guess: four per second cost nothing.
 pub(crate) const PING_INTERVAL_US: u64 = 250_000;
@@ -70,6 +71,7 @@ impl Link {
         cluster_id: [u8; 16],
         secret: [u8; 32],
         worker: WorkerId,
+        founding: Founding,
     ) {
         self.out.clear();
         self.state = LinkState::Greeting;
@@ -80,7 +82,7 @@ impl Link {
         self.follows = 0;
         self.moment_ms = None;
         self.origin = None;
-        Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker, origins: true }
+        Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker, origins: true, founding }
             .encode(&mut self.out);
     }
 

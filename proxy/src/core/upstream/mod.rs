@@ -50,6 +50,7 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::migration;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use index_vec::IndexVec;
 use lane::Lanes;
@@ -119,6 +120,7 @@ pub(crate) struct Upstream {
     config: UpstreamConfig,
     /// Of the present event.
     now_us: u64,
+    founding: Founding,
     router: Router,
     links: IndexVec<LinkIndex, Link>,
     requests: Requests,
@@ -150,6 +152,7 @@ impl Upstream {
         Self {
             config,
             now_us: 0,
+            founding: Founding::default(),
             router: Router::new(),
             links: IndexVec::new(),
             requests: Requests::new(),
@@ -182,6 +185,7 @@ impl Upstream {
         topology: &v1::Topology,
         holds: impl Fn(&Router, &mut Request) -> bool,
     ) {
+        self.founding = topology.founding();
         self.configure_moments(topology);
         let changed = self.router.update(topology);
         if !changed.is_empty() {
@@ -566,7 +570,7 @@ impl Upstream {
 
     pub(crate) fn link_up(&mut self, link: LinkIndex) {
         let (cluster_id, secret) = (self.config.cluster_id, self.config.secret);
-        self.links[link].greet(self.now_us, cluster_id, secret, self.lanes.worker);
+        self.links[link].greet(self.now_us, cluster_id, secret, self.lanes.worker, self.founding);
         self.mark_link(link);
     }
 
