@@ -42,6 +42,8 @@ const READ_BYTES: usize = 256 * 1024;
 /// much waits to be written to the link: back-pressure reaches the clients through the proxy.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAUSE: Duration = Duration::from_millis(1);
+/// While a frame is still coming: well within the second after which a proxy calls its link stuck.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection whose hello was in order.
@@ -279,10 +281,14 @@ impl<'a> Reader<'a> {
         mut buffer: BytesMut,
         founding: Founding,
     ) -> anyhow::Result<()> {
+        let mut last_sign = clock::monotonic();
         loop {
             // A new node did not know its own at the hello.
             check_founding(self.node, founding)?;
             self.handle(&mut buffer)?;
+            if !buffer.is_empty() && !bugs::active(Bug::SlowFrameGivenUp) {
+                self.give_sign_of_life(&mut last_sign);
+            }
             while self.must_pause() {
                 // Its silence is of this node's making.
                 self.link.hear(clock::monotonic());
@@ -294,6 +300,15 @@ impl<'a> Reader<'a> {
             if read.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
             }
+        }
+    }
+
+    /// The proxy's pings are behind the frame that is coming. If it gave the link up for that, it would begin with the same frame again.
+    fn give_sign_of_life(&self, last: &mut Duration) {
+        let now = clock::monotonic();
+        if now >= *last + SIGN_OF_LIFE_EVERY {
+            *last = now;
+            self.link.push_response(&Response::Pong { nonce: 0 });
         }
     }
 

@@ -229,3 +229,17 @@ fn a_worker_of_another_founding_is_not_served() {
         assert_ne!(response, Response::Pong { nonce: 1 });
     }
 }
+
+#[test]
+fn a_write_that_is_slow_to_come_keeps_its_link() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let (mut client, mut frame) = (Client::new(&cluster.topology, 1, 1), BytesMut::new());
+    client.write(&[b"INCR", b"n"]);
+    client.next_write(b"k", &[b"SET", b"k", &[0; 100]]).encode(&mut frame);
+    let link = client.link.as_mut().unwrap();
+    let signs = frame.chunks(1).filter(|byte| {
+        link.send_bytes(byte).unwrap();
+        matches!(link.receive(Duration::from_millis(100)), Ok(Response::Pong { .. }))
+    });
+    assert_eq!(signs.take(3).count(), 3);
+}

@@ -60,6 +60,7 @@ fn answers(client: &mut Client<'_>, frames: &[u8], last: u64, count: usize) -> V
                 }
             }
             Response::PrimaryIs { .. } | Response::Follows { .. } => {}
+            Response::Pong { .. } => {}
             other => panic!("{other:?}"),
         }
     }

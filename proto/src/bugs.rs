@@ -304,11 +304,13 @@ pub enum Bug {
     ForeignProxyStays = 191,
     /// A node serves the workers of another founding.
     ForeignProxyServed = 192,
+    /// A link counts as silent while a long frame is on its way.
+    SlowFrameGivenUp = 193,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 92] = [
+    const OF_TESTS: [Self; 93] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -401,6 +403,7 @@ impl Bug {
         Self::AnyLogTaken,
         Self::ForeignProxyStays,
         Self::ForeignProxyServed,
+        Self::SlowFrameGivenUp,
     ];
 
     /// All others.

@@ -163,60 +163,33 @@ impl AnswerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     /// Accepts a Hello.
-    HelloOk {
-        node: NodeId,
-    },
+    HelloOk { node: NodeId },
     /// Refuses a Hello and closes. Text for the log.
-    HelloRefused {
-        reason: Bytes,
-    },
+    HelloRefused { reason: Bytes },
     /// Ends (or, with [`AnswerStatus::Blocked`], marks) the request with this tag.
-    Answer {
-        tag: u64,
-        status: AnswerStatus,
-        payload: Bytes,
-    },
+    Answer { tag: u64, status: AnswerStatus, payload: Bytes },
     /// Sent when this node starts to serve the shard as primary, and for each such shard after
     /// HelloOk.
-    PrimaryIs {
-        shard: ShardId,
-        term: Term,
-        node: NodeId,
-    },
+    PrimaryIs { shard: ShardId, term: Term, node: NodeId },
     /// From the primary of a shard: whether it refuses writes because the disks are full. It does not when
     /// it becomes primary.
-    OutOfRoom {
-        shard: ShardId,
-        out: bool,
-    },
-    Pong {
-        nonce: u64,
-    },
+    OutOfRoom { shard: ShardId, out: bool },
+    /// With the nonce 0 it answers no ping: more of a long frame has come.
+    Pong { nonce: u64 },
     /// Everything published from now on reaches what [`Request::Register`] of this number named.
-    Registered {
-        number: u64,
-    },
+    Registered { number: u64 },
     /// The node acts by this version of the cluster's metadata: settings of it hold for whatever it
     /// is sent from now on.
-    Follows {
-        version: u64,
-    },
+    Follows { version: u64 },
     /// What follows may tell of log entries up to this moment.
-    Moment {
-        unix_ms: u64,
-    },
+    Moment { unix_ms: u64 },
     /// Who hands out the message that comes next. Only ahead of those of `PUBLISH`.
     Origin(push::Origin),
     /// An encoded [`push::Message`].
-    Message {
-        message: Bytes,
-    },
+    Message { message: Bytes },
     /// A script of one of the worker's clients ran this command (a RESP array) on that database. Sent after it
     /// registered [`push::Topic::Monitor`].
-    Called {
-        db: u16,
-        command: Bytes,
-    },
+    Called { db: u16, command: Bytes },
     /// A script ran for a user who may not do all that it does; sent ahead of the answer to the request with this
     /// tag.
     Denied {
@@ -227,16 +200,11 @@ pub enum Response {
     },
     /// The shard's slow log has the request with this tag, which was just answered; its client's address and name
     /// are missing ([`ReadOp::NameSlow`]).
-    Slow {
-        tag: u64,
-        entry: u64,
-    },
+    Slow { tag: u64, entry: u64 },
     /// Keys that changed since the worker read them with [`flags::TRACK`], or under a registered
     /// prefix: the tag of the request that changed them (`u64`, 0 for none), then the keys
     /// ([`push::invalidated_keys`]); no key: any may have changed.
-    Invalidate {
-        keys: Bytes,
-    },
+    Invalidate { keys: Bytes },
 }
 
 /// A frame that cannot be understood; the link is closed.

@@ -545,6 +545,7 @@ impl<'a> Client<'a> {
                 Response::PrimaryIs { .. }
                 | Response::OutOfRoom { .. }
                 | Response::Follows { .. }
+                | Response::Pong { .. }
                 | Response::Answer { .. } => {}
                 other => panic!("{other:?}"),
             }

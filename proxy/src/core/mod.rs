@@ -41,6 +41,7 @@ use commands::{
     Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users, WorkersAsk,
 };
 use holdfast_platform::usage::Usage;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::frame::{
     AnswerRef, AnswerStatus, FrameError, ReadOp, RecordOp, Response, flags,
@@ -528,6 +529,10 @@ impl WorkerCore {
                 Some(frame) => self.take_frame(link, frame),
                 None => break,
             }
+        }
+        if !buffer.is_empty() && !bugs::active(Bug::SlowFrameGivenUp) {
+            // The node's pongs are behind this frame.
+            self.upstream.heard(link);
         }
         self.settle();
         Ok(())

@@ -764,3 +764,22 @@ fn a_link_that_stays_silent_is_made_anew() {
     };
     assert_eq!([12_000, 4_000].map(&mut closed_after), [0, 1]);
 }
+
+#[test]
+fn an_answer_that_is_slow_to_come_keeps_its_link() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "GET a");
+    let (tag, reply) = (world.received_one(0).tag(), format!("+{}\r\n", "x".repeat(40)));
+    let (mut frame, mut buffer) = (BytesMut::new(), BytesMut::new());
+    Response::Answer { tag, status: AnswerStatus::Reply, payload: reply.clone().into() }
+        .encode(&mut frame);
+    for byte in frame {
+        world.pass(500, &[1, 2]);
+        buffer.extend_from_slice(&[byte]);
+        let now = world.now();
+        world.core.link_data(0.into(), &mut buffer, now).unwrap();
+    }
+    assert_eq!(world.told(client), reply);
+    assert!(!world.take_actions().iter().any(|it| matches!(it, Action::CloseLink { .. })));
+}
