@@ -171,3 +171,17 @@ async fn a_forged_record_ends_the_connection() {
     from.tcp().unwrap().try_write(&[&[0x17, 3, 3, 0, 32][..], &[0; 32]].concat()).unwrap();
     assert!(to.read_u8().await.is_err());
 }
+
+#[tokio::test]
+async fn a_connection_keeps_nobody_from_listening_on_its_port() {
+    // Several, since a connection may share its port with those of other programs.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let mut connections = Vec::new();
+    for _ in 0..20 {
+        connections.push(dial(&addr, Duration::MAX).await.unwrap());
+    }
+    assert!(
+        connections.iter().any(|it| std::net::TcpListener::bind(it.local_addr().unwrap()).is_ok())
+    );
+}
