@@ -306,11 +306,13 @@ pub enum Bug {
     ForeignProxyServed = 192,
     /// A link counts as silent while a long frame is on its way.
     SlowFrameGivenUp = 193,
+    /// A sentinel opens whatever log it finds in its folder.
+    AnySentinelLogTaken = 194,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 93] = [
+    const OF_TESTS: [Self; 94] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -404,6 +406,7 @@ impl Bug {
         Self::ForeignProxyStays,
         Self::ForeignProxyServed,
         Self::SlowFrameGivenUp,
+        Self::AnySentinelLogTaken,
     ];
 
     /// All others.

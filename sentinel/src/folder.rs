@@ -26,6 +26,7 @@ use holdfast_consensus::{CheckpointMeta, HardState, LogError, LogStore, LogWrite
 use holdfast_platform::config_file::Hex;
 use holdfast_platform::durable;
 use holdfast_platform::starts::{self, Start};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
@@ -240,10 +241,23 @@ impl Folder {
         durable::sync_folder_of(&aside)
     }
 
+    /// On another's log this sentinel would vote in that one's name, or give it up for want of its snapshot.
+    fn check_owner_of(&self, log: Option<&StoredState>) -> anyhow::Result<()> {
+        let Some(owner) = log.map(|log| sentinel_of(log.raft_id).0) else { return Ok(()) };
+        anyhow::ensure!(
+            owner == self.owner.sentinel || bugs::active(Bug::AnySentinelLogTaken),
+            "{} is the log of sentinel {owner}, this one is {}. Is the right disk mounted there? With an empty one it joins the others again",
+            self.dir.join(LOG).display(),
+            self.owner.sentinel
+        );
+        Ok(())
+    }
+
     /// Opens the log and what it goes on from.
     pub(crate) fn load(&mut self) -> Result<Disk, Trouble> {
         let dir = self.dir.join(LOG);
         let mut store = RaftEngineStore::open(&dir, &log_options())?;
+        self.check_owner_of(store.load(ShardId::METADATA)?.as_ref()).map_err(Trouble::Other)?;
         let side = SideRecord::open(&dir, &boot_id()?, SyncPolicy::Always, &mut store)?;
         let stored = store.load(ShardId::METADATA)?;
         if let Some(stored) = &stored

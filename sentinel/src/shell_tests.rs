@@ -450,3 +450,21 @@ async fn sentinels_that_wait_for_an_operator_refuse_his_changes_and_drop_their_o
     until("what came later is noted", Duration::from_secs(10), noted).await;
     assert_eq!(own().spec, before);
 }
+
+#[test]
+fn the_log_of_another_sentinel_is_refused() {
+    use crate::folder::{Folder, Trouble};
+    for (owner, is_refused) in [(1, false), (2, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut folder = Folder::open(&Config { data_dir: dir.path().into(), ..config() }).unwrap();
+        let write = holdfast_consensus::LogWrite {
+            shard: holdfast_proto::ids::ShardId::METADATA,
+            raft_id: holdfast_proto::ids::RaftId(owner),
+            reset: Some(Default::default()),
+            ..Default::default()
+        };
+        folder.load().ok().unwrap().write(&[write]).unwrap();
+        let refusal = matches!(folder.load(), Err(Trouble::Other(it)) if it.to_string().contains("of sentinel 2"));
+        assert_eq!(refusal, is_refused);
+    }
+}
