@@ -207,8 +207,12 @@ impl Replica {
         }
         self.pump();
         let store = self.raw.store();
-        let to =
-            self.truncation_bound().min(store.tail_start(self.tail_bytes).max(store.inherited()));
+        let mut tail_start = store.tail_start(self.tail_bytes).max(store.inherited());
+        if !bugs::active(Bug::LongEntryKept) {
+            // It may be what fills the disk, and no writes come that would push it out.
+            tail_start = tail_start.max(store.last_longer_than(self.tail_bytes));
+        }
+        let to = self.truncation_bound().min(tail_start);
         if to > store.truncated().0.0
             && let Ok(truncated) = self.raw.mut_store().truncate(to)
         {

@@ -28,6 +28,14 @@ fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD
 }
 
+struct Mark {
+    index: u64,
+    /// Of this entry.
+    bytes: u64,
+    /// With all before it.
+    appended_bytes: u64,
+}
+
 pub(crate) struct GroupStorage {
     shard: ShardId,
     reader: Box<dyn LogReader>,
@@ -41,8 +49,8 @@ pub(crate) struct GroupStorage {
     cache_bytes: u64,
     /// (first index, term) of all that this process has appended. To read an entry for its term may take seconds.
     terms: Vec<(u64, u64)>,
-    /// (index, bytes appended up to it), every [`MARK_BYTES`].
-    marks: VecDeque<(u64, u64)>,
+    /// Every [`MARK_BYTES`], and so at each entry that is longer.
+    marks: VecDeque<Mark>,
     appended_bytes: u64,
     checkpoint: CheckpointMeta,
     snapshot_data: Bytes,
@@ -123,7 +131,7 @@ impl GroupStorage {
             let old = self.cache.pop_back().expect("checked to be there");
             self.cache_bytes -= entry_bytes(&old);
         }
-        while self.marks.back().is_some_and(|m| m.0 >= first.index) {
+        while self.marks.back().is_some_and(|m| m.index >= first.index) {
             self.marks.pop_back();
         }
         while self.terms.last().is_some_and(|run| run.0 >= first.index) {
@@ -136,9 +144,13 @@ impl GroupStorage {
             let bytes = entry_bytes(entry);
             self.cache_bytes += bytes;
             self.appended_bytes += bytes;
-            let mark = self.marks.back().map_or(0, |m| m.1);
+            let mark = self.marks.back().map_or(0, |m| m.appended_bytes);
             if self.appended_bytes >= mark + MARK_BYTES {
-                self.marks.push_back((entry.index, self.appended_bytes));
+                self.marks.push_back(Mark {
+                    index: entry.index,
+                    bytes,
+                    appended_bytes: self.appended_bytes,
+                });
             }
             self.cache.push_back(entry.clone());
         }
@@ -170,11 +182,16 @@ impl GroupStorage {
     /// The first index of a tail of about `bytes`: everything before may go.
     pub(crate) fn tail_start(&self, bytes: u64) -> u64 {
         let beyond = self.appended_bytes.saturating_sub(bytes);
-        let place = self.marks.partition_point(|m| m.1 <= beyond);
+        let place = self.marks.partition_point(|m| m.appended_bytes <= beyond);
         match place.checked_sub(1) {
-            Some(place) => self.marks[place].0,
+            Some(place) => self.marks[place].index,
             None => self.truncated.0,
         }
+    }
+
+    /// The last entry that is known to be longer than `bytes`; 0: none.
+    pub(crate) fn last_longer_than(&self, bytes: u64) -> u64 {
+        self.marks.iter().rfind(|m| m.bytes > bytes).map_or(0, |m| m.index)
     }
 
     /// What was read for followers has left.
@@ -199,7 +216,7 @@ impl GroupStorage {
             let old = self.cache.pop_front().expect("checked to be there");
             self.cache_bytes -= entry_bytes(&old);
         }
-        while self.marks.front().is_some_and(|m| m.0 <= index) {
+        while self.marks.front().is_some_and(|m| m.index <= index) {
             self.marks.pop_front();
         }
         self.terms.drain(..self.run_of(index).unwrap_or(0));

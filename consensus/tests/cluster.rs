@@ -652,6 +652,23 @@ fn the_log_waits_for_its_archive_but_not_for_ever() {
     assert_eq!(shortened(&mut cluster), 0, "and nothing whose length it does not know");
 }
 
+#[test]
+fn a_full_disk_keeps_no_entry_that_is_longer_than_the_tail() {
+    let mut world = World::calm(16);
+    world.tune = |cfg| cfg.log_tail_bytes = 300_000;
+    let mut cluster = Cluster::new(3, world);
+    let leader = cluster.elect();
+    for len in [3_000_000, 1, 1] {
+        cluster.propose(leader, vec![7; len]).unwrap();
+        cluster.run(ms(200));
+    }
+    cluster.checkpoint(leader);
+    cluster.run(ms(200));
+    cluster.machines.get_mut(&leader).unwrap().replica.as_mut().unwrap().shorten_log();
+    cluster.run(ms(200));
+    assert_eq!(cluster.machines[&leader].store.entries(SHARD).len(), 2);
+}
+
 /// raft-rs#417: while a follower pulls a checkpoint, it is offered newer ones, some of them twice.
 #[test]
 fn more_snapshots_while_one_is_pulled_do_no_harm() {

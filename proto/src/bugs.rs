@@ -308,11 +308,13 @@ pub enum Bug {
     SlowFrameGivenUp = 193,
     /// A sentinel opens whatever log it finds in its folder.
     AnySentinelLogTaken = 194,
+    /// A full disk keeps the last entry of a log, however long it is.
+    LongEntryKept = 195,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 94] = [
+    const OF_TESTS: [Self; 95] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -407,6 +409,7 @@ impl Bug {
         Self::ForeignProxyServed,
         Self::SlowFrameGivenUp,
         Self::AnySentinelLogTaken,
+        Self::LongEntryKept,
     ];
 
     /// All others.
