@@ -53,6 +53,10 @@ pub enum DataDirError {
         "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If the right log is lost, see \"A node's log is damaged\" in docs/operations.md"
     )]
     OtherLog { path: PathBuf, is: &'static str },
+    #[error(
+        "data-dir {0} is not the folder that the log in its raft/ belongs to. Is the right disk mounted here? If that folder is lost, move the files out of raft/"
+    )]
+    LogWithoutFolder(PathBuf),
 }
 
 /// What names this node, durably.
@@ -123,12 +127,17 @@ impl DataDir {
     }
 
     /// Another node's log would be destroyed, and on an older one its replicas would vote as if they had promised nothing since.
-    /// Where either side has no note, nothing is known: an earlier build has used them, or the directory is new.
-    pub(crate) fn check_log(&self) -> Result<(), DataDirError> {
-        let is = match log_opened(&self.path).zip(log_opened(&self.raft_dir())) {
+    /// Of a log without a note nothing is known: it is new, or an earlier build has used it.
+    pub(crate) fn check_log(&self, instance: &str) -> Result<(), DataDirError> {
+        let is = match (log_opened(&self.path), log_opened(&self.raft_dir())) {
             _ if bugs::active(Bug::AnyLogTaken) => return Ok(()),
-            Some(((own, _), (of_log, _))) if own != of_log => "the log of another node",
-            Some(((_, last), (_, of_log))) if of_log < last => "an older copy of this node's log",
+            (None, Some((of_log, _))) if of_log != instance => {
+                return Err(DataDirError::LogWithoutFolder(self.path.clone()));
+            }
+            (Some((own, _)), Some((of_log, _))) if own != of_log => "the log of another node",
+            (Some((_, last)), Some((_, of_log))) if of_log < last => {
+                "an older copy of this node's log"
+            }
             _ => return Ok(()),
         };
         Err(DataDirError::OtherLog { path: self.path.clone(), is })
@@ -269,7 +278,7 @@ mod tests {
         let [own, other] = ["own", "other"].map(|name| {
             let dir = DataDir::open(&root.path().join(name)).unwrap();
             fs::create_dir(dir.raft_dir()).unwrap();
-            dir.check_log().and_then(|()| dir.claim_log(name)).unwrap();
+            dir.check_log(name).and_then(|()| dir.claim_log(name)).unwrap();
             dir
         });
         let note = |dir: &DataDir| fs::read(dir.raft_dir().join(LOG_OPENED)).unwrap();
@@ -277,7 +286,7 @@ mod tests {
         own.claim_log("own").unwrap();
         let refusals = [note(&own), older, note(&other), Vec::new()].map(|note| {
             fs::write(own.raft_dir().join(LOG_OPENED), note).unwrap();
-            match own.check_log() {
+            match own.check_log("own") {
                 Err(DataDirError::OtherLog { is, .. }) => is,
                 checked => checked.map(|()| "").unwrap(),
             }
@@ -295,5 +304,16 @@ mod tests {
         assert!(matches!(DataDir::open(folder.path()), Err(DataDirError::InUse(_))));
         drop(first);
         assert!(DataDir::open(folder.path()).is_ok());
+    }
+
+    #[test]
+    fn a_new_folder_takes_no_log_that_was_used() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(root.path()).unwrap();
+        fs::create_dir(dir.raft_dir()).unwrap();
+        dir.claim_log("first").unwrap();
+        fs::remove_file(dir.path.join(LOG_OPENED)).unwrap();
+        assert!(matches!(dir.check_log("new"), Err(DataDirError::LogWithoutFolder(_))));
+        assert!(dir.check_log("first").is_ok(), "it has ended between the two notes");
     }
 }

@@ -152,7 +152,7 @@ impl Node {
         }
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
         let identity = data.identity(&config.cluster_id.0)?;
-        data.check_log()?;
+        data.check_log(&identity.instance)?;
         let instance = identity.instance.clone();
         let control = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(CONTROL_THREADS)
