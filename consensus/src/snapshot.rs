@@ -183,6 +183,12 @@ impl Replica {
         Ok(())
     }
 
+    /// Whether this entry is in the log, or committed and perhaps only in a checkpoint.
+    pub fn has_entry(&self, index: LogIndex, term: Term) -> bool {
+        let log = &self.raw.raft.raft_log;
+        index.0 <= log.committed || log.match_term(index.0, term.0)
+    }
+
     /// Entries after this one are wanted by whoever archives the log. `None`: nobody does.
     pub fn keep_log_after(&mut self, archived: Option<LogIndex>) {
         self.archived = archived;

@@ -511,7 +511,9 @@ impl Starter {
         self.thread("room", move || {
             // On a thread of its own: a disk that hangs answers no question about its room either.
             while node.stop.reason().is_none() {
+                let waiting = node.log.stats().queued_bytes();
                 node.room.look();
+                node.room.settle_claims(waiting);
                 std::thread::sleep(clock::until_next(node.room.look_period()));
             }
         })?;

@@ -2,7 +2,7 @@
 
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, visit_loaded_code};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
@@ -216,10 +216,33 @@ pub(crate) fn refused(
     if !shared.is_out_of_room() {
         return Ok(None);
     }
-    let header = RecordHeader::decode(record)?;
+    Ok(refusal_for_room(RecordHeader::decode(record)?))
+}
+
+/// `None`: it is no client's command, and is not refused.
+fn refusal_for_room(header: RecordHeader) -> Option<RecordHeader> {
     let is_command = matches!(header.op, RecordOp::Command | RecordOp::Exec);
     let flags = header.flags | flags::REFUSED;
-    Ok(is_command.then_some(RecordHeader { flags, body_len: 0, ..header }))
+    (is_command && header.worker != WorkerId::SHARD).then_some(RecordHeader {
+        flags,
+        body_len: 0,
+        ..header
+    })
+}
+
+/// A log entry with all that can be [`refused`] in it so.
+pub(crate) fn without_commands(entry: &[u8]) -> Bytes {
+    let (batch, mut records) = entry.split_at(BATCH_HEADER_LEN);
+    let mut short = BytesMut::from(batch);
+    while let Ok(header) = RecordHeader::decode(records) {
+        let (record, rest) = records.split_at(RECORD_HEADER_LEN + header.body_len as usize);
+        match refusal_for_room(header) {
+            Some(refusal) => refusal.encode(&mut short),
+            None => short.extend_from_slice(record),
+        }
+        records = rest;
+    }
+    short.freeze()
 }
 
 /// Answers every record of a chunk alike; used where a chunk cannot be proposed.

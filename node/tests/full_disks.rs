@@ -325,3 +325,28 @@ fn a_primary_goes_where_there_is_room() {
     assert_eq!(cluster.metric(old, "holdfast_incarnation"), 1);
     drop(cluster);
 }
+
+/// The log waited for room in the middle of it, and could write nothing that would have freed some.
+#[test]
+fn a_value_that_does_not_fit_is_refused_and_holds_nothing_up() {
+    let Some((disks, cluster)) = start() else { return };
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    assert_eq!(client.write(&[b"INCR", b"n"]), ":1\r\n");
+    let value = vec![b'v'; 50 * MIB];
+    let primary = client.primary() as usize - 1;
+    (0..3).for_each(|at| disks.put_ballast(at, if at == primary { 0 } else { 115 }));
+    // Nodes look at their disks ten times a second, and tell the primary with the next heartbeat.
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(client.write(&[b"SET", b"long", &value]), REFUSED, "it fits only at the primary");
+    assert_eq!(client.write(&[b"INCR", b"n"]), ":2\r\n");
+
+    let (roomy, tight) = ((primary + 1) % 3, (primary + 2) % 3);
+    disks.empty(roomy);
+    let is_taken = || client.write(&[b"SET", b"long", &value]) == "+OK\r\n";
+    wait_until("a majority to take it", Duration::from_secs(60), is_taken);
+    assert_eq!(client.write(&[b"DEL", b"long"]), ":1\r\n");
+    let applied = |at: usize| cluster.metric(at as u64 + 1, "holdfast_applied_log_index");
+    let deleted = applied(primary);
+    wait_until("the third to get past it", Duration::from_secs(90), || applied(tight) >= deleted);
+    drop(cluster);
+}

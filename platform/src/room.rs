@@ -5,6 +5,8 @@
 //! way. To make that rare, a folder is *short* of room long before: then nodes refuse new writes, their
 //! primaries go elsewhere, and checkpoints are given up.
 
+mod claims;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -55,6 +57,7 @@ pub struct Room {
     reserve_wanted: u64,
     reserve: Mutex<u64>,
     log_disk: OnceLock<LogDisk>,
+    claims: claims::Claims,
 }
 
 /// Another disk, which has the folder's log. It has no reserve: writes are refused when it is short, like those for the folder's own.

@@ -310,11 +310,13 @@ pub enum Bug {
     AnySentinelLogTaken = 194,
     /// A full disk keeps the last entry of a log, however long it is.
     LongEntryKept = 195,
+    /// Entries go to the log whether or not they fit on its disk.
+    LongEntriesUnclaimed = 196,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 95] = [
+    const OF_TESTS: [Self; 96] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -410,6 +412,7 @@ impl Bug {
         Self::SlowFrameGivenUp,
         Self::AnySentinelLogTaken,
         Self::LongEntryKept,
+        Self::LongEntriesUnclaimed,
     ];
 
     /// All others.

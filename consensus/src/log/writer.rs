@@ -98,6 +98,7 @@ pub struct LogWriterStats {
     last_write_us: AtomicU64,
     writes: AtomicU64,
     bytes: AtomicU64,
+    queued_bytes: AtomicUsize,
     /// A [`SyncPolicy`] as a number.
     policy: AtomicU8,
 }
@@ -116,6 +117,11 @@ impl LogWriterStats {
     /// Whether all that is written now, and all that was before, counts as persisted by this policy.
     pub fn goes_by(&self, policy: SyncPolicy) -> bool {
         self.policy.load(Ordering::Relaxed) == policy as u8
+    }
+
+    /// Payload of entries that wait for the thread, or are being written by it.
+    pub fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed) as u64
     }
 
     /// Payload of entries written so far.
@@ -158,6 +164,7 @@ impl LogWriterHandle {
     /// Queues writes, in order.
     pub fn write(&self, writes: Vec<LogWrite>) {
         if !writes.is_empty() {
+            self.stats.queued_bytes.fetch_add(writes.iter().map(payload).sum(), Ordering::Relaxed);
             self.send(Job::Write(writes));
         }
     }
@@ -441,7 +448,10 @@ impl Writer {
     }
 
     fn write(&mut self, batch: &mut Vec<LogWrite>, jobs: usize) {
-        self.pen(|pen| pen.write(batch));
+        self.pen(|pen| {
+            pen.write(batch);
+            pen.stats.queued_bytes.fetch_sub(batch.iter().map(payload).sum(), Ordering::Relaxed);
+        });
         self.outstanding.fetch_sub(jobs, Ordering::Release);
         self.persisted.clear();
         for write in batch.drain(..) {

@@ -288,7 +288,7 @@ impl Group {
         if message.kind == VOTE_RESPONSE {
             shell.node.clock.hear_vote(&message);
         }
-        self.disks.hear(&message);
+        self.disks.hear(now, &message);
         self.pacing.hear(&message);
         let shared = &self.handle.shared;
         if !message.entries.is_empty()
@@ -298,6 +298,10 @@ impl Group {
             && shared.standstill().is_none()
         {
             // As if it were lost: the leader sends it again.
+            return;
+        }
+        if !self.claim_room(&message, &shell.node.room) {
+            // Likewise.
             return;
         }
         match self.replica.step(now, message) {
@@ -506,7 +510,7 @@ impl Group {
             let ahead_ms = self.handle.shared.clock_ahead_ms();
             self.clock
                 .not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
-            let Some(entry) = self.next_entry(now, shell.level) else { return };
+            let Some(entry) = self.next_entry(now, shell) else { return };
             faults::reach(Point::BeforePropose);
             match self.replica.propose(now, entry.clone()) {
                 Ok((_, index)) => {
@@ -571,7 +575,7 @@ impl Group {
         lags()
     }
 
-    fn next_entry(&mut self, now: Duration, level: u16) -> Option<Bytes> {
+    fn next_entry(&mut self, now: Duration, shell: &Shell) -> Option<Bytes> {
         if let Some(stuck) = self.stuck.take() {
             return Some(stuck);
         }
@@ -584,13 +588,13 @@ impl Group {
             self.clock.stamp(now)
         };
         // Another primary may have known of a higher one already.
-        let level = level.max(self.handle.shared.level());
+        let level = shell.level.max(self.handle.shared.level());
         let (seed, grow_to) =
             (self.seeds.next(), self.handle.shared.grow_to.load(Ordering::Relaxed));
         let entry =
             self.pending.next_entry(BatchHeader { level, count: 0, time_ms, seed, grow_to })?;
         self.last_count = entry.count;
-        Some(entry.data)
+        Some(self.fit_entry(now, &shell.node.room, entry.data))
     }
 
     /// Carries out the replica's outputs in their order of duties.
@@ -616,7 +620,10 @@ impl Group {
                     let settled = self.handle.shared.backlog.settled();
                     message.settled = settled.max(self.replica.own_entry()).0;
                 }
-                HEARTBEAT_RESPONSE => Heard::from(&*self.handle.shared).tell(message),
+                HEARTBEAT_RESPONSE => {
+                    Heard::from(&*self.handle.shared).tell(message);
+                    message.longest_entry = Some(shell.node.room.longest_entry());
+                }
                 VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),
                 _ => {}
             }

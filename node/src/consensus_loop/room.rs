@@ -1,15 +1,17 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
-use super::{Group, HEARTBEAT, Shell};
+use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
 use crate::messages::HostEvent;
+use crate::records::without_commands;
+use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::Response;
-use holdfast_proto::ids::RaftId;
+use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -23,12 +25,18 @@ const FLEE_EVERY: Duration = Duration::from_secs(2);
 /// Replicas count as heard anew all the time, and a new primary has heard none: half a second of silence.
 const LACKING_TICKS: u32 = 10;
 const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
+/// From so many bytes on entries claim their room. With shorter ones a disk is seen to be short of it in time.
+const LONG_BYTES: u64 = 64 << 10;
+/// A follower that has answered no heartbeat for so long is not counted on to store a long entry.
+const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 /// The disks of a shard's replicas, as their messages tell.
 #[derive(Default)]
 pub(super) struct Disks {
     /// Replicas whose disks are nearly full.
     short: BTreeSet<RaftId>,
+    /// [`Room::longest_entry`] of each follower, and when it has said so.
+    longest: BTreeMap<RaftId, (u64, Duration)>,
     fled_at: Option<Duration>,
     /// Ticks for which too few replicas with room were heard.
     lacking: u32,
@@ -72,7 +80,7 @@ fn is_quorum(
 
 impl Disks {
     /// Each message says how its sender's disk is.
-    pub(super) fn hear(&mut self, message: &v1::RaftMessage) {
+    pub(super) fn hear(&mut self, now: Duration, message: &v1::RaftMessage) {
         if message.short_of_room {
             self.short.insert(RaftId(message.from));
         } else if !self.short.is_empty() {
@@ -80,11 +88,66 @@ impl Disks {
         }
         if message.kind == HEARTBEAT {
             self.spared_in = message.spares_short.then_some(message.term);
+        } else if message.kind == HEARTBEAT_RESPONSE {
+            self.forget_silent(now);
+            self.longest
+                .insert(RaftId(message.from), (message.longest_entry.unwrap_or(u64::MAX), now));
         }
+    }
+
+    fn forget_silent(&mut self, now: Duration) {
+        self.longest.retain(|_, (_, heard)| now < *heard + HEARD_WITHIN);
     }
 }
 
+fn is_long(bytes: u64) -> bool {
+    bytes >= LONG_BYTES && !bugs::active(Bug::LongEntriesUnclaimed)
+}
+
 impl Group {
+    /// The entry that is about to be proposed; or refusals in its place, if it is too long for this disk or for a majority.
+    pub(super) fn fit_entry(&mut self, now: Duration, room: &Room, entry: Bytes) -> Bytes {
+        let bytes = entry.len() as u64;
+        if !is_long(bytes) {
+            return entry;
+        }
+        self.disks.forget_silent(now);
+        if !self.majority_has_room(room, bytes) || !room.claim(bytes) {
+            return without_commands(&entry);
+        }
+        for (longest, _) in self.disks.longest.values_mut() {
+            *longest = longest.saturating_sub(bytes / 2);
+        }
+        entry
+    }
+
+    fn majority_has_room(&self, room: &Room, bytes: u64) -> bool {
+        let own = (self.handle.shared.raft_id, room.longest_entry());
+        let heard =
+            || self.disks.longest.iter().map(|(id, (longest, _))| (*id, *longest)).chain([own]);
+        let has_room = |peer: &PeerProgress| {
+            heard().any(|(id, longest)| id == peer.raft_id && bytes <= longest)
+        };
+        // That too few are heard is no reason to speak of full disks.
+        heard().all(|(_, longest)| bytes <= longest)
+            || is_quorum(&self.replica.membership(), &self.replica.progress(), has_room)
+    }
+
+    /// False: the entries of this message would fill the disk, so that the log of all replicas here could not even shrink.
+    pub(super) fn claim_room(&self, message: &v1::RaftMessage, room: &Room) -> bool {
+        let bytes = message.entries.iter().map(|entry| entry.data.len() as u64).sum();
+        // A leader that does without this replica refuses no writes for it: then short entries fill its disk too.
+        let is_spared = || room.is_short() && self.disks.spared_in == Some(message.term);
+        let must_claim = is_long(bytes) || bytes > 0 && is_spared();
+        // What is sent again is not written again, and its leader waits for the answer.
+        !must_claim
+            || room.claim(bytes)
+            || message
+                .entries
+                .last()
+                .is_some_and(|last| self.replica.has_entry(LogIndex(last.index), Term(last.term)))
+    }
+
     /// Whether to leave these entries: they would take the room of the checkpoint that alone can free any. A leader that
     /// needs this replica gets it, unless that would only fill the disk, which stops the node's other replicas too.
     pub(super) fn stays_behind(&self, append: &v1::RaftMessage, room: &Room) -> bool {
@@ -177,7 +240,6 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_proto::ids::LogIndex;
 
     fn peer(raft_id: u64, matched: u64) -> PeerProgress {
         let (raft_id, matched) = (RaftId(raft_id), LogIndex(matched));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_platform::room;
+use holdfast_platform::room::{self, Room};
 use raft_engine::internals::LogQueue;
 
 use super::{Engine, Entries, log_files, noting_damage, read_error};
@@ -53,15 +53,23 @@ impl Purge {
     /// For one thread at a time.
     pub(super) fn run(&self) -> Result<(), LogError> {
         let (files, room) = (self.files()?, room::around(&self.dir));
-        let has_room = |bytes| room.as_ref().is_none_or(|room| room.can_spare_for_log(bytes));
         // The log goes on growing meanwhile, unless writes are refused.
         let eighths = if room.as_ref().is_some_and(|room| room.is_short()) { 7 } else { 4 };
-        let fits = room::on_disk_of(&self.dir).map_or(u64::MAX, |(left, _)| left / 8 * eighths);
+        let left = room::on_disk_of(&self.dir).map_or(u64::MAX, |(left, _)| left);
+        let fits = left.saturating_sub(room.as_deref().map_or(0, Room::claimed)) / 8 * eighths;
+        let free = || self.free(&files, room.as_deref(), fits);
+        room.as_ref()
+            .map_or_else(free, |room| room.while_log_is_copied(files.sum().min(fits), free))
+    }
+
+    /// Copies no more than `fits` at a time.
+    fn free(&self, files: &Sizes, room: Option<&Room>, fits: u64) -> Result<(), LogError> {
+        let has_room = |bytes| room.is_none_or(|room| room.can_spare_for_log(bytes));
         let is_tight = files.sum() > fits
             || files.sum() > self.slack
-                && room.as_ref().is_none_or(|room| !room.can_spare_for_log(files.sum()));
+                && room.is_none_or(|room| !room.can_spare_for_log(files.sum()));
         if is_tight && let Some(alive) = self.alive() {
-            self.free_what_fits(&files, &alive, fits)?;
+            self.free_what_fits(files, &alive, fits)?;
             if alive.sum() > fits {
                 return Ok(());
             }
