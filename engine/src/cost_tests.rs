@@ -517,6 +517,25 @@ fn very_many_lookups_do_not_each_go_through_a_packed_value() {
     assert!(is_packed(&mut client, "new") && is_packed(&mut client, "z"));
 }
 
+/// Or a record that was cheap where the value is a table takes minutes on another replica, and in a replay.
+#[test]
+fn a_packed_operand_is_not_unpacked_again_for_each_command() {
+    for (key, command, count) in [
+        ("s", "SDIFFSTORE d s s", 0),
+        ("s", "SINTERSTORE d s s", 128),
+        ("z", "ZDIFFSTORE d 2 s z", 0),
+        ("z", "ZINTERSTORE d 2 s z", 128),
+    ] {
+        let (mut client, look) = (with_packed_values(), format!("OBJECT ENCODING {key}"));
+        let reply = client.exec(&[], &[&[command; 30][..], &[&look]].concat()).remove(0).2;
+        assert!(
+            reply.contains(&format!(":{count}\r\n").repeat(30)) && !reply.contains("listpack"),
+            "{command}"
+        );
+        assert!(is_packed(&mut client, key));
+    }
+}
+
 #[test]
 fn values_that_a_long_transaction_fills_stay_packed() {
     let mut client = Client::new();

@@ -414,6 +414,7 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
         if index == first || members.is_empty() {
             continue;
         }
+        ctx.keys.expect_lookups_in_operand(key, members.len());
         if let Some(set) = ctx.keys.set(key)? {
             let set = set.for_lookups(members.len());
             members.retain(|member| set.contains(member));
@@ -429,6 +430,7 @@ fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Command
     let bytes_of = |members: &[Vec<u8>]| members.iter().map(Vec::len).sum::<usize>();
     let mut bytes = bytes_of(&members);
     for key in &keys[1..] {
+        ctx.keys.expect_lookups_in_operand(key, members.len());
         let Some(set) = ctx.keys.set(key)? else { continue };
         if set.len() < members.len() / 4 || set.memory() < bytes / 4 {
             for member in set.iter() {

@@ -191,6 +191,7 @@ impl<'a> Request<'a> {
             if members.is_empty() {
                 break;
             }
+            ctx.keys.expect_lookups_in_operand(key, members.len());
             let source = source(ctx, key)?;
             let score_of = source.scores(members.len());
             members.retain_mut(|(member, sum)| {
@@ -207,6 +208,7 @@ impl<'a> Request<'a> {
         // As for sets: much smaller ones are taken away together.
         let mut small = std::collections::BTreeSet::new();
         for (key, _) in &self.sources[1..] {
+            ctx.keys.expect_lookups_in_operand(key, members.len());
             let source = source(ctx, key)?;
             if source.len() < members.len() / 4 {
                 source.visit(|member, _| _ = small.insert(member.to_vec()));

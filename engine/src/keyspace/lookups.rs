@@ -6,7 +6,7 @@
 
 use super::{Keys, Keyspace};
 use crate::config::EncodingLimits;
-use crate::value::{PACKED_MAX, ValueRef};
+use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +49,11 @@ impl Keys<'_> {
         if self.space.lookups.count > FREE {
             self.note_lookups(key, count);
         }
+    }
+
+    /// The same for an operand of an intersection or difference, which is copied into a table if the look-ups are many.
+    pub(crate) fn expect_lookups_in_operand(&mut self, key: &[u8], count: usize) {
+        self.expect_lookups(key, if count > PACKED_LOOKUPS_MAX { PACKED_MAX } else { count });
     }
 
     #[cold]
