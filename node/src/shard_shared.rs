@@ -120,6 +120,8 @@ pub(crate) struct ShardShared {
     pub(crate) closed: AtomicBool,
     /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
     pub(crate) undecided: AtomicU64,
+    /// By the executor: the term of the entry that it applies.
+    pub(crate) applied_term: AtomicU64,
     /// How often the watchdog has looked since the consensus loop last published a status.
     looks_at_status: AtomicU64,
     /// By the consensus thread: that script has run for a tick at least.
@@ -234,6 +236,7 @@ impl ShardShared {
             closed: AtomicBool::new(false),
             script_on_trial: Arc::default(),
             undecided: AtomicU64::new(0),
+            applied_term: AtomicU64::new(0),
             looks_at_status: AtomicU64::new(0),
             long_script: AtomicBool::new(false),
             status: Mutex::new(v1::ReplicaStatus::default()),

@@ -17,7 +17,7 @@ use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{ShardId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,6 +43,9 @@ const LAST_COMMAND: Duration = Duration::from_secs(2);
 const AGAIN: u32 = 8;
 /// The same for one that the primary has come through: it may just have made it, and this machine be slower.
 const SETTLED: u32 = 2;
+/// The same for one that this replica has applied as the primary. It is known to end, though what it works on may be stored
+/// otherwise now; and if this one gives it up too, only an operator helps, by dropping an acknowledged write.
+const ANSWERED: u32 = 256;
 
 #[derive(Debug, Default)]
 struct Watchdog(BTreeMap<ShardId, Watched>);
@@ -109,10 +112,20 @@ fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
     AT_LEAST + Duration::from_secs(bytes / BYTES_PER_S + staged_bytes / STAGED_BYTES_PER_S)
 }
 
-/// How long it may be at what the mark says. `reads`: that has begun reads, which may have been left out before.
-fn patience(mark: &Mark, backlog: &Backlog, allowed: Duration, reads: bool) -> Duration {
+/// How long it may be at what the mark says, an entry of `term`. `reads`: that has begun reads, which may have been left out before.
+fn patience(
+    mark: &Mark,
+    term: Term,
+    backlog: &Backlog,
+    allowed: Duration,
+    reads: bool,
+) -> Duration {
     match mark.busy() {
-        Some(place) if place.index.0 <= mark.reached() && !reads => allowed * AGAIN,
+        Some(place) if place.index.0 <= mark.reached() && !reads => {
+            let has_led =
+                mark.led().any(|led| led == term) && !bugs::active(Bug::AnsweredRecordFeared);
+            allowed * if has_led { ANSWERED } else { AGAIN }
+        }
         Some(place) if backlog.is_certain(place.index) => allowed * SETTLED,
         _ => allowed,
     }
@@ -146,7 +159,8 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
-            if spent <= patience(mark, &shared.backlog, allowed, reads) {
+            let term = Term(shared.applied_term.load(Ordering::Relaxed));
+            if spent <= patience(mark, term, &shared.backlog, allowed, reads) {
                 continue;
             }
             let late = watchdog.late(shared.shard, used);
@@ -207,8 +221,23 @@ mod tests {
         for (reached, settled, reads, seconds) in cases {
             backlog.follow(LogIndex(settled), LogIndex(5));
             mark.enter(LogIndex(5), LogIndex(reached));
-            assert_eq!(patience(&mark, &backlog, AT_LEAST, reads), Duration::from_secs(seconds));
+            assert_eq!(
+                patience(&mark, Term(3), &backlog, AT_LEAST, reads),
+                Duration::from_secs(seconds)
+            );
         }
+    }
+
+    #[test]
+    fn what_a_primary_has_answered_may_take_minutes_in_its_replay() {
+        use holdfast_proto::ids::LogIndex;
+        let mark = Mark::forgetful();
+        mark.lead(Term(3));
+        let seconds = [(4, 3), (5, 2), (5, 3)].map(|(reached, term)| {
+            mark.enter(LogIndex(5), LogIndex(reached));
+            patience(&mark, Term(term), &Backlog::default(), AT_LEAST, false).as_secs()
+        });
+        assert_eq!(seconds, [4, 32, 1024]);
     }
 
     #[test]

@@ -312,11 +312,13 @@ pub enum Bug {
     LongEntryKept = 195,
     /// Entries go to the log whether or not they fit on its disk.
     LongEntriesUnclaimed = 196,
+    /// A former primary gives a record that it has answered no more time than any that it replays.
+    AnsweredRecordFeared = 197,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 96] = [
+    const OF_TESTS: [Self; 97] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -413,6 +415,7 @@ impl Bug {
         Self::AnySentinelLogTaken,
         Self::LongEntryKept,
         Self::LongEntriesUnclaimed,
+        Self::AnsweredRecordFeared,
     ];
 
     /// All others.

@@ -398,6 +398,7 @@ impl Executor {
             return self.heed(entry);
         }
         let reached = self.shared.begin_entry(entry.index);
+        self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
         self.mark.enter(entry.index, reached);
         self.shared.overdue.hurry(entry.index <= self.hurried_until);
         let Ok(mut batch) = BatchHeader::decode(&entry.data) else {
