@@ -370,6 +370,10 @@ impl Executor {
             if let Some(before) = used_before {
                 self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
             }
+            // The next record has as long as it had on the primary, where it may have come in a turn of its own.
+            if entries.len() > 0 {
+                self.publish_memory();
+            }
         }
         self.checkpoint.replay += clock::since(begun);
         self.publish();
@@ -619,20 +623,24 @@ impl Executor {
 
     /// Publishes what others read without asking.
     fn publish(&mut self) {
-        // Says how long a command may take.
+        self.publish_memory();
+        self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
+        self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
+        self.shared.publish_applied(self.applied, &self.engine);
+    }
+
+    /// It also says how long a command may take.
+    fn publish_memory(&self) {
         self.shared.staged_bytes.store(self.engine.staged_bytes() as u64, Ordering::Relaxed);
         self.shared
             .uncounted_memory
             .store(self.engine.uncounted_memory() as u64, Ordering::Relaxed);
-        self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
         if used / GROWTH_BYTES
             > self.shared.used_memory.swap(used, Ordering::Relaxed) / GROWTH_BYTES
         {
             grow_ahead();
         }
-        self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
-        self.shared.publish_applied(self.applied, &self.engine);
     }
 
     fn publish_figures(&mut self) {
