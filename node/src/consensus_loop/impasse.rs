@@ -108,6 +108,8 @@ pub(crate) struct Impasse {
     /// Since when this replica has stood still while it led, in whatever term, and whether an operator was told.
     since: Option<(Duration, bool)>,
     proposed: Option<Place>,
+    /// Those of the log from this entry on. To find them the entries are read, however long they are.
+    terms: Option<(LogIndex, BTreeSet<Term>)>,
     /// An operator wants this entry's record set aside, whoever may have answered it.
     ordered: Option<LogIndex>,
     /// Somebody has begun with the record and goes on.
@@ -183,7 +185,12 @@ impl Impasse {
         let all = voters.all(|member| innocent().any(|(id, _)| *id == member.raft_id));
         let led = |term: &Term| innocent().any(|(_, heard)| heard.led.contains(term));
         let ordered = self.is_ordered(place.index);
-        let sure = ordered || all || (waited && terms().is_some_and(|terms| terms.iter().all(led)));
+        self.terms.take_if(|(from, _)| *from != place.index);
+        if waited && self.terms.is_none() {
+            self.terms = terms().map(|terms| (place.index, terms));
+        }
+        let sure =
+            ordered || all || self.terms.as_ref().is_some_and(|(_, terms)| terms.iter().all(led));
         sure.then(|| {
             self.proposed = Some(place);
             WayOut::SetAside(place)
@@ -304,6 +311,28 @@ mod tests {
         let mut impasse = heard(&[(3, 2, 6), (3, 3, 4)]);
         assert_eq!(way_out(&mut impasse, 0), SET_ASIDE);
         assert_eq!(way_out(&mut impasse, 50), None);
+    }
+
+    #[test]
+    fn the_log_is_read_once_however_long_the_shard_stands_still() {
+        let (mut impasse, mut reads) = (heard(&[]), 0);
+        for second in 0..5 {
+            let terms = || {
+                reads += 1;
+                Some(BTreeSet::from([Term(2)]))
+            };
+            assert_eq!(
+                impasse.way_out(
+                    Duration::from_secs(second),
+                    LEADER,
+                    STANDSTILL,
+                    &members(3),
+                    terms
+                ),
+                None
+            );
+        }
+        assert_eq!(reads, 1);
     }
 
     #[test]
