@@ -212,6 +212,22 @@ async fn a_single_copy_goes_on_as_well() {
 }
 
 #[tokio::test]
+async fn no_later_replay_meets_a_record_that_was_set_aside() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    let replicas =
+        async || cluster.status().await.unwrap().nodes.into_iter().flat_map(|it| it.replicas);
+    survive(&cluster, "panic", 1).await;
+    let begun = Instant::now();
+    while replicas().await.filter(|it| it.checkpoint_index > KEYS as u64).count() < 3 {
+        assert!(begun.elapsed() < SERVES_WITHIN, "no checkpoint is taken behind it");
+        // Nobody tells of a checkpoint.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
 async fn two_copies_go_on_though_their_primary_was_given_up() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(1, 2), "0").await.unwrap();

@@ -350,6 +350,8 @@ impl Executor {
             if bugs::active(Bug::BacklogKept) {
                 return;
             }
+        } else {
+            self.checkpoint.want_behind(entry.index);
         }
         if verdict == Verdict::Late {
             self.begin_again(index, "it had executed a record that is set aside");

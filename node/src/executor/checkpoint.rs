@@ -75,6 +75,8 @@ pub(super) struct CheckpointJob {
     folder: PathBuf,
     state: State,
     wanted: bool,
+    /// See [`Self::want_behind`].
+    wanted_behind: Option<LogIndex>,
     answers: Vec<Answer>,
     last_index: LogIndex,
     last_end: Instant,
@@ -111,6 +113,7 @@ impl CheckpointJob {
             folder,
             state: State::Idle,
             wanted: false,
+            wanted_behind: None,
             answers: Vec::new(),
             last_index,
             last_end: clock::instant(),
@@ -135,6 +138,11 @@ impl CheckpointJob {
     pub(super) fn want(&mut self, answer: Option<Answer>) {
         self.wanted = true;
         self.answers.extend(answer);
+    }
+
+    /// This entry has set a record aside. Only the mark tells a replay so in time, and a restart of the machine takes that.
+    pub(super) fn want_behind(&mut self, decision: LogIndex) {
+        self.wanted_behind = Some(decision);
     }
 
     /// The newest file cannot be read back: it is as if it had not been taken.
@@ -307,6 +315,11 @@ impl Executor {
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
         self.publish_want_of_room();
+        // Not at once: a further decision may follow, about what was executed here meanwhile.
+        if self.checkpoint.wanted_behind.take_if(|at| self.shared.backlog.is_certain(*at)).is_some()
+        {
+            self.checkpoint.want(None);
+        }
         let is_in_doubt = self.is_in_doubt();
         match &self.checkpoint.state {
             State::Idle if self.lost => {
