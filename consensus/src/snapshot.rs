@@ -184,7 +184,7 @@ impl Replica {
     }
 
     /// Whether this entry is in the log, or committed and perhaps only in a checkpoint.
-    pub fn has_entry(&self, index: LogIndex, term: Term) -> bool {
+    pub fn has_entry(&self, (index, term): (LogIndex, Term)) -> bool {
         let log = &self.raw.raft.raft_log;
         index.0 <= log.committed || log.match_term(index.0, term.0)
     }
@@ -218,8 +218,25 @@ impl Replica {
             // It may be what fills the disk, and no writes come that would push it out.
             tail_start = tail_start.max(store.last_longer_than(self.tail_bytes));
         }
-        let to = self.truncation_bound().min(tail_start);
-        if to > store.truncated().0.0
+        self.truncate_log(self.truncation_bound().min(tail_start));
+    }
+
+    /// Drops the log up to its last entry that is longer than the tail, if the checkpoint covers that and it `is_in_the_way`.
+    /// Who lacks it then gets the checkpoint.
+    pub fn drop_long_entry(&mut self, is_in_the_way: impl FnOnce(LogIndex) -> bool) {
+        if self.is_stopped() {
+            return;
+        }
+        self.pump();
+        let store = self.raw.store();
+        let long = store.last_longer_than(self.tail_bytes);
+        if (1..=store.checkpoint().index.0).contains(&long) && is_in_the_way(LogIndex(long)) {
+            self.truncate_log(long);
+        }
+    }
+
+    fn truncate_log(&mut self, to: u64) {
+        if to > self.raw.store().truncated().0.0
             && let Ok(truncated) = self.raw.mut_store().truncate(to)
         {
             let mut write = self.new_write();

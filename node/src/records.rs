@@ -236,7 +236,7 @@ pub(crate) fn without_commands(entry: &[u8]) -> Bytes {
     let mut short = BytesMut::from(batch);
     while let Ok(header) = RecordHeader::decode(records) {
         let (record, rest) = records.split_at(RECORD_HEADER_LEN + header.body_len as usize);
-        match refusal_for_room(header) {
+        match refusal_for_room(header).filter(|_| header.flags & flags::REFUSED == 0) {
             Some(refusal) => refusal.encode(&mut short),
             None => short.extend_from_slice(record),
         }

@@ -7,6 +7,8 @@
 
 mod claims;
 
+pub use claims::Lack;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -201,7 +203,7 @@ impl Room {
 
     /// New data must not come here.
     pub fn is_short(&self) -> bool {
-        self.short.load(Ordering::Relaxed)
+        self.short.load(Ordering::Relaxed) || self.claims.has_lack()
     }
 
     /// Bytes left when it was looked at last.

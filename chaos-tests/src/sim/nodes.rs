@@ -367,6 +367,8 @@ impl World {
         let machine = &mut self.machines[at];
         machine.full_until = self.now + length;
         machine.room.note_left(left);
+        // The looks since the last time.
+        (0..2).for_each(|_| machine.room.settle_claims(0));
         self.after(length, Event::DiskHasRoom { node: at });
     }
 

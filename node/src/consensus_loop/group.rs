@@ -300,7 +300,7 @@ impl Group {
             // As if it were lost: the leader sends it again.
             return;
         }
-        if !self.claim_room(&message, &shell.node.room) {
+        if !self.claim_room(now, &message, &shell.node.room) {
             // Likewise.
             return;
         }
@@ -624,7 +624,10 @@ impl Group {
                     Heard::from(&*self.handle.shared).tell(message);
                     message.longest_entry = Some(shell.node.room.longest_entry());
                 }
-                VOTE_RESPONSE => message.unix_us = shell.node.clock.unix_us(),
+                VOTE_RESPONSE => {
+                    message.unix_us = shell.node.clock.unix_us();
+                    message.longest_entry = Some(shell.node.room.longest_entry());
+                }
                 _ => {}
             }
         }

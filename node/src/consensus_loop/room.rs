@@ -6,12 +6,13 @@ use crate::messages::HostEvent;
 use crate::records::without_commands;
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
-use holdfast_platform::room::Room;
+use holdfast_platform::room::{Lack, Room};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -29,6 +30,10 @@ const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
 const LONG_BYTES: u64 = 64 << 10;
 /// A follower that has answered no heartbeat for so long is not counted on to store a long entry.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
+/// One that is short of room, and has not taken a long entry in so long, will not.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// Between two lines about entries that do not fit.
+const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
 /// The disks of a shard's replicas, as their messages tell.
 #[derive(Default)]
@@ -43,6 +48,18 @@ pub(super) struct Disks {
     /// The term whose leader said last that it does without replicas that are short of room.
     spared_in: Option<u64>,
     pace: Pace,
+    untaken: Option<Untaken>,
+    complain_from: Duration,
+}
+
+/// What a follower has had no room for.
+struct Untaken {
+    bytes: u64,
+    /// Index and term of its first entry.
+    first: (LogIndex, Term),
+    /// That of the leader who sent it.
+    term: Term,
+    _lack: Lack,
 }
 
 /// Whether the voters with room keep up. One whose disk hangs still answers heartbeats.
@@ -88,7 +105,7 @@ impl Disks {
         }
         if message.kind == HEARTBEAT {
             self.spared_in = message.spares_short.then_some(message.term);
-        } else if message.kind == HEARTBEAT_RESPONSE {
+        } else if message.kind == HEARTBEAT_RESPONSE || message.longest_entry.is_some() {
             self.forget_silent(now);
             self.longest
                 .insert(RaftId(message.from), (message.longest_entry.unwrap_or(u64::MAX), now));
@@ -113,6 +130,7 @@ impl Group {
         }
         self.disks.forget_silent(now);
         if !self.majority_has_room(room, bytes) || !room.claim(bytes) {
+            self.complain(now, bytes, "writes are refused that do not fit on the disks");
             return without_commands(&entry);
         }
         for (longest, _) in self.disks.longest.values_mut() {
@@ -134,18 +152,53 @@ impl Group {
     }
 
     /// False: the entries of this message would fill the disk, so that the log of all replicas here could not even shrink.
-    pub(super) fn claim_room(&self, message: &v1::RaftMessage, room: &Room) -> bool {
-        let bytes = message.entries.iter().map(|entry| entry.data.len() as u64).sum();
+    pub(super) fn claim_room(
+        &mut self,
+        now: Duration,
+        message: &v1::RaftMessage,
+        room: &Arc<Room>,
+    ) -> bool {
+        let bytes_of =
+            |entries: &[v1::RaftEntry]| entries.iter().map(|entry| entry.data.len() as u64).sum();
         // A leader that does without this replica refuses no writes for it: then short entries fill its disk too.
-        let is_spared = || room.is_short() && self.disks.spared_in == Some(message.term);
-        let must_claim = is_long(bytes) || bytes > 0 && is_spared();
-        // What is sent again is not written again, and its leader waits for the answer.
-        !must_claim
+        let is_spared = self.disks.spared_in == Some(message.term) && room.is_short();
+        if !is_long(bytes_of(&message.entries)) && !is_spared {
+            return true;
+        }
+        // Nothing is written of what is sent again, or does not follow on the log, and its leader waits for the answer.
+        let (term, place) =
+            (Term(message.term), |it: &v1::RaftEntry| (LogIndex(it.index), Term(it.term)));
+        let known = message.entries.partition_point(|entry| self.replica.has_entry(place(entry)));
+        let bytes = bytes_of(&message.entries[known..]);
+        if bytes == 0
+            || term < self.handle.shared.term()
+            || !self.replica.has_entry((LogIndex(message.index), Term(message.log_term)))
             || room.claim(bytes)
-            || message
-                .entries
-                .last()
-                .is_some_and(|last| self.replica.has_entry(LogIndex(last.index), Term(last.term)))
+        {
+            return true;
+        }
+        self.complain(now, bytes, "entries are left untaken that do not fit on the disk");
+        let (first, _lack) = (place(&message.entries[known]), Lack::new(Arc::clone(room)));
+        self.disks.untaken = Some(Untaken { bytes, first, term, _lack });
+        false
+    }
+
+    fn complain(&mut self, now: Duration, bytes: u64, text: &str) {
+        if now >= self.disks.complain_from {
+            self.disks.complain_from = now + COMPLAIN_EVERY;
+            tracing::warn!(shard = %self.shard(), bytes, text);
+        }
+    }
+
+    /// A follower that has no room for an entry may have it for a checkpoint: on another disk, or when the value is gone.
+    fn clear_way_for_short(&mut self) {
+        let (shared, short) = (&self.handle.shared, &self.disks.short);
+        self.replica.drop_long_entry(|index| {
+            let followers = shared.followers();
+            let mut before = followers.iter().filter(|it| it.matched < index);
+            before.clone().any(|it| short.contains(&it.raft_id))
+                && before.all(|it| it.lag >= STUCK_AFTER)
+        });
     }
 
     /// Whether to leave these entries: they would take the room of the checkpoint that alone can free any. A leader that
@@ -169,6 +222,11 @@ impl Group {
 
     /// Writes go before what is kept for others.
     pub(super) fn fit_log(&mut self, room: &Room) {
+        self.disks.untaken.take_if(|it| {
+            room.could_claim(it.bytes)
+                || it.term < self.handle.shared.term()
+                || self.replica.has_entry(it.first)
+        });
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
         // A longer log would take longer to send than the next checkpoint. Room must stay to copy it: only so is it freed.
         let data_bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
@@ -186,6 +244,7 @@ impl Group {
             (self.disks.lacking, self.disks.pace) = Default::default();
             return self.refuse_writes(shell, false);
         }
+        self.clear_way_for_short();
         let own = self.handle.shared.raft_id;
         let mut voters = self.replica.progress();
         self.disks.short.retain(|id| voters.iter().any(|peer| peer.raft_id == *id));

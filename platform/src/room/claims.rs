@@ -4,6 +4,7 @@
 //! would free some. So their room is *claimed* before they are taken.
 
 use super::Room;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What no claim gets, on all but tiny disks: for votes, and the records that let the log shrink.
@@ -16,24 +17,49 @@ pub(super) struct Claims {
     before_look: AtomicU64,
     /// See [`Room::while_log_is_copied`].
     copied: AtomicU64,
+    /// How many [`Lack`]s there are.
+    lacks: AtomicU64,
+}
+
+/// A replica gets no further because a claim has failed. While this lives the folder is short of room, however much is left.
+#[derive(Debug)]
+pub struct Lack(Arc<Room>);
+
+impl Lack {
+    /// It counts at once.
+    pub fn new(room: Arc<Room>) -> Self {
+        room.claims.lacks.fetch_add(1, Ordering::Relaxed);
+        Self(room)
+    }
+}
+
+impl Drop for Lack {
+    fn drop(&mut self) {
+        self.0.claims.lacks.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Room {
     /// Claims room for entries, that of the reserve if need be. False: they do not fit, and must not go to the log.
     pub fn claim(&self, bytes: u64) -> bool {
+        // Counted first, so that of two at once one sees the other.
+        self.claims.since_look.fetch_add(bytes, Ordering::SeqCst);
+        let fits = self.could_claim(0);
+        if !fits {
+            self.claims.take_back(bytes);
+        }
+        fits
+    }
+
+    /// Whether a [`claim`](Self::claim) would succeed now.
+    pub fn could_claim(&self, bytes: u64) -> bool {
         let Some((left, short_below)) = self.of_log_disk() else { return true };
         let reserve = match self.log_disk.get() {
             Some(_) => 0,
             // Who holds the lock may be waiting for the disk.
             None => self.reserve.try_lock().map_or(self.reserve_wanted, |bytes| *bytes),
         };
-        // Counted first, so that of two at once one sees the other.
-        self.claims.since_look.fetch_add(bytes, Ordering::SeqCst);
-        let fits = self.claimed() + KEPT_BYTES.min(short_below / 4) <= left.saturating_add(reserve);
-        if !fits {
-            self.claims.take_back(bytes);
-        }
-        fits
+        self.claimed() + bytes + KEPT_BYTES.min(short_below / 4) <= left.saturating_add(reserve)
     }
 
     /// The longest entry that should be made now. It leaves as much again, for a checkpoint or a copy of it.
@@ -46,7 +72,7 @@ impl Room {
 
     /// Of what is left on the disk of the log. Some of it may be written already.
     pub fn claimed(&self) -> u64 {
-        let Claims { since_look, before_look, copied } = &self.claims;
+        let Claims { since_look, before_look, copied, .. } = &self.claims;
         [since_look, before_look, copied].iter().map(|bytes| bytes.load(Ordering::SeqCst)).sum()
     }
 
@@ -74,6 +100,10 @@ impl Room {
 }
 
 impl Claims {
+    pub(super) fn has_lack(&self) -> bool {
+        self.lacks.load(Ordering::Relaxed) > 0
+    }
+
     /// A look may have come between a claim and its failure; it then counts until the next.
     fn take_back(&self, bytes: u64) {
         let less = |claimed: u64| Some(claimed.saturating_sub(bytes));

@@ -53,30 +53,26 @@ impl Purge {
     /// For one thread at a time.
     pub(super) fn run(&self) -> Result<(), LogError> {
         let (files, room) = (self.files()?, room::around(&self.dir));
+        let has_room = |bytes| room.as_ref().is_none_or(|room| room.can_spare_for_log(bytes));
         // The log goes on growing meanwhile, unless writes are refused.
         let eighths = if room.as_ref().is_some_and(|room| room.is_short()) { 7 } else { 4 };
         let left = room::on_disk_of(&self.dir).map_or(u64::MAX, |(left, _)| left);
         let fits = left.saturating_sub(room.as_deref().map_or(0, Room::claimed)) / 8 * eighths;
-        let free = || self.free(&files, room.as_deref(), fits);
-        room.as_ref()
-            .map_or_else(free, |room| room.while_log_is_copied(files.sum().min(fits), free))
-    }
-
-    /// Copies no more than `fits` at a time.
-    fn free(&self, files: &Sizes, room: Option<&Room>, fits: u64) -> Result<(), LogError> {
-        let has_room = |bytes| room.is_none_or(|room| room.can_spare_for_log(bytes));
         let is_tight = files.sum() > fits
             || files.sum() > self.slack
-                && room.is_none_or(|room| !room.can_spare_for_log(files.sum()));
+                && room.as_ref().is_none_or(|room| !room.can_spare_for_log(files.sum()));
+        let mut copied = 0;
         if is_tight && let Some(alive) = self.alive() {
-            self.free_what_fits(files, &alive, fits)?;
+            self.free_what_fits(&files, &alive, fits)?;
             if alive.sum() > fits {
                 return Ok(());
             }
+            copied = alive.sum();
         }
         // The groups that hold old files back are not reported further: checkpoints are taken on a schedule that bounds
         // every log.
-        self.engine.purge_expired_files().map_err(|error| read_error(&self.dir, error))?;
+        self.copying(copied, || self.engine.purge_expired_files())
+            .map_err(|error| read_error(&self.dir, error))?;
         // The small entries of a quiet shard would hold any amount of large dead ones back.
         let rewritten = self.files()?.rewritten;
         let least = self.rewritten_min.fetch_min(rewritten, Ordering::Relaxed).min(rewritten);
@@ -89,7 +85,7 @@ impl Purge {
     /// Frees files that are mostly dead, copying no more than `fits` at a time.
     fn free_what_fits(&self, files: &Sizes, alive: &Sizes, fits: u64) -> Result<(), LogError> {
         if alive.rewritten <= fits && self.is_worth(files.rewritten, alive.rewritten) {
-            self.copy_rewritten()?;
+            self.copying(alive.rewritten, || self.copy_rewritten())?;
         }
         // No write is held off meanwhile. There is one writer, and its write is in the newest file until raft-engine knows
         // of it, as long as nobody else begins a new one.
@@ -105,12 +101,19 @@ impl Purge {
             }
         }
         // File by file: each is deleted before the next one is copied.
-        for (number, ..) in &older[..count] {
-            noting_damage(&self.dir, || {
-                self.engine.purge_manager().must_rewrite_append_queue(Some(*number), None)
-            });
+        for (number, _, alive) in &older[..count] {
+            let copy =
+                || self.engine.purge_manager().must_rewrite_append_queue(Some(*number), None);
+            self.copying(*alive, || noting_damage(&self.dir, copy));
         }
         Ok(())
+    }
+
+    fn copying<T>(&self, bytes: u64, copy: impl FnOnce() -> T) -> T {
+        match room::around(&self.dir) {
+            Some(room) => room.while_log_is_copied(bytes, copy),
+            None => copy(),
+        }
     }
 
     fn is_worth(&self, freed: u64, copied: u64) -> bool {
