@@ -639,3 +639,14 @@ fn scripts_pay_for_what_commands_go_through() {
     client.run("SETRANGE h 100000 x");
     assert!(client.run("PFADD h d").starts_with("-INVALIDOBJ"));
 }
+
+#[test]
+fn a_payload_gives_no_time_to_what_follows_it() {
+    let (mut client, overdue) = (Client::new(), std::sync::Arc::new(crate::Overdue::default()));
+    client.engine.space.overdue = Some(overdue.clone());
+    client.run("RPUSH pieces no payload");
+    assert!(client.run("RESTORE pieces 0 x REPLACE JOIN").starts_with('-'));
+    assert_eq!(overdue.unpacked_bytes(), 0);
+    let _unpacking = overdue.begin_unpacking(7);
+    assert_eq!(overdue.unpacked_bytes(), 7);
+}

@@ -64,13 +64,14 @@ impl Overdue {
         self.read.load(Ordering::Relaxed)
     }
 
-    /// Of all payloads that `RESTORE` has begun with, outside of transactions and scripts. Their time does not follow from the data that is there.
+    /// Of the payload that `RESTORE` is at, outside of transactions and scripts. Its time does not follow from the data that is there.
     pub fn unpacked_bytes(&self) -> u64 {
-        self.unpacked_bytes.load(Ordering::Relaxed)
+        self.unpacked_bytes.load(Ordering::Acquire)
     }
 
-    pub(crate) fn note_unpacking(&self, bytes: usize) {
-        self.unpacked_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    pub(crate) fn begin_unpacking(&self, bytes: usize) -> Unpacking<'_> {
+        self.unpacked_bytes.store(bytes as u64, Ordering::Release);
+        Unpacking(self)
     }
 
     pub(crate) fn note_read(&self) {
@@ -94,5 +95,16 @@ impl Overdue {
     pub(crate) fn is_declared(&self) -> bool {
         let is_due = self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed);
         (is_due || self.hurried.load(Ordering::Relaxed)) && !bugs::active(Bug::SlowReadsAllRun)
+    }
+}
+
+/// While this lives its payload is in [`Overdue::unpacked_bytes`].
+pub(crate) struct Unpacking<'a>(&'a Overdue);
+
+impl Drop for Unpacking<'_> {
+    fn drop(&mut self) {
+        if !bugs::active(Bug::PayloadTimeInherited) {
+            self.0.unpacked_bytes.store(0, Ordering::Release);
+        }
     }
 }

@@ -57,25 +57,8 @@ struct Watched {
     /// Its processor time then, and when that was first found to take too long.
     since: Duration,
     late_since: Option<Duration>,
-}
-
-/// What `RESTORE` had unpacked at the last look, and at the last one before the present thing.
-#[derive(Debug, Default)]
-struct Unpacked {
-    doing: Doing,
-    last: u64,
-    before: u64,
-}
-
-impl Unpacked {
-    /// Time for payloads: like a move, a restore brings large values into an empty shard.
-    fn allowed(&mut self, doing: Doing, bytes: u64) -> Duration {
-        if std::mem::replace(&mut self.doing, doing) != doing {
-            self.before = self.last;
-        }
-        self.last = bytes;
-        Duration::from_secs(bytes.saturating_sub(self.before) / STAGED_BYTES_PER_S)
-    }
+    /// Of the payload that it was seen to unpack.
+    payload_bytes: u64,
 }
 
 /// A thread, and what the mark says.
@@ -84,12 +67,19 @@ type Doing = (u32, u64);
 impl Watchdog {
     /// How long an executor has been at the same thing. `doing` changes with each.
     fn spent(&mut self, shard: ShardId, doing: Doing, used: Duration) -> Duration {
-        let begun = || Watched { doing, since: used, late_since: None };
+        let begun = || Watched { doing, since: used, late_since: None, payload_bytes: 0 };
         let watched = self.0.entry(shard).or_insert_with(begun);
         if watched.doing != doing {
             *watched = begun();
         }
         used.saturating_sub(watched.since)
+    }
+
+    /// Time for a payload, until its record has ended: like a move, a restore brings large values into an empty shard.
+    fn for_payload(&mut self, shard: ShardId, bytes: u64) -> Duration {
+        let Some(watched) = self.0.get_mut(&shard) else { return Duration::ZERO };
+        watched.payload_bytes = watched.payload_bytes.max(bytes);
+        Duration::from_secs(watched.payload_bytes / STAGED_BYTES_PER_S)
     }
 
     /// It has spent too much: how long it has gone on since that was first said.
@@ -134,7 +124,6 @@ fn patience(
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut watchdog = Watchdog::default();
-    let mut unpacked: BTreeMap<ShardId, Unpacked> = BTreeMap::new();
     loop {
         beats.next().await;
         let is_blind = bugs::active(Bug::ClosingUnwatched);
@@ -151,11 +140,10 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
             let (script, reads) = (shared.script.run(), shared.overdue.has_read());
-            // Before the mark too: what it has of the next thing would count for this one only.
-            let (bytes, doing) = (shared.overdue.unpacked_bytes(), (thread, mark.doing()));
-            let spent = watchdog.spent(shared.shard, doing, used);
-            let for_payloads = unpacked.entry(shared.shard).or_default().allowed(doing, bytes);
-            let allowed = allowed(shared) + for_payloads;
+            let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
+            // After the mark: then it is no earlier record's payload.
+            let allowed = allowed(shared)
+                + watchdog.for_payload(shared.shard, shared.overdue.unpacked_bytes());
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
@@ -269,9 +257,12 @@ mod tests {
 
     #[test]
     fn a_payload_gives_time_to_its_own_record() {
-        let mut unpacked = Unpacked::default();
-        let looks = [(1, 0), (2, 180), (2, 180), (3, 180), (3, 190)];
-        let seconds = looks.map(|(doing, mib)| unpacked.allowed((1, doing), mib << 20).as_secs());
+        let mut watchdog = Watchdog::default();
+        let looks = [(1, 0), (2, 180), (2, 0), (3, 0), (3, 10)];
+        let seconds = looks.map(|(doing, mib)| {
+            watchdog.spent(ShardId(1), (1, doing), Duration::ZERO);
+            watchdog.for_payload(ShardId(1), mib << 20).as_secs()
+        });
         assert_eq!(seconds, [0, 180, 180, 0, 10]);
     }
 

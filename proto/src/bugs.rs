@@ -314,11 +314,13 @@ pub enum Bug {
     LongEntriesUnclaimed = 196,
     /// A former primary gives a record that it has answered no more time than any that it replays.
     AnsweredRecordFeared = 197,
+    /// The time for the payload of a `RESTORE` goes to what is executed next.
+    PayloadTimeInherited = 198,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 97] = [
+    const OF_TESTS: [Self; 98] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -416,6 +418,7 @@ impl Bug {
         Self::LongEntryKept,
         Self::LongEntriesUnclaimed,
         Self::AnsweredRecordFeared,
+        Self::PayloadTimeInherited,
     ];
 
     /// All others.

@@ -52,9 +52,8 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         payload
     };
     // A transaction or script could earn time faster than it spends it.
-    if let Some(overdue) = ctx.keys.space().overdue.as_ref().filter(|_| !ctx.in_exec) {
-        overdue.note_unpacking(payload.len());
-    }
+    let overdue = ctx.keys.space().overdue.clone().filter(|_| !ctx.in_exec);
+    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(payload.len()));
     let level = ctx.keys.level();
     let value =
         payload::read_at_level(payload, ahead_ms, ctx.limits, level).map_err(payload_error)?;
