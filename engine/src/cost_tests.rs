@@ -537,6 +537,18 @@ fn a_packed_operand_is_not_unpacked_again_for_each_command() {
 }
 
 #[test]
+fn a_record_unpacks_only_so_many_operands() {
+    let mut client = with_packed_values();
+    (0..600).for_each(|at| drop(client.run(&format!("COPY s {at}"))));
+    let reads = (0..600).map(|at| format!("SINTERCARD 6 s{}", format!(" {at}").repeat(5)));
+    let commands: Vec<_> =
+        reads.chain((0..600).map(|at| format!("OBJECT ENCODING {at}"))).collect();
+    let reply =
+        client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>()).remove(0).2;
+    assert_eq!(reply.matches("hashtable").count(), 512);
+}
+
+#[test]
 fn values_that_a_long_transaction_fills_stay_packed() {
     let mut client = Client::new();
     let commands: Vec<_> = (0..20_000).map(|at| format!("HSET h{} f{at} v", at / 500)).collect();
