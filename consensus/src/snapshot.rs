@@ -221,17 +221,20 @@ impl Replica {
         self.truncate_log(self.truncation_bound().min(tail_start));
     }
 
-    /// Drops the log up to its last entry that is longer than the tail, if the checkpoint covers that and it `is_in_the_way`.
-    /// Who lacks it then gets the checkpoint.
-    pub fn drop_long_entry(&mut self, is_in_the_way: impl FnOnce(LogIndex) -> bool) {
+    /// The last entry that is known to be longer than `bytes`, and than the tail.
+    pub fn last_long_entry(&self, bytes: u64) -> Option<LogIndex> {
+        let index = self.raw.store().last_longer_than(bytes.max(self.tail_bytes));
+        (index > 0).then_some(LogIndex(index))
+    }
+
+    /// Drops the log up to this entry, if the checkpoint covers it. A follower that lacks it then gets the checkpoint.
+    pub fn drop_log(&mut self, to: LogIndex) {
         if self.is_stopped() {
             return;
         }
         self.pump();
-        let store = self.raw.store();
-        let long = store.last_longer_than(self.tail_bytes);
-        if (1..=store.checkpoint().index.0).contains(&long) && is_in_the_way(LogIndex(long)) {
-            self.truncate_log(long);
+        if to <= self.raw.store().checkpoint().index {
+            self.truncate_log(to.0);
         }
     }
 

@@ -350,3 +350,19 @@ fn a_value_that_does_not_fit_is_refused_and_holds_nothing_up() {
     wait_until("the third to get past it", Duration::from_secs(90), || applied(tight) >= deleted);
     drop(cluster);
 }
+
+#[test]
+fn a_long_value_does_not_keep_the_next_one_out() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    let Some(_disks) = Disks::mount(&cluster) else { return };
+    cluster.start_node(1);
+    let (mut client, value) = (Client::new(&cluster.topology, 1, 1), vec![b'v'; 40 * MIB]);
+    for _ in 0..2 {
+        wait_until("it to be taken", Duration::from_secs(60), || {
+            // Until the last one is in a checkpoint too, and not to send gigabytes.
+            std::thread::sleep(Duration::from_secs(2));
+            client.write(&[b"SET", b"long", &value]) == "+OK\r\n"
+        });
+    }
+    drop(cluster);
+}

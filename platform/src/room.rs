@@ -184,7 +184,7 @@ impl Room {
     pub fn note_left(&self, left: u64) {
         self.left.store(left, Ordering::Relaxed);
         // A little more before it counts as enough again: it would go back and forth otherwise.
-        let quarters = if self.is_short() { 5 } else { 4 };
+        let quarters = if self.is_nearly_full() { 5 } else { 4 };
         let short_log =
             self.log_disk.get().filter(|log| log.left() < log.short_below / 4 * quarters);
         let short = short_log.is_some()
@@ -203,7 +203,12 @@ impl Room {
 
     /// New data must not come here.
     pub fn is_short(&self) -> bool {
-        self.short.load(Ordering::Relaxed) || self.claims.has_lack()
+        self.is_nearly_full() || self.claims.has_lack()
+    }
+
+    /// It is short of room, and not only for a [`Lack`].
+    pub fn is_nearly_full(&self) -> bool {
+        self.short.load(Ordering::Relaxed)
     }
 
     /// Bytes left when it was looked at last.

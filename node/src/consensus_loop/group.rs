@@ -326,7 +326,7 @@ impl Group {
         self.trail.tick(now);
         self.seen.tick(now, self.attempted());
         self.aftermath.tick(now, self.handle.shared.applied_index());
-        self.fit_log(&shell.node.room);
+        self.fit_log(now, &shell.node.room);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();
         }
@@ -622,11 +622,11 @@ impl Group {
                 }
                 HEARTBEAT_RESPONSE => {
                     Heard::from(&*self.handle.shared).tell(message);
-                    message.longest_entry = Some(shell.node.room.longest_entry());
+                    self.disks.tell(&shell.node.room, message);
                 }
                 VOTE_RESPONSE => {
                     message.unix_us = shell.node.clock.unix_us();
-                    message.longest_entry = Some(shell.node.room.longest_entry());
+                    self.disks.tell(&shell.node.room, message);
                 }
                 _ => {}
             }

@@ -2,13 +2,13 @@
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
 use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
-use crate::messages::HostEvent;
+use crate::messages::{HostEvent, ToExecutor};
 use crate::records::without_commands;
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::{Lack, Room};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::frame::Response;
+use holdfast_proto::frame::{FRAME_LEN_MAX, Response};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
 const LONG_BYTES: u64 = 64 << 10;
 /// A follower that has answered no heartbeat for so long is not counted on to store a long entry.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
-/// One that is short of room, and has not taken a long entry in so long, will not.
+/// One that has stored nothing for so long gets no further by itself.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// Between two lines about entries that do not fit.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
@@ -49,6 +49,10 @@ pub(super) struct Disks {
     spared_in: Option<u64>,
     pace: Pace,
     untaken: Option<Untaken>,
+    /// Followers whose next entries are too long for their disks, and their room for a checkpoint.
+    blocked: BTreeMap<RaftId, u64>,
+    /// When the way is next cleared for them.
+    clear_from: Duration,
     complain_from: Duration,
 }
 
@@ -107,13 +111,27 @@ impl Disks {
             self.spared_in = message.spares_short.then_some(message.term);
         } else if message.kind == HEARTBEAT_RESPONSE || message.longest_entry.is_some() {
             self.forget_silent(now);
+            if message.room_for_checkpoint > 0 {
+                self.blocked.insert(RaftId(message.from), message.room_for_checkpoint);
+            } else {
+                self.blocked.remove(&RaftId(message.from));
+            }
             self.longest
                 .insert(RaftId(message.from), (message.longest_entry.unwrap_or(u64::MAX), now));
         }
     }
 
+    /// Says to a leader or candidate what this disk takes.
+    pub(super) fn tell(&self, room: &Room, message: &mut v1::RaftMessage) {
+        message.longest_entry = Some(room.longest_entry());
+        if self.untaken.is_some() && !room.is_nearly_full() {
+            message.room_for_checkpoint = room.left_for_checkpoints();
+        }
+    }
+
     fn forget_silent(&mut self, now: Duration) {
         self.longest.retain(|_, (_, heard)| now < *heard + HEARD_WITHIN);
+        self.blocked.retain(|id, _| self.longest.contains_key(id));
     }
 }
 
@@ -191,14 +209,45 @@ impl Group {
     }
 
     /// A follower that has no room for an entry may have it for a checkpoint: on another disk, or when the value is gone.
-    fn clear_way_for_short(&mut self) {
-        let (shared, short) = (&self.handle.shared, &self.disks.short);
-        self.replica.drop_long_entry(|index| {
-            let followers = shared.followers();
-            let mut before = followers.iter().filter(|it| it.matched < index);
-            before.clone().any(|it| short.contains(&it.raft_id))
-                && before.all(|it| it.lag >= STUCK_AFTER)
-        });
+    fn clear_way(&mut self, now: Duration) {
+        if self.disks.blocked.is_empty() || now < self.disks.clear_from {
+            return;
+        }
+        let data_bytes = self.handle.shared.used_memory.load(Ordering::Relaxed);
+        let is_helped = |id| self.disks.blocked.get(id).is_some_and(|room| data_bytes <= *room);
+        let followers = self.handle.shared.followers();
+        let stuck = followers.iter().filter(|it| is_helped(&it.raft_id) && it.lag >= STUCK_AFTER);
+        let Some(next) = stuck.map(|it| LogIndex(it.matched.0 + 1)).max() else { return };
+        self.disks.clear_from = now + STUCK_AFTER;
+        if next.0 <= self.replica.status().checkpoint_index {
+            self.drop_log(now, next);
+        } else if next <= self.handle.shared.applied_index() {
+            self.handle.executor.send(ToExecutor::Checkpoint(None));
+        }
+    }
+
+    /// An entry that would not be taken now may be what keeps the next of its kind out, and then no writes push it out of the tail.
+    fn drop_long_entry(&mut self, now: Duration, room: &Room) {
+        let longest = Some(room.longest_entry()).filter(|bytes| *bytes < FRAME_LEN_MAX as u64);
+        if let Some(long) = longest.and_then(|bytes| self.replica.last_long_entry(bytes))
+            && !bugs::active(Bug::LongEntryKept)
+        {
+            self.drop_log(now, long);
+        }
+    }
+
+    /// Not before it is archived, nor under a follower that is on its way there.
+    fn drop_log(&mut self, now: Duration, to: LogIndex) {
+        let shared = &self.handle.shared;
+        let followers = shared.followers();
+        let is_stuck = |id| followers.iter().any(|it| it.raft_id == id && it.lag >= STUCK_AFTER);
+        let needs_it =
+            |peer: &PeerProgress| peer.matched < to && (peer.snapshot || !is_stuck(peer.raft_id));
+        let is_needed = shared.archived(now).is_some_and(|archived| archived < to)
+            || shared.is_leader() && self.replica.progress().iter().any(needs_it);
+        if !is_needed {
+            self.replica.drop_log(to);
+        }
     }
 
     /// Whether to leave these entries: they would take the room of the checkpoint that alone can free any. A leader that
@@ -221,7 +270,7 @@ impl Group {
     }
 
     /// Writes go before what is kept for others.
-    pub(super) fn fit_log(&mut self, room: &Room) {
+    pub(super) fn fit_log(&mut self, now: Duration, room: &Room) {
         self.disks.untaken.take_if(|it| {
             room.could_claim(it.bytes)
                 || it.term < self.handle.shared.term()
@@ -234,6 +283,8 @@ impl Group {
         self.replica.allow_lag(lag.min(room.spare_for_log() / 2));
         if room.is_short() {
             self.replica.shorten_log();
+        } else {
+            self.drop_long_entry(now, room);
         }
     }
 
@@ -244,7 +295,7 @@ impl Group {
             (self.disks.lacking, self.disks.pace) = Default::default();
             return self.refuse_writes(shell, false);
         }
-        self.clear_way_for_short();
+        self.clear_way(now);
         let own = self.handle.shared.raft_id;
         let mut voters = self.replica.progress();
         self.disks.short.retain(|id| voters.iter().any(|peer| peer.raft_id == *id));
