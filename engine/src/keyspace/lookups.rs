@@ -17,7 +17,7 @@ const FREE: usize = 16 * 1024;
 const PER_VALUE: usize = 4 * PACKED_MAX;
 /// Shorter values are gone through as fast as a table is asked.
 const LEN_MIN: usize = 16;
-/// No operand is unpacked behind so many values: five words would make a table, and a record could make one of every value.
+/// Behind so many values an operand is unpacked only when it was named 128 times. With five, a record could make a table of every value.
 const UNPACKED_MAX: usize = 512;
 
 /// What the present record or read has looked up.
@@ -55,9 +55,9 @@ impl Keys<'_> {
 
     /// The same for an operand of an intersection or difference, which is copied into a table if the look-ups are many.
     pub(crate) fn expect_lookups_in_operand(&mut self, key: &[u8], count: usize) {
-        if self.space.lookups.unpacked.len() < UNPACKED_MAX {
-            self.expect_lookups(key, if count > PACKED_LOOKUPS_MAX { PACKED_MAX } else { count });
-        }
+        let is_eager =
+            count > PACKED_LOOKUPS_MAX && self.space.lookups.unpacked.len() < UNPACKED_MAX;
+        self.expect_lookups(key, if is_eager { PACKED_MAX } else { count.min(PACKED_LOOKUPS_MAX) });
     }
 
     #[cold]
