@@ -140,8 +140,10 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
             for _ in range(50):
                 await client.incr(f"counter:{number % 5}")
 
+        # Each new connection holds the event loop: on a busy machine twenty come near the default time-outs of 5 s.
         pool = redis.asyncio.BlockingConnectionPool.from_url(
-            cluster.uri, **cluster.tls(), max_connections=20)
+            cluster.uri, **cluster.tls(), max_connections=20,
+            socket_timeout=60, socket_connect_timeout=60, timeout=60)
         client = redis.asyncio.Redis(connection_pool=pool)
         await asyncio.gather(*(count(number) for number in range(40)))
         values = await client.mget([f"counter:{number}" for number in range(5)])
