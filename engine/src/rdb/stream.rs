@@ -206,6 +206,9 @@ fn read_group<S: Source>(kind: u8, input: &mut Decoder<S>, log: &Log) -> Result<
     for _ in 0..input.count(2)? {
         read_consumer(kind, input, &mut group, &pending)?;
     }
+    if !group.sort_consumers() {
+        return Err(Error::Corrupt("a consumer stands twice"));
+    }
     if kind >= kind::STREAM_LISTPACKS_5 {
         read_owned(input, &mut group, &pending, None)?;
     }
@@ -229,8 +232,7 @@ fn read_consumer<S: Source>(
     } else {
         seen_ms
     };
-    let consumer =
-        group.create_consumer(&name, seen_ms).ok_or(Error::Corrupt("a consumer stands twice"))?;
+    let consumer = group.load_consumer(&name, seen_ms);
     group.consumer_mut(consumer).active_ms = Some(active_ms).filter(|&at| at != NEVER);
     read_owned(input, group, pending, Some(consumer))
 }
@@ -259,4 +261,28 @@ fn read_owned<S: Source>(
 
 fn read_id<S: Source>(input: &mut Decoder<S>) -> Result<StreamId, Error> {
     Ok(StreamId::new(input.length()?, input.length()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::decode::Slice;
+    use super::*;
+
+    fn group_with(consumers: &[u8]) -> Result<Group, Error> {
+        // Name, last id, entries read, no pending entries.
+        let mut bytes = vec![1, b'g', 0, 0, 0, 0, consumers.len() as u8];
+        for &name in consumers {
+            bytes.extend([1, name, name, 0, 0, 0, 0, 0, 0, 0, 0]);
+        }
+        read_group(kind::STREAM_LISTPACKS_2, &mut Decoder::new(Slice(&bytes)), &Log::default())
+    }
+
+    #[test]
+    fn consumers_are_taken_in_any_order_and_none_twice() {
+        let group = group_with(b"cadb").unwrap();
+        for name in *b"abcd" {
+            assert_eq!(group.consumer(group.find_consumer(&[name]).unwrap()).seen_ms, name.into());
+        }
+        assert!(group_with(b"cadc").is_err());
+    }
 }

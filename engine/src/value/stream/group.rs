@@ -136,6 +136,24 @@ impl Group {
     /// Makes a consumer; `None` if the name is taken.
     pub(crate) fn create_consumer(&mut self, name: &[u8], seen_ms: u64) -> Option<u32> {
         let Err(place) = self.place_of(name) else { return None };
+        Some(self.insert_consumer(place, name, seen_ms))
+    }
+
+    /// Makes a consumer from a file, where they may stand in any order: to put each in its place would move all others.
+    /// None is found by its name until [`Self::sort_consumers`].
+    pub(crate) fn load_consumer(&mut self, name: &[u8], seen_ms: u64) -> u32 {
+        self.insert_consumer(self.by_name.len(), name, seen_ms)
+    }
+
+    /// False: a name stands twice.
+    pub(crate) fn sort_consumers(&mut self) -> bool {
+        let mut by_name = std::mem::take(&mut self.by_name);
+        by_name.sort_unstable_by_key(|&index| &self.consumer(index).name);
+        self.by_name = by_name;
+        self.consumers().is_sorted_by(|a, b| a.name < b.name)
+    }
+
+    fn insert_consumer(&mut self, place: usize, name: &[u8], seen_ms: u64) -> u32 {
         let consumer =
             Consumer { name: name.into(), seen_ms, active_ms: None, pending: Ordered::new() };
         self.consumers_memory += consumer.memory();
@@ -147,7 +165,7 @@ impl Group {
         });
         self.consumers[free] = Some(consumer);
         self.by_name.insert(place, free as u32);
-        Some(free as u32)
+        free as u32
     }
 
     /// The consumer of this name, seen now, and whether it had to be made.
