@@ -147,7 +147,7 @@ async fn set_aside(
     if !cluster.json {
         say!(
             "{name} stands still before log entry {index}: a command there ends every process that executes it. A \
-             replica that is gone may have executed it and told its client so. If that one can come back, start it \
+             replica may have executed it before and told its client so. If one is away and can come back, start it \
              instead; if the nodes had too little memory, give them more, stop them in an orderly way and start them: they \
              try again. Otherwise the shard can go on as if the command had never been sent, even if it was acknowledged."
         );
