@@ -3,16 +3,22 @@
 use crate::checkpoint_files::{self, CheckedReader, CheckpointFile, Writer};
 use crate::loads::Loads;
 use crate::lock::lock;
+use crate::machine_memory;
 use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::ToExecutor;
+use crate::trial_load::{self, Verdict};
 use anyhow::Context;
+use bytes::{Buf as _, Bytes};
 use crossbeam_channel::Receiver;
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
+use holdfast_platform::faults;
 use holdfast_platform::room::Earmark;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -25,6 +31,9 @@ pub(crate) struct Target {
     pub(crate) expected_len: u64,
     /// Is kept at what is still to be written.
     pub(crate) earmark: Arc<Earmark>,
+    /// Of the state that is written.
+    pub(crate) key_count: u64,
+    pub(crate) mark: Mark,
 }
 
 /// A part of a checkpoint on its way to the disk.
@@ -126,26 +135,98 @@ impl CheckpointDisk for Files {
 
 fn write_slices(target: &Target, slices: &Receiver<Slice>, inbox: &Mailbox<ToExecutor>) {
     match try_write(target, slices) {
-        Ok(Some(file)) => inbox.send(ToExecutor::CheckpointEnded(Ok(file))),
-        Ok(None) => target.earmark.set(0),
-        Err(error) => inbox.send(ToExecutor::CheckpointEnded(Err(error.to_string()))),
+        Ok(file) => inbox.send(ToExecutor::CheckpointEnded(Ok(file))),
+        Err(Failure::Aborted) => target.earmark.set(0),
+        Err(Failure::Disk(why)) => inbox.send(ToExecutor::CheckpointEnded(Err(why.to_string()))),
+        Err(Failure::Unloadable(why)) => inbox.send(ToExecutor::CheckpointUnloadable(why)),
     }
 }
 
-/// `None`: the executor gave the checkpoint up.
-fn try_write(target: &Target, slices: &Receiver<Slice>) -> std::io::Result<Option<CheckpointFile>> {
-    let privileged_bytes =
-        checkpoint_files::make_room(&target.folder, target.recorded, target.expected_len)?;
-    let mut writer = Writer::create(&target.folder, "taken")?;
-    writer.privileged_bytes = privileged_bytes;
-    while let Ok(slice) = slices.recv() {
-        target.earmark.set(target.expected_len.saturating_sub(writer.len_bytes()));
-        match slice {
-            Slice::Bytes(bytes) => writer.write(&bytes)?,
-            Slice::End(index) => return writer.finish(index).map(Some),
+/// Why no checkpoint has come of the slices.
+enum Failure {
+    /// The executor gave it up.
+    Aborted,
+    Disk(std::io::Error),
+    Unloadable(String),
+}
+
+fn try_write(target: &Target, slices: &Receiver<Slice>) -> Result<CheckpointFile, Failure> {
+    let writer = begin_file(target).map_err(Failure::Disk)?;
+    let mut passing = Passing { target, slices, writer, unread: Bytes::new(), end: None };
+    let verdict = if bugs::active(Bug::CheckpointNotTried) {
+        Verdict::Loads
+    } else {
+        trial_load::run(&mut passing, target.key_count, machine_memory::unused)
+    };
+    target.mark.try_load(false);
+    match verdict {
+        Verdict::Unloadable(found) if !matches!(passing.end, Some(Err(_))) => {
+            return Err(Failure::Unloadable(found.explain(&target.folder)));
+        }
+        Verdict::Untried => {
+            tracing::info!(shard = %target.shard, "memory is too short to load this checkpoint on trial");
+        }
+        Verdict::Loads | Verdict::Unloadable(_) => {}
+    }
+    loop {
+        match passing.end {
+            Some(end) => return passing.writer.finish(end?).map_err(Failure::Disk),
+            None => passing.write_next(),
         }
     }
-    Ok(None)
+}
+
+fn begin_file(target: &Target) -> std::io::Result<Writer> {
+    /// The thread of one that was given up may still be at its file.
+    static BEGUN: AtomicU64 = AtomicU64::new(0);
+    let privileged_bytes =
+        checkpoint_files::make_room(&target.folder, target.recorded, target.expected_len)?;
+    let kind = format!("taken-{}", BEGUN.fetch_add(1, Ordering::Relaxed));
+    let mut writer = Writer::create(&target.folder, &kind)?;
+    writer.privileged_bytes = privileged_bytes;
+    Ok(writer)
+}
+
+/// Slices on their way into a file, which can be read as they pass.
+struct Passing<'a> {
+    target: &'a Target,
+    slices: &'a Receiver<Slice>,
+    writer: Writer,
+    unread: Bytes,
+    end: Option<Result<LogIndex, Failure>>,
+}
+
+impl Passing<'_> {
+    fn write_next(&mut self) {
+        let slice = self.slices.recv();
+        self.target.earmark.set(self.target.expected_len.saturating_sub(self.writer.len_bytes()));
+        match slice {
+            Ok(Slice::Bytes(mut bytes)) => {
+                faults::miswrite(&mut bytes);
+                match self.writer.write(&bytes) {
+                    Ok(()) => self.unread = bytes.into(),
+                    Err(error) => self.end = Some(Err(Failure::Disk(error))),
+                }
+            }
+            Ok(Slice::End(index)) => self.end = Some(Ok(index)),
+            Err(_) => self.end = Some(Err(Failure::Aborted)),
+        }
+    }
+}
+
+impl Read for Passing<'_> {
+    fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
+        // A kill that comes while it waits is not the loader's doing.
+        self.target.mark.try_load(false);
+        while self.unread.is_empty() && self.end.is_none() {
+            self.write_next();
+        }
+        self.target.mark.try_load(true);
+        faults::strike(b"trial-load", || true);
+        let len = out.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut out[..len]);
+        Ok(len)
+    }
 }
 
 /// Loads the checkpoint at `index`, every byte checked.

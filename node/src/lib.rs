@@ -82,6 +82,7 @@ mod shared;
 pub mod sim;
 mod subscribers;
 mod topology_cache;
+mod trial_load;
 mod turns;
 mod watchdog;
 

@@ -114,8 +114,10 @@ const LED_MAX: usize = 16;
 const NOTES: usize = LED + LED_MAX;
 /// Of the program: another one may do better.
 const BUILD: usize = 11;
-/// 1 while a part of a checkpoint is made.
+/// A bit while a part of a checkpoint is made, and one while another thread loads a part on trial.
 const SAVING: usize = 12;
+const MAKING: u64 = 1;
+const TRYING: u64 = 2;
 /// How often in a row that ended the process.
 const FAILED_SAVES: usize = 13;
 /// How often the process ended while it tried a suspect that it had once applied.
@@ -236,7 +238,20 @@ impl Mark {
 
     /// A part of a checkpoint is being made from now on, or was made.
     pub(crate) fn save(&self, begins: bool) {
-        self.set(SAVING, begins.into());
+        self.set_saving(MAKING, begins);
+    }
+
+    /// The same for its trial ([`crate::trial_load`]).
+    pub(crate) fn try_load(&self, begins: bool) {
+        self.set_saving(TRYING, begins);
+    }
+
+    fn set_saving(&self, bit: u64, on: bool) {
+        if on {
+            self.0[SAVING].fetch_or(bit, Ordering::Release);
+        } else {
+            self.0[SAVING].fetch_and(!bit, Ordering::Release);
+        }
     }
 
     /// A checkpoint is whole.
@@ -344,9 +359,14 @@ impl Mark {
 
     /// What it was at may be the cause.
     fn suspect_or_fear(&self, evidence: Evidence) {
+        // A trial goes on while entries are applied.
+        let was_trying = evidence == Evidence::Present && self.word(SAVING) & TRYING != 0;
+        if was_trying || (self.busy().is_none() && evidence != Evidence::Excused) {
+            self.set(FAILED_SAVES, self.word(FAILED_SAVES) + 1);
+        }
         match self.busy() {
-            _ if evidence == Evidence::Excused => {}
-            None => self.set(FAILED_SAVES, self.word(FAILED_SAVES) + 1),
+            None => {}
+            Some(_) if evidence == Evidence::Excused => {}
             Some(place) if evidence == Evidence::Present => self.set(SUSPECT, place.index.0),
             Some(place) if evidence == Evidence::Alone && self.is_tried_again(place.index) => {
                 self.set(RETRIALS, self.word(RETRIALS) + 1);

@@ -119,6 +119,8 @@ pub(crate) enum ToExecutor {
     /// if wanted, comes when the file is durable.
     Checkpoint(Option<oneshot::Sender<LogIndex>>),
     CheckpointEnded(Result<CheckpointFile, String>),
+    /// It was given up because it would not load, for this reason.
+    CheckpointUnloadable(String),
     /// The file of this checkpoint is not what was written: another one must take its place.
     CheckpointDamaged(LogIndex),
     /// The file of the recorded checkpoint is not there. Said again and again.

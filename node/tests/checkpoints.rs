@@ -40,6 +40,47 @@ fn a_restart_loads_the_checkpoint_and_the_log_after_it() {
     assert!(cluster.logs().contains("checkpoint loaded"));
 }
 
+fn try_checkpoint(cluster: &Cluster, id: u64) -> bool {
+    let request = v1::CheckpointRequest { secret: SECRET.to_vec().into(), shard: 1 };
+    cluster.control(id, async |mut control| control.checkpoint(request).await).is_ok()
+}
+
+#[test]
+fn a_checkpoint_that_would_not_load_costs_no_data() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    client.write(&[b"SET", b"poison", b"1"]);
+    client.write(&[b"SET", b"other", b"2"]);
+    cluster.faults(1, "miswrite poison");
+    let is_taken = try_checkpoint(&cluster, 1);
+    // What is written behind it is on the disk only when the checkpoint is recorded there.
+    client.write(&[b"SET", b"later", b"3"]);
+    cluster.kill(1);
+    cluster.start_node(1);
+    client.link = None;
+    assert_eq!(client.read(&[b"GET", b"other"]), "$1\r\n2\r\n");
+    assert!(!is_taken);
+    let name = std::fs::read(cluster.dir(1).join("data/shard-1/unloadable-key")).unwrap();
+    client.write(&[b"DEL", &name]);
+    assert!(try_checkpoint(&cluster, 1));
+}
+
+#[test]
+fn a_checkpoint_whose_trial_ends_the_process_has_to_wait() {
+    let mut cluster = Cluster::start(1, 1, PersistenceMode::AofAlways);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    client.write(&[b"SET", b"key", b"1"]);
+    cluster.faults(1, "deadly abort:trial-load");
+    assert!(!try_checkpoint(&cluster, 1));
+    cluster.ended(1);
+    cluster.start_node(1);
+    client.link = None;
+    assert_eq!(client.read(&[b"GET", b"key"]), "$1\r\n1\r\n");
+    assert!(cluster.log(1).contains("making a checkpoint has ended the process"));
+}
+
 fn change(
     cluster: &Cluster,
     primary: u64,

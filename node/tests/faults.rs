@@ -107,7 +107,8 @@ fn a_checkpoint_that_does_not_fit_is_given_up() {
     let asked = cluster.control(1, async |mut control| control.checkpoint(request).await);
     assert!(asked.is_err(), "{asked:?}");
     assert!(cluster.log(1).contains("a checkpoint was given up"), "{}", cluster.log(1));
-    assert!(!cluster.dir(1).join("data/shard-1/taken.tmp").exists());
+    let mut files = std::fs::read_dir(cluster.dir(1).join("data/shard-1")).unwrap();
+    assert!(!files.any(|file| file.unwrap().path().extension().is_some_and(|end| end == "tmp")));
     // Or the refusal could begin after the first write that is taken.
     wait_until("writes to be refused", Duration::from_secs(10), || {
         cluster.log(1).contains("writes are refused")

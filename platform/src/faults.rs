@@ -22,6 +22,7 @@
 //! slow-sync 300              each fsync takes 300 ms longer
 //! failpoint after-fsync:100  as the variable, counted from when the line is read
 //! deadly abort:poison        as the variable
+//! miswrite poison            checkpoints have a wrong kind of value for the key of this short name, as by a bug
 //! clock-offset-ms -5000
 //! clock-rate-ppm 500
 //! boot-id 2                  as the variable
@@ -103,6 +104,7 @@ pub struct Struck;
 
 static DEADLY: AtomicBool = AtomicBool::new(false);
 static DEADLY_TEXT: Mutex<Option<(Death, String)>> = Mutex::new(None);
+static MISWRITTEN: Mutex<Option<String>> = Mutex::new(None);
 static POINT: AtomicU8 = AtomicU8::new(0);
 static PASSES_LEFT: AtomicU64 = AtomicU64::new(0);
 static FAIL_SYNC: AtomicBool = AtomicBool::new(false);
@@ -138,6 +140,7 @@ struct Faults {
     slow_sync_ms: u64,
     failpoint: Option<(Point, u64)>,
     deadly: Option<(Death, String)>,
+    miswritten: Option<String>,
     clock_offset_ms: i64,
     clock_rate_ppm: i64,
     boot_id: Option<String>,
@@ -160,6 +163,7 @@ impl Faults {
             ("slow-sync", ms) => self.slow_sync_ms = ms.parse().ok()?,
             ("failpoint", point) => self.failpoint = Some(parse_failpoint(point)?),
             ("deadly", record) => self.deadly = Some(parse_deadly(record)?),
+            ("miswrite", key) if !key.is_empty() => self.miswritten = Some(key.to_owned()),
             ("clock-offset-ms", ms) => self.clock_offset_ms = ms.parse().ok()?,
             ("clock-rate-ppm", ppm) => self.clock_rate_ppm = ppm.parse().ok()?,
             ("boot-id", id) if !id.is_empty() => self.boot_id = Some(id.to_owned()),
@@ -198,6 +202,7 @@ impl Faults {
         PASSES_LEFT.store(passes, Ordering::Relaxed);
         POINT.store(point, Ordering::Relaxed);
         make_deadly(self.deadly.clone());
+        MISWRITTEN.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&self.miswritten);
         OFFSET_MS.store(self.clock_offset_ms, Ordering::Relaxed);
         let mut rate = RATE.lock().unwrap_or_else(PoisonError::into_inner);
         // The lease clock never jumps: what it gained so far stays.
@@ -361,6 +366,15 @@ fn overflow(depth: u64) -> [u64; 64] {
     std::hint::black_box(below)
 }
 
+/// A part of a checkpoint is about to be written.
+pub fn miswrite(part: &mut [u8]) {
+    let Some(key) = &*MISWRITTEN.lock().unwrap_or_else(PoisonError::into_inner) else { return };
+    // The kind, the length of the name, the name.
+    if let Some(at) = part.windows(2 + key.len()).position(|it| &it[2..] == key.as_bytes()) {
+        part[at] = 99;
+    }
+}
+
 /// The disk is to be full.
 pub fn is_full() -> bool {
     FULL.load(Ordering::Relaxed)
@@ -416,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_file_names_faults_and_nonsense_is_refused() {
-        let text = "fail-sync\n\n full\nfrozen\nslow-sync 300\nfailpoint after-fsync:7\ndeadly loop:a b\n\
+        let text = "fail-sync\n\n full\nfrozen\nslow-sync 300\nfailpoint after-fsync:7\ndeadly loop:a b\nmiswrite k\n\
                     clock-offset-ms -5000\nclock-rate-ppm 500\nboot-id 2\n";
         let want = Faults {
             fail_sync: true,
@@ -425,6 +439,7 @@ mod tests {
             slow_sync_ms: 300,
             failpoint: Some((Point::AfterFsync, 7)),
             deadly: Some((Death::Loop, "a b".to_owned())),
+            miswritten: Some("k".to_owned()),
             clock_offset_ms: -5000,
             clock_rate_ppm: 500,
             boot_id: Some("2".to_owned()),

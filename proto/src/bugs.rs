@@ -316,11 +316,13 @@ pub enum Bug {
     AnsweredRecordFeared = 197,
     /// The time for the payload of a `RESTORE` goes to what is executed next.
     PayloadTimeInherited = 198,
+    /// A checkpoint takes the place of the log whether or not it loads.
+    CheckpointNotTried = 199,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 98] = [
+    const OF_TESTS: [Self; 99] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -419,6 +421,7 @@ impl Bug {
         Self::LongEntriesUnclaimed,
         Self::AnsweredRecordFeared,
         Self::PayloadTimeInherited,
+        Self::CheckpointNotTried,
     ];
 
     /// All others.

@@ -54,8 +54,33 @@ impl Engine {
     /// are replicated state. Keys whose time has come are kept (the log decides when they go).
     pub fn load(cfg: EngineConfig, reader: impl Read) -> Result<Self, LoadError> {
         let mut loader = Loader::new(cfg, reader)?;
-        loader.run()?;
+        while loader.step()? {}
         Ok(loader.engine)
+    }
+}
+
+/// Does with a checkpoint what [`Engine::load`] does, item by item, but keeps no key: it needs memory for one value at a time.
+pub struct TrialLoad<R>(Loader<R>);
+
+impl<R: Read> TrialLoad<R> {
+    /// Reads the magic and the version.
+    pub fn new(reader: R) -> Result<Self, LoadError> {
+        Ok(Self(Loader { keeps_keys: false, ..Loader::new(EngineConfig::default(), reader)? }))
+    }
+
+    /// Loads the next key or section; false: the file has ended, and was whole.
+    pub fn step(&mut self) -> Result<bool, LoadError> {
+        self.0.step()
+    }
+
+    /// How many keys were loaded. One that stands twice counts twice.
+    pub fn key_count(&self) -> u64 {
+        self.0.loaded.keys
+    }
+
+    /// After an error: database and name of the key in whose value it was.
+    pub fn failed_key(&self) -> Option<(u16, &[u8])> {
+        self.0.in_value.then_some((self.0.db, &self.0.key))
     }
 }
 
@@ -68,6 +93,9 @@ struct Loader<R> {
     /// The next value is one.
     table: bool,
     key: Vec<u8>,
+    /// The value of `key` is being read.
+    in_value: bool,
+    keeps_keys: bool,
     head: Option<Head>,
     end: Option<Totals>,
     loaded: Totals,
@@ -99,6 +127,8 @@ impl<R: Read> Loader<R> {
             expire_at: None,
             table: false,
             key: Vec::new(),
+            in_value: false,
+            keeps_keys: true,
             head: None,
             end: None,
             loaded: Totals::default(),
@@ -108,55 +138,55 @@ impl<R: Read> Loader<R> {
         })
     }
 
-    fn run(&mut self) -> Result<(), LoadError> {
-        loop {
-            match self.input.byte()? {
-                opcode::EOF => return self.finish(),
-                opcode::SELECTDB => self.select()?,
-                opcode::EXPIRETIME_MS => {
-                    let unix_ms = u64::from_le_bytes(self.input.source.array()?);
-                    self.expire(unix_ms);
-                }
-                opcode::EXPIRETIME => {
-                    let seconds = u32::from_le_bytes(self.input.source.array()?);
-                    self.expire(u64::from(seconds) * 1000);
-                }
-                opcode::RESIZEDB => {
-                    // Sizes of whole databases say nothing about those of slots.
-                    self.input.length()?;
-                    self.input.length()?;
-                }
-                opcode::SLOT_INFO => {
-                    for _ in 0..3 {
-                        self.input.length()?;
-                    }
-                }
-                opcode::IDLE => {
-                    self.input.length()?;
-                    if self.head.is_some() {
-                        // See `super::MOMENT`.
-                        self.expire_at = self.expire_at.map(|at| Deadline::moment(at.ms()));
-                    }
-                }
-                opcode::FREQ => {
-                    self.input.byte()?;
-                    // See `super::TABLE`.
-                    self.table = self.head.is_some();
-                }
-                opcode::AUX => self.auxiliary()?,
-                opcode::FUNCTION_2 => {
-                    let code = self.input.string()?;
-                    let functions = self.functions.next();
-                    let loaded = self.engine.space.scripting.restore_library(code, functions);
-                    loaded.map_err(LoadError::Library)?;
-                }
-                opcode::FUNCTION_PRE_GA => {
-                    return Err(rdb::Error::NotSupported("functions").into());
-                }
-                opcode::MODULE_AUX => return Err(rdb::Error::NotSupported("modules").into()),
-                kind => self.key_of(kind::of_version(kind, self.version))?,
+    /// Reads one item; false: it was the last.
+    fn step(&mut self) -> Result<bool, LoadError> {
+        match self.input.byte()? {
+            opcode::EOF => return self.finish().map(|()| false),
+            opcode::SELECTDB => self.select()?,
+            opcode::EXPIRETIME_MS => {
+                let unix_ms = u64::from_le_bytes(self.input.source.array()?);
+                self.expire(unix_ms);
             }
+            opcode::EXPIRETIME => {
+                let seconds = u32::from_le_bytes(self.input.source.array()?);
+                self.expire(u64::from(seconds) * 1000);
+            }
+            opcode::RESIZEDB => {
+                // Sizes of whole databases say nothing about those of slots.
+                self.input.length()?;
+                self.input.length()?;
+            }
+            opcode::SLOT_INFO => {
+                for _ in 0..3 {
+                    self.input.length()?;
+                }
+            }
+            opcode::IDLE => {
+                self.input.length()?;
+                if self.head.is_some() {
+                    // See `super::MOMENT`.
+                    self.expire_at = self.expire_at.map(|at| Deadline::moment(at.ms()));
+                }
+            }
+            opcode::FREQ => {
+                self.input.byte()?;
+                // See `super::TABLE`.
+                self.table = self.head.is_some();
+            }
+            opcode::AUX => self.auxiliary()?,
+            opcode::FUNCTION_2 => {
+                let code = self.input.string()?;
+                let functions = self.functions.next();
+                let loaded = self.engine.space.scripting.restore_library(code, functions);
+                loaded.map_err(LoadError::Library)?;
+            }
+            opcode::FUNCTION_PRE_GA => {
+                return Err(rdb::Error::NotSupported("functions").into());
+            }
+            opcode::MODULE_AUX => return Err(rdb::Error::NotSupported("modules").into()),
+            kind => self.key_of(kind::of_version(kind, self.version))?,
         }
+        Ok(true)
     }
 
     /// The next key expires at this moment of the clock.
@@ -178,6 +208,7 @@ impl<R: Read> Loader<R> {
         self.key.clear();
         self.key.extend_from_slice(self.input.string()?);
         let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
+        self.in_value = true;
         let mut entry = if kind == kind::STRING {
             Entry::new_string(&self.key, self.input.string()?, expire_at)
         } else {
@@ -185,11 +216,12 @@ impl<R: Read> Loader<R> {
                 rdb::value::read_own(kind, table, &mut self.input, &self.engine.cfg.limits)?;
             Entry::new(&self.key, value, expire_at)
         };
+        self.in_value = false;
         // The file does not say when it was used.
         entry.set_access(entry.access().at((self.engine.time_ms / 1000) as u32));
         let announced = self.announcement.filter(|(db, _)| *db == self.db);
         let announced = announced.map(|(_, announced)| announced);
-        if !self.engine.space.load_entry(self.db, entry, announced) {
+        if self.keeps_keys && !self.engine.space.load_entry(self.db, entry, announced) {
             return Err(LoadError::DuplicateKey);
         }
         self.loaded.keys += 1;

@@ -28,7 +28,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
-pub use load::LoadError;
+pub use load::{LoadError, TrialLoad};
 pub use summary::CheckpointSummary;
 
 use crate::engine::Engine;

@@ -4,7 +4,7 @@
 use super::Executor;
 use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
-use crate::messages::ToConsensus;
+use crate::messages::{HostEvent, ToConsensus};
 use crossbeam_channel::{Sender, bounded};
 use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointStep, Engine};
@@ -82,6 +82,8 @@ pub(super) struct CheckpointJob {
     last_end: Instant,
     last_unix_s: u64,
     retry_at: Option<Instant>,
+    /// Since the last one that was taken, an operator was told of one that does not load.
+    told_unloadable: bool,
     /// Since when one has to wait while the log is long and the disk short of room.
     clogged_since: Option<Instant>,
     changes: u64,
@@ -119,6 +121,7 @@ impl CheckpointJob {
             last_end: clock::instant(),
             last_unix_s: clock::wall_ms() / 1000,
             retry_at: pause.map(|pause| clock::instant() + pause),
+            told_unloadable: false,
             clogged_since: None,
             changes: 0,
             log_bytes: 0,
@@ -396,6 +399,10 @@ impl Executor {
             recorded: LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed)),
             expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
+            key_count: (0..self.engine.config().databases)
+                .map(|db| self.engine.key_count(db))
+                .sum(),
+            mark: self.mark.clone(),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
@@ -427,6 +434,18 @@ impl Executor {
         }
     }
 
+    pub(super) fn end_unloadable_checkpoint(&mut self, why: String) {
+        if !std::mem::replace(&mut self.checkpoint.told_unloadable, true) {
+            let (shard, node) = (self.shared.shard, self.node.node);
+            let text = format!(
+                "the checkpoint of shard {shard:#} on node {node:#} would not load (a bug): {why}. The log is kept instead, and grows until that changes"
+            );
+            let report = HostEvent::Report { shard, kind: "checkpoint-does-not-load", text };
+            self.node.consensus.send(ToConsensus::Tell(report));
+        }
+        self.end_checkpoint(Err(format!("it would not load: {why}")));
+    }
+
     pub(super) fn end_checkpoint(&mut self, result: Result<CheckpointFile, String>) {
         self.checkpoint.abort(&mut self.engine);
         self.checkpoint.state = State::Idle;
@@ -436,7 +455,7 @@ impl Executor {
                 self.checkpoint.last_index = self.checkpoint.last_index.max(file.index);
                 self.checkpoint.last_end = clock::instant();
                 self.checkpoint.last_unix_s = clock::wall_ms() / 1000;
-                self.checkpoint.retry_at = None;
+                (self.checkpoint.retry_at, self.checkpoint.told_unloadable) = (None, false);
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.let_room_go();
                 self.mark.saved();

@@ -321,6 +321,7 @@ impl Executor {
             ToExecutor::LinkLost => self.suspend_waiters_of_absent(),
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
             ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),
+            ToExecutor::CheckpointUnloadable(why) => self.end_unloadable_checkpoint(why),
             ToExecutor::CheckpointDamaged(index) => {
                 self.effort.trust_what_was_found();
                 self.checkpoint.damaged(index);
