@@ -41,6 +41,9 @@ const READ_BYTES: usize = 256 * 1024;
 /// Reading from a link pauses while a shard has this much waiting for consensus, or while this
 /// much waits to be written to the link: back-pressure reaches the clients through the proxy.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A link that needs longer for more than [`QUEUED_BYTES_MAX`] of messages is given up, and they with it: all answers wait behind
+/// them, and their subscribers may have left long ago. Redis disconnects a subscriber who is behind by half as much.
+const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(1);
 /// While a frame is still coming: well within the second after which a proxy calls its link stuck.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
@@ -226,8 +229,21 @@ async fn write_link(link: Arc<Link>, write: WriteHalf) {
     let mut spare = Vec::new();
     let write = Arc::new(write);
     let writing = async {
-        while let Some(frames) = link.take(spare, &write).await {
-            if write.send(&frames).await.is_err() {
+        while let Some((frames, unasked_bytes)) = link.take(spare, &write).await {
+            let sending = write.send(&frames);
+            let sent = if unasked_bytes <= QUEUED_BYTES_MAX || bugs::active(Bug::MessagesBlockLink)
+            {
+                sending.await
+            } else {
+                tokio::time::timeout(MESSAGES_WITHIN, sending).await.unwrap_or_else(|late| {
+                    tracing::warn!(
+                        unasked_bytes,
+                        "a link is too slow for its messages: they are dropped"
+                    );
+                    Err(late.into())
+                })
+            };
+            if sent.is_err() {
                 return;
             }
             faults::reach(Point::AfterReply);

@@ -31,6 +31,8 @@ const HEARD_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct Output {
     frames: Vec<u8>,
+    /// Of those: see [`Replies::count_unasked`].
+    unasked_bytes: usize,
     /// The connection, while nothing waits and the writer sleeps.
     idle: Option<Arc<WriteHalf>>,
 }
@@ -96,10 +98,15 @@ impl Link {
 
     /// Has whole frames leave behind those that wait; `frames` is left empty.
     pub(crate) fn push(&self, frames: &mut Vec<u8>) {
+        self.push_counted(frames, 0);
+    }
+
+    fn push_counted(&self, frames: &mut Vec<u8>, unasked_bytes: usize) {
         if !frames.is_empty() {
             let mut out = lock(&self.out);
             out.write_at_once(frames);
             if !frames.is_empty() {
+                out.unasked_bytes += unasked_bytes;
                 self.push_to(out, frames);
             }
         }
@@ -167,9 +174,13 @@ impl Link {
         self.push(&mut frame.to_vec());
     }
 
-    /// What has gathered, in exchange for an empty buffer; waits for something, and lends the connection
-    /// meanwhile. `None`: closed.
-    pub(crate) async fn take(&self, spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Vec<u8>> {
+    /// What has gathered and how much of it is [unasked](Replies::count_unasked), in exchange for an empty buffer; waits for
+    /// something, and lends the connection meanwhile. `None`: closed.
+    pub(crate) async fn take(
+        &self,
+        spare: Vec<u8>,
+        stream: &Arc<WriteHalf>,
+    ) -> Option<(Vec<u8>, usize)> {
         debug_assert!(spare.is_empty(), "a spare buffer is empty");
         loop {
             {
@@ -180,7 +191,8 @@ impl Link {
                 }
                 if !out.frames.is_empty() {
                     self.backlog.store(0, Ordering::Relaxed);
-                    return Some(std::mem::replace(&mut out.frames, spare));
+                    let unasked_bytes = std::mem::take(&mut out.unasked_bytes);
+                    return Some((std::mem::replace(&mut out.frames, spare), unasked_bytes));
                 }
                 out.idle = Some(Arc::clone(stream));
             }
@@ -308,6 +320,7 @@ pub(crate) struct Replies {
 struct Gathered {
     link: Arc<Link>,
     frames: Vec<u8>,
+    unasked_bytes: usize,
     /// The last one that the link was told.
     moment_ms: u64,
 }
@@ -321,7 +334,7 @@ impl Replies {
         }
         self.flush();
         self.version = version;
-        let begin = |link| Gathered { link, frames: Vec::new(), moment_ms: 0 };
+        let begin = |link| Gathered { link, frames: Vec::new(), unasked_bytes: 0, moment_ms: 0 };
         self.outputs = lock(&table.links).values().cloned().map(begin).collect();
         self.last = 0;
     }
@@ -339,8 +352,8 @@ impl Replies {
 
     /// Hands everything to the links.
     pub(crate) fn flush(&mut self) {
-        for Gathered { link, frames, .. } in &mut self.outputs {
-            link.push(frames);
+        for Gathered { link, frames, unasked_bytes, .. } in &mut self.outputs {
+            link.push_counted(frames, std::mem::take(unasked_bytes));
         }
     }
 
@@ -358,6 +371,14 @@ impl Replies {
             put_moment(moment_ms, &mut out.frames);
         }
         Some(&mut out.frames)
+    }
+
+    /// So much of a worker's output is held back by nothing when its link is slow, and is not sent again when that is made anew:
+    /// messages of scripts and of other workers, and what monitors see of scripts.
+    pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
+        if let Some(out) = self.gathered(worker) {
+            out.unasked_bytes += bytes;
+        }
     }
 
     /// See [`Link::want_slow`].
@@ -499,7 +520,11 @@ mod tests {
         let write = Arc::new(write);
         let link = Arc::new(Link::new(1, WorkerId(1)));
         link.push(&mut b"a".to_vec());
-        assert_eq!(link.take(Vec::new(), &write).await.unwrap(), b"a", "nobody had the connection");
+        assert_eq!(
+            link.take(Vec::new(), &write).await.unwrap().0,
+            b"a",
+            "nobody had the connection"
+        );
         let own = Arc::clone(&link);
         let writer = tokio::spawn(async move { own.take(Vec::new(), &write).await });
         while lock(&link.out).idle.is_none() {
@@ -511,7 +536,7 @@ mod tests {
         assert_eq!((&got, link.backlog()), (b"bc", 0));
         link.push_for_writer(&Response::Registered { number: 1 });
         link.push(&mut b"d".to_vec());
-        let waited = writer.await.unwrap().unwrap();
+        let (waited, _) = writer.await.unwrap().unwrap();
         assert!(waited.len() > 1 && waited.ends_with(b"d"), "{waited:?}");
         link.close();
         assert!(lock(&link.out).idle.is_none());

@@ -243,3 +243,26 @@ fn a_write_that_is_slow_to_come_keeps_its_link() {
     });
     assert_eq!(signs.take(3).count(), 3);
 }
+
+#[test]
+fn a_link_that_is_too_slow_for_its_messages_is_given_up() {
+    use holdfast_proto::frame::push::{Registration, Topic};
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut publisher = Client::new(&cluster.topology, 1, 1);
+    publisher.write(&[b"INCR", b"n"]);
+    let (mut slow, mut entries) =
+        (Link::connect(cluster.link_addr(1), 1, 2).unwrap(), BytesMut::new());
+    Registration { topic: Topic::Channel, name: b"c", clients: 1 }.encode(&mut entries);
+    slow.send(&Request::Register { number: 1, entries: entries.freeze() }).unwrap();
+    while slow.receive(PATIENCE).unwrap() != (Response::Registered { number: 1 }) {}
+    let script =
+        b"local m = string.rep('x', 1e6) for i = 1, 90 do redis.call('publish', 'c', m) end";
+    assert_eq!(publisher.write(&[b"EVAL", script, b"0"]), "$-1\r\n");
+    // It reads a little, or its kernel's silence would end the connection.
+    wait_until("the link to be given up", PATIENCE, || {
+        slow.skip_some();
+        cluster.log(1).contains("too slow for its messages")
+    });
+    wait_until("its end", PATIENCE, || !slow.skip_some());
+    assert_eq!(publisher.write(&[b"INCR", b"n"]), ":2\r\n");
+}

@@ -318,11 +318,13 @@ pub enum Bug {
     PayloadTimeInherited = 198,
     /// A checkpoint takes the place of the log whether or not it loads.
     CheckpointNotTried = 199,
+    /// Any amount of messages waits on a slow link, ahead of all answers.
+    MessagesBlockLink = 200,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 99] = [
+    const OF_TESTS: [Self; 100] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -422,6 +424,7 @@ impl Bug {
         Self::AnsweredRecordFeared,
         Self::PayloadTimeInherited,
         Self::CheckpointNotTried,
+        Self::MessagesBlockLink,
     ];
 
     /// All others.

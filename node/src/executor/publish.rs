@@ -25,7 +25,7 @@ impl Executor {
         match Message::decode(body) {
             Ok(message) => {
                 let resent = read.flags & flags::RESENT != 0;
-                let clients = self.hand_out(&Message { resent, ..message }, body);
+                let clients = self.hand_out(&Message { resent, ..message }, body, Some(to));
                 encode::integer(&mut reply, clients as i64);
             }
             Err(_) => encode::error(&mut reply, "ERR Protocol error: malformed message"),
@@ -47,6 +47,7 @@ impl Executor {
             if let Some(out) = self.replies.output(record.worker) {
                 out.extend_from_slice(&told);
             }
+            self.replies.count_unasked(record.worker, told.len());
             if self.watched.keys {
                 self.deliver_invalidations(&effects, (record.worker, record.tag));
             }
@@ -115,11 +116,17 @@ impl Executor {
         let message = Message { source, sharded, resent: false, channel, payload };
         let mut encoded = Vec::with_capacity(message.encoded_len());
         message.encode(&mut encoded);
-        self.hand_out(&message, &encoded);
+        self.hand_out(&message, &encoded, None);
     }
 
-    /// Puts a message into the output of every link with a receiver; how many clients that are.
-    fn hand_out(&mut self, message: &Message<'_>, encoded: &[u8]) -> u64 {
+    /// Puts a message into the output of every link with a receiver; how many clients that are. `publisher`: whose link
+    /// has brought it.
+    fn hand_out(
+        &mut self,
+        message: &Message<'_>,
+        encoded: &[u8],
+        publisher: Option<WorkerId>,
+    ) -> u64 {
         let mut receivers = SmallVec::new();
         let Message { channel, sharded, .. } = *message;
         self.node.links.subscribers.receivers(channel, sharded, &mut self.matching, &mut receivers);
@@ -143,6 +150,9 @@ impl Executor {
                     Message::mark_resent(&mut out[start..]);
                 }
                 clients += u64::from(count);
+            }
+            if publisher != Some(worker) {
+                self.replies.count_unasked(worker, encoded.len());
             }
         }
         clients

@@ -379,6 +379,11 @@ impl Link {
         self.stream.write_all(bytes)
     }
 
+    /// Throws one read's bytes away; false: the link has ended.
+    pub(crate) fn skip_some(&mut self) -> bool {
+        self.stream.read(&mut [0; 65536]).is_ok_and(|len| len > 0)
+    }
+
     pub(crate) fn receive(&mut self, timeout: Duration) -> std::io::Result<Response> {
         let deadline = Instant::now() + timeout;
         loop {
