@@ -320,11 +320,13 @@ pub enum Bug {
     CheckpointNotTried = 199,
     /// Any amount of messages waits on a slow link, ahead of all answers.
     MessagesBlockLink = 200,
+    /// A node is gone for good when a known one registers with its address.
+    DisplacedNodeGone = 201,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 100] = [
+    const OF_TESTS: [Self; 101] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -425,6 +427,7 @@ impl Bug {
         Self::PayloadTimeInherited,
         Self::CheckpointNotTried,
         Self::MessagesBlockLink,
+        Self::DisplacedNodeGone,
     ];
 
     /// All others.

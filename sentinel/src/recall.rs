@@ -283,9 +283,8 @@ mod tests {
         let alone = Command::GoOnAlone(Default::default());
         assert!(reminder.forbids(&alone, &at(5)) && !reminder.forbids(&alone, &at(7)));
         let node = v1::NodeInfo::default();
-        let register = Command::RegisterNode(crate::core::metadata::command::RegisterNode {
-            node: Some(node.clone()),
-        });
+        let register =
+            Command::RegisterNode(crate::core::metadata::command::RegisterNode::new(node.clone()));
         assert!(reminder.forbids(&register, &at(5)));
         assert!(!reminder.forbids(&register, &v1::Topology { nodes: vec![node], ..at(5) }));
         assert!(!reminder.forbids(&Command::Recall(Box::new(at(7))), &at(5)));

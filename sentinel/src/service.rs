@@ -280,14 +280,14 @@ impl Api for Service {
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
         self.check_memory(request.known.as_ref())?;
-        let node = request.node.clone().unwrap_or_default();
+        let node = request.node.unwrap_or_default();
         self.await_place(&node).await?;
+        // A step of its own for sentinels of earlier builds, and for the event.
         let displaced = self.sentinel.observer().view().displaced(&node);
         if let Some(other) = displaced {
             let (id, mover) = (other.id, node.id);
             // That one may have moved too by now; this one would take a refusal for its own, and end.
-            let proposed =
-                self.propose(Command::RegisterNode(RegisterNode { node: Some(other) })).await;
+            let proposed = self.propose(Command::RegisterNode(RegisterNode::new(other))).await;
             proposed.map_err(|refusal| Status::unavailable(refusal.message()))?;
             let text = format!(
                 "node {mover} has moved to the address of node {id}: start that one at another address, or give it \
@@ -295,7 +295,7 @@ impl Api for Service {
             );
             self.note(String::new(), "node-displaced", 0, id, text).await;
         }
-        let command = Command::RegisterNode(RegisterNode { node: request.node });
+        let command = Command::RegisterNode(RegisterNode::new(node));
         let Outcome::NodeRegistered { id } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };

@@ -375,8 +375,8 @@ impl World {
         for known in &self.sentinels[at].topology().nodes {
             let machine = &self.machines[known.id as usize - 1];
             if machine.process.is_some() && known.level != u32::from(machine.level) {
-                let node = Some(v1::NodeInfo { level: machine.level.into(), ..known.clone() });
-                let command = Command::RegisterNode(RegisterNode { node });
+                let node = v1::NodeInfo { level: machine.level.into(), ..known.clone() };
+                let command = Command::RegisterNode(RegisterNode::new(node));
                 self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
             }
         }
@@ -719,7 +719,7 @@ impl World {
             },
             ..Default::default()
         };
-        let command = Command::RegisterNode(RegisterNode { node: Some(node) });
+        let command = Command::RegisterNode(RegisterNode::new(node));
         self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
         self.settle_sentinel(at);
     }

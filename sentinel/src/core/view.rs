@@ -4,7 +4,6 @@
 
 use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -363,16 +362,7 @@ impl ClusterView {
             return None;
         }
         let other = nodes.iter().find(|n| n.id != mover.id && n.peer_addr == mover.peer_addr)?;
-        // Nobody answers at port 0.
-        let nowhere = format!("{}:0", Ipv4Addr::from(other.id as u32));
-        Some(v1::NodeInfo {
-            link_addr: nowhere.clone(),
-            peer_addr: nowhere.clone(),
-            heartbeat_addr: nowhere.clone(),
-            control_addr: nowhere,
-            metrics_addr: String::new(),
-            ..other.clone()
-        })
+        Some(super::metadata::displaced(other))
     }
 
     /// Whether a node was heard within the last seconds, or has only just come, and is not known to have ended.

@@ -1,5 +1,6 @@
 //! Entries of the sentinels' log. Tags are part of the disk format: never reuse one.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 /// One entry: who it is about is inside the command, when it was proposed is here.
@@ -137,6 +138,15 @@ pub struct RegisterNode {
     /// id 0: a new node, unless the instance is known.
     #[prost(message, optional, tag = "1")]
     pub node: Option<v1::NodeInfo>,
+    /// If it is known and moves to the address of another node, that one is away and not gone. Earlier builds pass over this.
+    #[prost(bool, tag = "2")]
+    pub displaces: bool,
+}
+
+impl RegisterNode {
+    pub fn new(node: v1::NodeInfo) -> Self {
+        Self { node: Some(node), displaces: !bugs::active(Bug::DisplacedNodeGone) }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -410,7 +410,16 @@ impl Metadata {
             if *known != node {
                 let restarted = known.incarnation != node.incarnation;
                 let address = node.peer_addr.clone();
+                // One that was gone takes its address back from a scratch folder.
+                let displaces = command.displaces && !known.peer_addr.is_empty();
                 *known = node;
+                if displaces {
+                    let others = topology
+                        .nodes
+                        .iter_mut()
+                        .filter(|it| it.id != id && it.peer_addr == address);
+                    others.for_each(|other| *other = displaced(other));
+                }
                 if restarted {
                     end_duty(topology, id);
                     self.event("node-started", 0, id, format!("node {id} started again"));
@@ -826,6 +835,20 @@ impl Metadata {
 }
 
 /// Of a node that is gone: nobody looks for it any more. Its folder may still come back, to another address.
+/// The entry of a node whose address another one has.
+pub(crate) fn displaced(node: &v1::NodeInfo) -> v1::NodeInfo {
+    // Nobody answers at port 0.
+    let nowhere = format!("{}:0", std::net::Ipv4Addr::from(node.id as u32));
+    v1::NodeInfo {
+        link_addr: nowhere.clone(),
+        peer_addr: nowhere.clone(),
+        heartbeat_addr: nowhere.clone(),
+        control_addr: nowhere,
+        metrics_addr: String::new(),
+        ..node.clone()
+    }
+}
+
 fn without_addresses(node: &v1::NodeInfo) -> v1::NodeInfo {
     v1::NodeInfo {
         id: node.id,

@@ -34,7 +34,7 @@ fn node(instance: &str, port: u16, incarnation: u64) -> v1::NodeInfo {
 }
 
 fn register(info: v1::NodeInfo) -> Command {
-    Command::RegisterNode(RegisterNode { node: Some(info) })
+    Command::RegisterNode(RegisterNode::new(info))
 }
 
 fn create(nodes: &[&[u64]]) -> Command {
@@ -420,6 +420,17 @@ fn a_node_takes_its_address_back() {
     apply(&mut state, register(own.clone())).unwrap();
     let nodes = &state.topology().unwrap().nodes;
     assert_eq!((&nodes[0].peer_addr, nodes[3].peer_addr.as_str()), (&own.peer_addr, ""));
+}
+
+#[test]
+fn nodes_that_take_turns_at_one_address_never_make_each_other_gone() {
+    let mut state = cluster();
+    let nodes = state.topology().unwrap().nodes.clone();
+    let mover = v1::NodeInfo { peer_addr: nodes[0].peer_addr.clone(), ..nodes[1].clone() };
+    for (node, other) in [(&mover, 0), (&nodes[0], 1), (&mover, 0)] {
+        apply(&mut state, register(node.clone())).unwrap();
+        assert_eq!(state.topology().unwrap().nodes[other], super::displaced(&nodes[other]));
+    }
 }
 
 #[test]
