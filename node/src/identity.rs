@@ -12,6 +12,7 @@
 //! kept/            data of only copies whose shards went on without them
 //! ```
 
+use holdfast_consensus::log::LOG_OPENED;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::SideRecord;
 use holdfast_consensus::{LogError, LogStore as _};
@@ -19,14 +20,13 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{clock, durable, random};
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::ShardId;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "identity.json";
 const RECORD: &str = "raft/durable.json";
-/// In the directory and in the folder of its log, which may be on a disk of its own.
-const LOG_OPENED: &str = "log-opened";
 
 /// Why a data directory cannot be used. One clear line each: the process ends with it.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +88,12 @@ impl DataDir {
             return Err(DataDirError::InUse(path.to_owned()));
         }
         let dir = Self { path: path.to_owned(), _lock: lock };
+        // It would be removed as that of a shard which is elsewhere now.
+        if SideRecord::groups(&dir.raft_dir()).contains(&ShardId::METADATA)
+            && !bugs::active(Bug::OtherRolesLogTaken)
+        {
+            return Err(DataDirError::OtherLog { path: dir.path, is: "the log of a sentinel" });
+        }
         match dir.lacks() {
             Some(RECORD) if dir.replace_record().is_ok_and(|replaced| replaced) => Ok(dir),
             Some(lacks) => Err(DataDirError::Incomplete { path: dir.path, lacks }),
@@ -295,6 +301,23 @@ mod tests {
             refusals,
             ["", "an older copy of this node's log", "the log of another node", ""]
         );
+    }
+
+    #[test]
+    fn a_node_takes_no_log_of_a_sentinel() {
+        use holdfast_consensus::log::side_record::SyncedTo;
+        use holdfast_consensus::log::{memory::MemoryStore, writer::SyncPolicy};
+        let root = tempfile::tempdir().unwrap();
+        let log = root.path().join("raft");
+        let mut side =
+            SideRecord::open(&log, "", SyncPolicy::Always, &mut MemoryStore::new()).unwrap();
+        let synced = SyncedTo {
+            raft_id: Default::default(),
+            index: Default::default(),
+            term: Default::default(),
+        };
+        side.update(&[(ShardId::METADATA, synced)].into()).unwrap();
+        assert!(matches!(DataDir::open(root.path()), Err(DataDirError::OtherLog { .. })));
     }
 
     #[test]

@@ -322,11 +322,17 @@ pub enum Bug {
     MessagesBlockLink = 200,
     /// A node is gone for good when a known one registers with its address.
     DisplacedNodeGone = 201,
+    /// A node opens a sentinel's log, and a sentinel a node's.
+    OtherRolesLogTaken = 202,
+    /// A sentinel on a new folder takes the log that it finds there.
+    NewFolderClearsLog = 203,
+    /// A sentinel that finds no log gives its snapshots up.
+    SnapshotGoesWithoutLog = 204,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 101] = [
+    const OF_TESTS: [Self; 104] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -428,6 +434,9 @@ impl Bug {
         Self::CheckpointNotTried,
         Self::MessagesBlockLink,
         Self::DisplacedNodeGone,
+        Self::OtherRolesLogTaken,
+        Self::NewFolderClearsLog,
+        Self::SnapshotGoesWithoutLog,
     ];
 
     /// All others.

@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo, boot_id};
 use holdfast_consensus::log::writer::SyncPolicy;
-use holdfast_consensus::log::{data_after_checkpoint, newest_data};
+use holdfast_consensus::log::{LOG_OPENED, data_after_checkpoint, newest_data};
 use holdfast_consensus::{CheckpointMeta, HardState, LogError, LogStore, LogWrite, StoredState};
 use holdfast_platform::config_file::Hex;
 use holdfast_platform::durable;
@@ -124,12 +124,21 @@ impl Folder {
         let lock = File::create(dir.join("lock")).with_context(named)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .with_context(|| format!("{} is used by another process", dir.display()))?;
-        let identity = dir.join(IDENTITY);
+        let (identity, log) = (dir.join(IDENTITY), dir.join(LOG));
+        anyhow::ensure!(
+            !is_log_of_node(&log) || bugs::active(Bug::OtherRolesLogTaken),
+            "{} is the log of a node. Is the right disk mounted there?",
+            log.display()
+        );
         if let Some(owner) = read_owner(config, &identity)? {
             return Ok(Self { dir, owner, cipher, _lock: lock });
         }
-        // Without a whole identity nobody knows any more whose log it is.
-        let is_new = !identity.try_exists()? && !dir.join(LOG).try_exists()?;
+        let is_new = !identity.try_exists()?;
+        anyhow::ensure!(
+            !is_new || files_in(&log)?.is_empty() || bugs::active(Bug::NewFolderClearsLog),
+            "{} has a log and no {IDENTITY}. Is the right disk mounted here? If that folder is lost, move the files out of {LOG}/",
+            named()
+        );
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
         let owner = Owner {
             cluster_id,
@@ -140,6 +149,7 @@ impl Folder {
             api_addr: String::new(),
         };
         let mut folder = Self { dir, owner, cipher, _lock: lock };
+        // With a damaged identity nobody knows any more whose log it is.
         folder.take_place(if is_new { Place::NEW } else { Place::LOST })?;
         Ok(folder)
     }
@@ -210,13 +220,16 @@ impl Folder {
     /// Puts log and snapshots aside: somebody may want to look at them.
     fn give_up(&self) -> io::Result<()> {
         let (aside, log) = (self.dir.join(GIVEN_UP), self.dir.join(LOG));
-        let logs = fs::read_dir(&log).into_iter().flatten().map(|entry| Ok(entry?.path()));
-        let mut logs = logs.collect::<io::Result<Vec<_>>>()?;
-        logs.retain(|path| path.is_file());
+        let logs = files_in(&log)?;
+        // A log that has never had a group may stand where the disk with the right one is not mounted, and that needs its snapshot.
+        let keeps_snapshots =
+            SideRecord::groups(&log).is_empty() && !bugs::active(Bug::SnapshotGoesWithoutLog);
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
-            if name == LOG && !(log.is_dir() && logs.is_empty()) || Snapshots::is_one(&name) {
+            if name == LOG && !(log.is_dir() && logs.is_empty())
+                || Snapshots::is_one(&name) && !keeps_snapshots
+            {
                 found.push(name);
             }
         }
@@ -389,6 +402,19 @@ impl Disk {
     pub(crate) fn note_synced(&mut self) -> Result<(), LogError> {
         self.side.update(&std::mem::take(&mut self.synced))
     }
+}
+
+fn is_log_of_node(log: &Path) -> bool {
+    log.join(LOG_OPENED).exists()
+        || SideRecord::groups(log).iter().any(|it| *it != ShardId::METADATA)
+}
+
+/// None if there is no such folder.
+fn files_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(folder).into_iter().flatten().map(|entry| Ok(entry?.path()));
+    let mut files = paths.collect::<io::Result<Vec<_>>>()?;
+    files.retain(|path| path.is_file());
+    Ok(files)
 }
 
 /// The metadata of a large cluster change a few thousand times a day, some 200 bytes each.

@@ -468,3 +468,46 @@ fn the_log_of_another_sentinel_is_refused() {
         assert_eq!(refusal, is_refused);
     }
 }
+
+mod folders {
+    use super::{Config, config};
+    use crate::core::entrance::Place;
+    use crate::folder::Folder;
+    use std::fs;
+    use std::path::Path;
+
+    fn open(dir: &Path) -> anyhow::Result<Folder> {
+        Folder::open(&Config { data_dir: dir.into(), ..config() })
+    }
+
+    #[test]
+    fn a_sentinel_takes_no_log_of_a_node() {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path()).unwrap().load().ok().unwrap();
+        fs::write(dir.path().join("log").join(holdfast_consensus::log::LOG_OPENED), "").unwrap();
+        assert!(open(dir.path()).is_err_and(|it| it.to_string().contains("log of a node")));
+    }
+
+    #[test]
+    fn a_new_folder_of_a_sentinel_takes_only_an_empty_log() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("log/lost+found")).unwrap();
+        let mut folder = open(dir.path()).unwrap();
+        assert_eq!(folder.place(), Place::NEW);
+        folder.load().ok().unwrap();
+        drop(folder);
+        fs::remove_file(dir.path().join("identity.json")).unwrap();
+        assert!(open(dir.path()).is_err_and(|it| it.to_string().contains("right disk")));
+    }
+
+    #[test]
+    fn a_snapshot_stays_for_a_log_that_is_not_mounted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut folder, snapshot) =
+            (open(dir.path()).unwrap(), dir.path().join("metadata-7.snapshot"));
+        fs::write(&snapshot, "").unwrap();
+        folder.load().ok().unwrap();
+        folder.take_place(Place::LOST).unwrap();
+        assert!(snapshot.exists());
+    }
+}

@@ -9,6 +9,9 @@ use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use crate::convert::decode_change;
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 
+/// The note that a node keeps in its data directory and in the folder of its log, which may be on a disk of its own. A sentinel's log has none.
+pub const LOG_OPENED: &str = "log-opened";
+
 pub mod engine;
 mod failed_sync;
 mod files;

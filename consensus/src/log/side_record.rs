@@ -126,6 +126,15 @@ impl SideRecord {
         Self::read(dir).map_or_else(|error| matches!(error, LogError::Io(_)), |side| !side.missing)
     }
 
+    /// The groups that the record of `dir` knows of; none if it cannot be read.
+    pub fn groups(dir: &Path) -> Vec<ShardId> {
+        Self::read(dir)
+            .into_iter()
+            .flat_map(|side| side.record.groups.into_keys())
+            .map(ShardId)
+            .collect()
+    }
+
     fn read(dir: &Path) -> Result<Self, LogError> {
         let path = dir.join(FILE);
         let (record, missing) = match fs::read(&path) {
