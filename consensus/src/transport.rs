@@ -381,6 +381,9 @@ impl Outbox {
     fn push(&self, message: GroupMessage, cfg: &TransportConfig) -> bool {
         let bytes = payload(&message);
         let mut queue = lock(&self.queue);
+        if queue.has_already(&message) {
+            return true;
+        }
         let full = queue.messages.len() >= cfg.queue_messages_max
             || queue.bytes + bytes > cfg.queue_bytes_max && !queue.messages.is_empty();
         if full {
@@ -434,6 +437,12 @@ impl Outbox {
 }
 
 impl Queue {
+    fn has_already(&self, message: &GroupMessage) -> bool {
+        payload(message) > REPEATED_BYTES_MAX
+            && self.messages.iter().rev().any(|waiting| makes_needless(waiting, message))
+            && !bugs::active(Bug::RepetitionsFillQueue)
+    }
+
     fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.encoded.is_empty()
     }
@@ -464,6 +473,19 @@ fn payload(message: &GroupMessage) -> usize {
     };
     let entries: usize = message.entries.iter().map(|e| e.data.len() + 32).sum();
     entries + 64
+}
+
+/// Longer appends are not queued a second time.
+const REPEATED_BYTES_MAX: usize = 256 << 10;
+
+/// Whether `next` goes back to entries that `waiting` has or follows. After a full queue Raft does so at each acknowledgement, and
+/// its repetitions would keep a slow path busy. If those entries were lost, the follower says so when `waiting` has come.
+fn makes_needless(waiting: &GroupMessage, next: &GroupMessage) -> bool {
+    let (Some(before), Some(after)) = (&waiting.message, &next.message) else { return false };
+    let end = |append: &RaftMessage| append.index + append.entries.len() as u64;
+    (waiting.shard, before.to, before.term) == (next.shard, after.to, after.term)
+        && !before.entries.is_empty()
+        && end(before) >= end(after)
 }
 
 /// Everything small: it must not wait behind payloads. Acknowledgements are all here, so they keep
@@ -789,6 +811,28 @@ fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_entries_that_wait_are_not_queued_again() {
+        let append = |shard, term, index, len| {
+            let entry =
+                holdfast_proto::v1::RaftEntry { data: vec![0; len].into(), ..Default::default() };
+            let message = RaftMessage { term, index, entries: vec![entry], ..Default::default() };
+            GroupMessage { shard, message: Some(message) }
+        };
+        let is_queued = |next| {
+            let mut queue = Queue::default();
+            queue.messages.push_back(append(1, 2, 7, 1));
+            !queue.has_already(&next)
+        };
+        let long = REPEATED_BYTES_MAX;
+        assert_eq!(
+            [6, 7, 8].map(|index| is_queued(append(1, 2, index, long))),
+            [false, false, true]
+        );
+        let others = [append(2, 2, 7, long), append(1, 3, 7, long), append(1, 2, 7, 1)];
+        assert_eq!(others.map(is_queued), [true; 3]);
+    }
 
     #[test]
     fn a_short_frame_does_not_hold_the_long_one_before_it() {

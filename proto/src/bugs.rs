@@ -328,11 +328,13 @@ pub enum Bug {
     NewFolderClearsLog = 203,
     /// A sentinel that finds no log gives its snapshots up.
     SnapshotGoesWithoutLog = 204,
+    /// Long appends are queued for a peer however often they wait there already.
+    RepetitionsFillQueue = 205,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 104] = [
+    const OF_TESTS: [Self; 105] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -437,6 +439,7 @@ impl Bug {
         Self::OtherRolesLogTaken,
         Self::NewFolderClearsLog,
         Self::SnapshotGoesWithoutLog,
+        Self::RepetitionsFillQueue,
     ];
 
     /// All others.
