@@ -47,6 +47,8 @@ const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(1);
 /// While a frame is still coming: well within the second after which a proxy calls its link stuck.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
+/// One a second, from 2 s of silence on: the link is made anew within the default hold deadline of 10 s.
+const SILENT_LOOKS_MAX: u32 = 6;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection whose hello was in order.
@@ -146,9 +148,23 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
     let result = tokio::select! {
         result = reader.run(&mut read, buffer, hello.founding) => result,
         _ = writer => Ok(()),
+        () = silence(&link) => {
+            tracing::warn!(%worker, "a link on which nothing comes any more is given up");
+            Ok(())
+        }
     };
     part(node, &link);
     result
+}
+
+/// Returns when a link has long brought nothing. Its worker may not notice: to that, messages on the way back are signs of life.
+async fn silence(link: &Link) {
+    // Counted, not timed, so that a pause of this process is one look.
+    let mut looks = 0;
+    while looks < SILENT_LOOKS_MAX || bugs::active(Bug::DeafLinkKept) {
+        tokio::time::sleep(clock::until_next(Duration::from_secs(1))).await;
+        looks = if link.has_fallen_silent(clock::monotonic()) { looks + 1 } else { 0 };
+    }
 }
 
 /// Forgets the link of a worker. Primaries hear of it at once: its clients may have been waiting for elements.
@@ -364,7 +380,10 @@ impl<'a> Reader<'a> {
                         }
                     }
                 }
-                RequestRef::Ping { nonce } => self.pongs.push(nonce),
+                RequestRef::Ping { nonce } => {
+                    self.link.note_ping();
+                    self.pongs.push(nonce);
+                }
                 RequestRef::After { unix_ms } => {
                     self.link.want_moments();
                     self.node.clock.note_cause(unix_ms);

@@ -63,6 +63,7 @@ pub(crate) struct Link {
     backlog: AtomicUsize,
     /// Until when it counts as heard, ms of the monotonic clock.
     heard_until_ms: AtomicU64,
+    has_pinged: AtomicBool,
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
@@ -87,6 +88,7 @@ impl Link {
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
             heard_until_ms: AtomicU64::new(0),
+            has_pinged: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
@@ -162,6 +164,20 @@ impl Link {
     /// Something has come behind the hello, so the worker has had the answer to that.
     pub(crate) fn hear(&self, now: Duration) {
         self.heard_until_ms.store((now + HEARD_WITHIN).as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Its worker pings, and will go on doing so.
+    pub(crate) fn note_ping(&self) {
+        self.has_pinged.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether its pings have stopped coming.
+    pub(crate) fn has_fallen_silent(&self, now: Duration) -> bool {
+        self.has_pinged.load(Ordering::Relaxed) && !self.is_heard(now)
+    }
+
+    fn is_heard(&self, now: Duration) -> bool {
+        (now.as_millis() as u64) < self.heard_until_ms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -292,9 +308,7 @@ impl LinkTable {
 
     /// Without those that a relay keeps open while it passes nothing on.
     pub(crate) fn count_heard(&self, now: Duration) -> usize {
-        let now_ms = now.as_millis() as u64;
-        let is_heard = |link: &&Arc<Link>| now_ms < link.heard_until_ms.load(Ordering::Relaxed);
-        lock(&self.links).values().filter(is_heard).count()
+        lock(&self.links).values().filter(|link| link.is_heard(now)).count()
     }
 
     pub(crate) fn broadcast(&self, response: &Response) {

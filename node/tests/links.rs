@@ -266,3 +266,14 @@ fn a_link_that_is_too_slow_for_its_messages_is_given_up() {
     wait_until("its end", PATIENCE, || !slow.skip_some());
     assert_eq!(publisher.write(&[b"INCR", b"n"]), ":2\r\n");
 }
+
+#[test]
+fn a_link_whose_pings_stop_coming_is_given_up() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"INCR", b"n"]);
+    let link = client.link.as_mut().unwrap();
+    link.send(&Request::Ping { nonce: 1 }).unwrap();
+    let end = std::iter::repeat_with(|| link.receive(PATIENCE)).find_map(Result::err).unwrap();
+    assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
+}

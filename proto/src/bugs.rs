@@ -330,11 +330,13 @@ pub enum Bug {
     SnapshotGoesWithoutLog = 204,
     /// Long appends are queued for a peer however often they wait there already.
     RepetitionsFillQueue = 205,
+    /// A node keeps a link on which nothing comes any more.
+    DeafLinkKept = 206,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 105] = [
+    const OF_TESTS: [Self; 106] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -440,6 +442,7 @@ impl Bug {
         Self::NewFolderClearsLog,
         Self::SnapshotGoesWithoutLog,
         Self::RepetitionsFillQueue,
+        Self::DeafLinkKept,
     ];
 
     /// All others.
