@@ -123,6 +123,13 @@ impl InternalRecord {
         Self::new(RecordOp::MoveSlots, 0, Slot::default(), tag, &step.encode_to_vec())
     }
 
+    /// It names keys or fields that are to go, and is made again if it does not come into the log.
+    pub(crate) fn is_deletion(&self) -> bool {
+        [RecordOp::Expire, RecordOp::ExpireFields, RecordOp::Evict]
+            .iter()
+            .any(|op| *op as u8 == self.0[0])
+    }
+
     /// Another shard acts on it: a loss of power must not take it back, as it may the last writes.
     pub(crate) fn is_durable(&self) -> bool {
         self.0[0] == RecordOp::MoveSlots as u8 && !bugs::active(Bug::MoveNotSynced)

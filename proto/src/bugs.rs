@@ -332,11 +332,13 @@ pub enum Bug {
     RepetitionsFillQueue = 205,
     /// A node keeps a link on which nothing comes any more.
     DeafLinkKept = 206,
+    /// Expiries and evictions go to the log whether or not their names fit on its disk.
+    LongNamesFillDisk = 207,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 106] = [
+    const OF_TESTS: [Self; 107] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -443,6 +445,7 @@ impl Bug {
         Self::SnapshotGoesWithoutLog,
         Self::RepetitionsFillQueue,
         Self::DeafLinkKept,
+        Self::LongNamesFillDisk,
     ];
 
     /// All others.

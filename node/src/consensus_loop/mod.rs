@@ -271,8 +271,11 @@ impl ConsensusLoop {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
                 None => group::refuse_chunk(&mut self.shell.replies, &chunk),
             },
-            ToConsensus::Internal { shard, records } => {
-                self.with(shard, |group, _| group.take_internal(&records));
+            ToConsensus::Internal { shard, mut records } => {
+                self.with(shard, |group, shell| {
+                    group.fit_deletions(now, &shell.node.room, &mut records);
+                    group.take_internal(&records);
+                });
             }
             ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));

@@ -3,7 +3,7 @@
 
 use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
 use crate::messages::{HostEvent, ToExecutor};
-use crate::records::without_commands;
+use crate::records::{InternalRecord, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::{Lack, Room};
@@ -28,6 +28,8 @@ const LACKING_TICKS: u32 = 10;
 const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
 /// From so many bytes on entries claim their room. With shorter ones a disk is seen to be short of it in time.
 const LONG_BYTES: u64 = 64 << 10;
+/// Less than this of names goes to followers that are short of room, into their reserve: deletions may be what frees any.
+const HUGE_NAME_BYTES: u64 = 2 * holdfast_engine::NAMES_BYTES_MAX as u64;
 /// A follower that has answered no heartbeat for so long is not counted on to store a long entry.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 /// One that has stored nothing for so long gets no further by itself.
@@ -149,12 +151,43 @@ impl Group {
         self.disks.forget_silent(now);
         if !self.majority_has_room(room, bytes) || !room.claim(bytes) {
             self.complain(now, bytes, "writes are refused that do not fit on the disks");
-            return without_commands(&entry);
+            let rest = without_commands(&entry);
+            // The shard's own records go to the log either way.
+            if is_long(rest.len() as u64) {
+                room.claim(rest.len() as u64);
+            }
+            return rest;
         }
         for (longest, _) in self.disks.longest.values_mut() {
             *longest = longest.saturating_sub(bytes / 2);
         }
         entry
+    }
+
+    /// Leaves out expiries and evictions whose names are too long for what is left of the disks: the log of all replicas there
+    /// would wait for room in the middle of the entry. They may take the room that clients leave, and the executor finds them again.
+    pub(super) fn fit_deletions(
+        &mut self,
+        now: Duration,
+        room: &Room,
+        records: &mut Vec<InternalRecord>,
+    ) {
+        let mut bytes = 0;
+        records.retain(|record| {
+            let len = record.0.len() as u64;
+            if !is_long(len) || !record.is_deletion() || bugs::active(Bug::LongNamesFillDisk) {
+                return true;
+            }
+            self.disks.forget_silent(now);
+            let fits = room.could_claim(bytes + len)
+                && (len < HUGE_NAME_BYTES || self.majority_has_room(room, len / 2));
+            if fits {
+                bytes += len;
+            } else {
+                self.complain(now, len, "keys stay whose names do not fit on the disks");
+            }
+            fits
+        });
     }
 
     fn majority_has_room(&self, room: &Room, bytes: u64) -> bool {
