@@ -64,10 +64,12 @@ fn is_foreign(view: &ClusterView, founding: u64) -> bool {
         && !bugs::active(Bug::ForeignProxyStays)
 }
 
-/// Those of another founding answer no heartbeat.
+/// Those of another founding answer no heartbeat. No proxy needs spares.
 fn most_nodes_live(view: &ClusterView) -> bool {
-    let live = view.nodes.values().filter(|it| it.incarnation != 0 && !it.verdict.is_down());
-    2 * live.count() > view.nodes.len()
+    let needed =
+        view.nodes.iter().filter(|(id, _)| view.hosts(**id) || view.topology.shards.is_empty());
+    let live = needed.clone().filter(|(_, it)| it.incarnation != 0 && !it.verdict.is_down());
+    2 * live.count() > needed.count()
 }
 
 /// The metadata of a copied deployment name the original's nodes: its proxies would bring their clients to the original's data.
@@ -143,6 +145,8 @@ mod tests {
     fn a_proxy_of_another_founding_gets_no_ids_and_ends_when_most_nodes_have_come_over() {
         let (mut founded, mut view, now) = (three_nodes(), ClusterView::default(), ms(2_000));
         topology_mut(&mut founded).spec.get_or_insert_default().hash_seed = 7;
+        let spares = [4, 5].map(|id| v1::NodeInfo { id, ..founded.topology.nodes[0].clone() });
+        topology_mut(&mut founded).nodes.extend(spares);
         view.adopt(ms(0), &founded.topology);
         for (node, ends) in [(1, false), (2, true)] {
             view.heartbeat(now, reply(node));
