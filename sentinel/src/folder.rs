@@ -236,6 +236,8 @@ impl Folder {
         if found.is_empty() {
             return Ok(());
         }
+        // The log first: a crash must not leave it without its snapshot.
+        found.sort_by_key(|name| name != LOG);
         if aside.exists() {
             fs::remove_dir_all(&aside)?;
         }
@@ -266,6 +268,18 @@ impl Folder {
         Ok(())
     }
 
+    /// A snapshot that is not there at all is not damaged: log and folder may each be whole, and of different times.
+    fn without_snapshot(&self, error: io::Error) -> Trouble {
+        if error.kind() != io::ErrorKind::NotFound || bugs::active(Bug::MismatchTakenForDamage) {
+            return error.into();
+        }
+        Trouble::Other(anyhow::anyhow!(
+            "{error}, and the log goes on from it. Are the right disks mounted at {} and its {LOG}/? If that file is lost, move the files out of \
+             {LOG}/: this sentinel then joins the others again",
+            self.dir.display()
+        ))
+    }
+
     /// Opens the log and what it goes on from.
     pub(crate) fn load(&mut self) -> Result<Disk, Trouble> {
         let dir = self.dir.join(LOG);
@@ -290,7 +304,9 @@ impl Folder {
         }
         let snapshots = Snapshots::new(&self.dir);
         let metadata = match stored_snapshot(stored.as_ref()) {
-            Some(index) => snapshots.load(index, &self.cipher)?,
+            Some(index) => {
+                snapshots.load(index, &self.cipher).map_err(|error| self.without_snapshot(error))?
+            }
             None => Metadata::default(),
         };
         Ok(Disk {

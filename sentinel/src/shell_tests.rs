@@ -308,7 +308,7 @@ async fn start_node(shard: &Arc<Mutex<FakeShard>>, service: &Arc<Service>) -> (u
         cluster_id: vec![10; 16].into(),
         secret: vec![11; 32].into(),
         node: Some(info),
-        known: None,
+        ..Default::default()
     };
     let id = service.register_node(Request::new(request)).await.unwrap().into_inner().id;
     let (shard, service) = (Arc::clone(shard), Arc::clone(service));
@@ -472,7 +472,7 @@ fn the_log_of_another_sentinel_is_refused() {
 mod folders {
     use super::{Config, config};
     use crate::core::entrance::Place;
-    use crate::folder::Folder;
+    use crate::folder::{Folder, Trouble};
     use std::fs;
     use std::path::Path;
 
@@ -498,6 +498,29 @@ mod folders {
         drop(folder);
         fs::remove_file(dir.path().join("identity.json")).unwrap();
         assert!(open(dir.path()).is_err_and(|it| it.to_string().contains("right disk")));
+    }
+
+    #[test]
+    fn a_log_whose_snapshot_is_not_in_this_folder_is_not_given_up() {
+        use holdfast_consensus::{CheckpointMeta, HardState, LogWrite};
+        use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
+        let dir = tempfile::tempdir().unwrap();
+        let (mut folder, index, term) = (open(dir.path()).unwrap(), LogIndex(7), Term(1));
+        let write = LogWrite {
+            shard: ShardId::METADATA,
+            raft_id: RaftId(1),
+            reset: Some(CheckpointMeta { index, term, ..Default::default() }),
+            hard_state: Some(HardState { term, vote: RaftId(0), commit: index }),
+            ..Default::default()
+        };
+        let mut disk = folder.load().ok().unwrap();
+        disk.write(&[write]).and_then(|()| disk.note_synced()).unwrap();
+        drop(disk);
+        assert!(
+            matches!(folder.load(), Err(Trouble::Other(it)) if it.to_string().contains("right disks"))
+        );
+        fs::write(dir.path().join("metadata-7.snapshot"), "damaged").unwrap();
+        assert!(matches!(folder.load(), Err(Trouble::Lost(_))));
     }
 
     #[test]
