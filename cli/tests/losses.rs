@@ -649,6 +649,20 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
 }
 
 #[tokio::test]
+async fn a_new_node_with_a_copied_host_makes_no_only_copy_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    // As its supervisor does, also when the original has just been heard.
+    let mut refusals = (0..20)
+        .map(|_| text(&end_of(copy_of_node(&cluster, "copy.toml", "empty", "127.0.0.1")).stderr));
+    let refusal = refusals.find(|it| !it.contains("used twice")).unwrap();
+    cluster.signal("node-1", Signal::CONT).unwrap();
+    assert!(refusal.contains("has an only copy"), "{refusal}");
+    cluster.wait_healthy(LIMIT).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_copy_of_a_node_that_finds_no_sentinel_does_not_meet_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();

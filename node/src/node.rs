@@ -51,6 +51,8 @@ use tokio::sync::{mpsc, watch};
 const CONTROL_THREADS: usize = 2;
 /// Without an answer of a sentinel for this long a node starts with what it knows.
 const SENTINELS_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the node's own name: a resolver asks its second server after 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 /// Put aside on the disk for votes and what is under way when it fills up.
 const RESERVE_BYTES: u64 = 32 << 20;
 /// Between two attempts to get back an address that another node has taken.
@@ -111,6 +113,17 @@ impl Bound {
             stores_backups: config.backup.is_some(),
             ..v1::NodeInfo::default()
         })
+    }
+
+    /// Whether the host that is advertised is one on which this process listens. Behind a translation of addresses it is not.
+    async fn listens_at(&self, advertised: &str) -> bool {
+        let Ok(own) = self.heartbeat.local_addr() else { return false };
+        let is_own = |addr: SocketAddr| {
+            addr.ip() == own.ip()
+                || own.ip().is_unspecified() && std::net::UdpSocket::bind((addr.ip(), 0)).is_ok()
+        };
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(advertised)).await;
+        found.is_ok_and(|found| found.is_ok_and(|mut addrs| addrs.any(is_own)))
     }
 }
 
@@ -348,9 +361,12 @@ impl Joining<'_> {
             ..bound.info(config)?
         };
         let reply = match known.filter(|_| identity.node_id != 0) {
-            None => register(&sentinels, &info, None).await?,
+            None => {
+                let is_elsewhere = !bound.listens_at(&info.heartbeat_addr).await;
+                register(&sentinels, &info, None, is_elsewhere).await?
+            }
             Some(known) => {
-                let registered = register(&sentinels, &info, Some(&known));
+                let registered = register(&sentinels, &info, Some(&known), false);
                 let patience = if has_moved(&info, &known) { Duration::MAX } else { patience };
                 match tokio::time::timeout(patience, registered).await {
                     Ok(reply) => {
@@ -427,9 +443,11 @@ async fn register(
     sentinels: &SentinelClient,
     info: &v1::NodeInfo,
     known: Option<&v1::Topology>,
+    address_elsewhere: bool,
 ) -> anyhow::Result<v1::RegisterNodeReply> {
     loop {
-        match sentinels.register_node_knowing(info.clone(), known.cloned()).await {
+        match sentinels.register_node_knowing(info.clone(), known.cloned(), address_elsewhere).await
+        {
             Ok(reply) => return Ok(reply),
             Err(error @ ClientError::Refused(_)) => return Err(error).context("register"),
             Err(error) => tracing::warn!(%error, "no sentinel to register with, trying again"),
@@ -472,7 +490,7 @@ async fn register_later(
     known: v1::Topology,
     stop: Stop,
 ) {
-    match register(&sentinels, &info, Some(&known)).await {
+    match register(&sentinels, &info, Some(&known), false).await {
         Ok(reply) if reply.id == info.id => tracing::info!(node = reply.id, "registered"),
         Ok(reply) => stop.fatal(format!("the sentinels call this node {}", reply.id)),
         Err(error) => stop.fatal(format!("{error:#}")),

@@ -334,13 +334,15 @@ pub enum Bug {
     DeafLinkKept = 206,
     /// Expiries and evictions go to the log whether or not their names fit on its disk.
     LongNamesFillDisk = 207,
+    /// A new node makes another one gone by an address at which it does not listen.
+    CopiedHostTaken = 208,
     /// A sentinel gives its log up if that goes on from a snapshot which is not there.
     MismatchTakenForDamage = 209,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 108] = [
+    const OF_TESTS: [Self; 109] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -448,6 +450,7 @@ impl Bug {
         Self::RepetitionsFillQueue,
         Self::DeafLinkKept,
         Self::LongNamesFillDisk,
+        Self::CopiedHostTaken,
         Self::MismatchTakenForDamage,
     ];
 

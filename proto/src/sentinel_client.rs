@@ -145,20 +145,22 @@ impl SentinelClient {
         &self,
         node: v1::NodeInfo,
     ) -> Result<v1::RegisterNodeReply, ClientError> {
-        self.register_node_knowing(node, None).await
+        self.register_node_knowing(node, None, false).await
     }
 
-    /// The same with the last topology that the node has heard: the sentinels may have lost theirs.
+    /// The same with the last topology that the node has heard: the sentinels may have lost theirs. `address_elsewhere`: as in the request.
     pub async fn register_node_knowing(
         &self,
         node: v1::NodeInfo,
         known: Option<v1::Topology>,
+        address_elsewhere: bool,
     ) -> Result<v1::RegisterNodeReply, ClientError> {
         let request = v1::RegisterNodeRequest {
             cluster_id: self.shared.cluster_id.clone(),
             secret: self.shared.secret.clone(),
             node: Some(node),
             known,
+            address_elsewhere,
         };
         self.change(request, |mut stub, r| async move { stub.register_node(r).await }).await
     }

@@ -282,6 +282,15 @@ impl Api for Service {
         self.check_memory(request.known.as_ref())?;
         let node = request.node.unwrap_or_default();
         self.await_place(&node).await?;
+        if request.address_elsewhere
+            && let Some(owner) = self.sentinel.observer().view().only_copy_at_address_of(&node)
+        {
+            return Err(Status::already_exists(format!(
+                "{} is the address of node {owner:#}, which has an only copy, and this node does not listen there: is its advertise-host \
+                 right? If that machine is gone for good, give it up first: `holdfast node remove {owner:#} --force`",
+                node.peer_addr
+            )));
+        }
         // A step of its own for sentinels of earlier builds, and for the event.
         let displaced = self.sentinel.observer().view().displaced(&node);
         if let Some(other) = displaced {

@@ -13,6 +13,7 @@ use holdfast_proto::{placement, v1};
 
 use super::audits::{Audits, Difference};
 use super::metadata::copies::places;
+use super::metadata::{displaced, displaces};
 use super::quorum::Verdict;
 
 /// Six heartbeats: a busy machine loses some.
@@ -353,16 +354,27 @@ impl ClusterView {
         ))
     }
 
+    /// The node that a new one would make gone by taking its address, if a shard would then be restored from its backups. That
+    /// is right for an empty folder on the same machine, but a copied configuration says nothing of the other's folder.
+    pub fn only_copy_at_address_of(&self, newcomer: &v1::NodeInfo) -> Option<NodeId> {
+        let nodes = &self.topology.nodes;
+        let is_new = nodes.iter().all(|node| node.instance != newcomer.instance);
+        let owner = nodes.iter().find(|node| is_new && node.peer_addr == newcomer.peer_addr)?.id();
+        let is_only = |shard: &v1::ShardInfo| places(shard).map(v1::ReplicaInfo::node).eq([owner]);
+        (self.topology.shards.iter().any(is_only) && !bugs::active(Bug::CopiedHostTaken))
+            .then_some(owner)
+    }
+
     /// A node that moves to the address of another one says nothing of that one's folder, as a new one there does: the two
     /// may be changing places. This is the other's entry meanwhile: it counts as away, and not as gone.
     pub fn displaced(&self, mover: &v1::NodeInfo) -> Option<v1::NodeInfo> {
         let nodes = &self.topology.nodes;
         let known = nodes.iter().find(|n| n.id == mover.id && n.instance == mover.instance)?;
-        if known.peer_addr.is_empty() || known.incarnation > mover.incarnation {
+        if known.incarnation > mover.incarnation {
             return None;
         }
         let other = nodes.iter().find(|n| n.id != mover.id && n.peer_addr == mover.peer_addr)?;
-        Some(super::metadata::displaced(other))
+        displaces(known, other).then(|| displaced(other))
     }
 
     /// Whether a node was heard within the last seconds, or has only just come, and is not known to have ended.
@@ -650,7 +662,9 @@ mod tests {
             "an empty folder"
         );
         topology_mut(&mut view).nodes[1].peer_addr.clear();
-        assert_eq!(view.displaced(&mover), None, "it takes its address back");
+        assert_eq!(view.displaced(&mover), Some(waiting), "an older node is not its successor");
+        let back = v1::NodeInfo { peer_addr: "db3:1".to_owned(), ..mover };
+        assert_eq!(view.displaced(&back), None, "it takes its address back");
     }
 
     #[test]

@@ -20,5 +20,5 @@ pub mod state;
 mod tests;
 
 pub use command::{Command, LogRecord};
-pub(crate) use state::displaced;
 pub use state::{Metadata, Outcome, Rejection};
+pub(crate) use state::{displaced, displaces};

@@ -410,15 +410,11 @@ impl Metadata {
             if *known != node {
                 let restarted = known.incarnation != node.incarnation;
                 let address = node.peer_addr.clone();
-                // One that was gone takes its address back from a scratch folder.
-                let displaces = command.displaces && !known.peer_addr.is_empty();
-                *known = node;
-                if displaces {
-                    let others = topology
-                        .nodes
-                        .iter_mut()
-                        .filter(|it| it.id != id && it.peer_addr == address);
-                    others.for_each(|other| *other = displaced(other));
+                let former = std::mem::replace(known, node);
+                let others =
+                    topology.nodes.iter_mut().filter(|it| it.id != id && it.peer_addr == address);
+                for other in others.filter(|it| command.displaces && displaces(&former, it)) {
+                    *other = displaced(other);
                 }
                 if restarted {
                     end_duty(topology, id);
@@ -834,7 +830,12 @@ impl Metadata {
     }
 }
 
-/// Of a node that is gone: nobody looks for it any more. Its folder may still come back, to another address.
+/// Whether `other` is only away when a known node takes its address. One that was gone takes it back from a scratch folder,
+/// which has come later than itself.
+pub(crate) fn displaces(known: &v1::NodeInfo, other: &v1::NodeInfo) -> bool {
+    !known.peer_addr.is_empty() || other.id < known.id
+}
+
 /// The entry of a node whose address another one has.
 pub(crate) fn displaced(node: &v1::NodeInfo) -> v1::NodeInfo {
     // Nobody answers at port 0.
@@ -849,6 +850,7 @@ pub(crate) fn displaced(node: &v1::NodeInfo) -> v1::NodeInfo {
     }
 }
 
+/// Of a node that is gone: nobody looks for it any more. Its folder may still come back, to another address.
 fn without_addresses(node: &v1::NodeInfo) -> v1::NodeInfo {
     v1::NodeInfo {
         id: node.id,

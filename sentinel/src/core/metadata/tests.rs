@@ -434,6 +434,17 @@ fn nodes_that_take_turns_at_one_address_never_make_each_other_gone() {
 }
 
 #[test]
+fn a_node_that_was_gone_makes_no_older_one_gone() {
+    let mut state = cluster();
+    let nodes = state.topology().unwrap().nodes.clone();
+    let scratch = v1::NodeInfo { id: 0, instance: "scratch".to_owned(), ..nodes[1].clone() };
+    apply(&mut state, register(scratch)).unwrap();
+    let back = v1::NodeInfo { peer_addr: nodes[0].peer_addr.clone(), ..nodes[1].clone() };
+    apply(&mut state, register(back)).unwrap();
+    assert_eq!(state.topology().unwrap().nodes[0], super::displaced(&nodes[0]));
+}
+
+#[test]
 fn times_are_for_people() {
     assert_eq!(date_and_time(0), "1970-01-01 00:00:00.000");
     assert_eq!(date_and_time(1_709_210_096_789), "2024-02-29 12:34:56.789");
