@@ -388,7 +388,7 @@ impl Replies {
     }
 
     /// So much of a worker's output is held back by nothing when its link is slow, and is not sent again when that is made anew:
-    /// messages of scripts and of other workers, and what monitors see of scripts.
+    /// messages of scripts and of other workers, invalidations, and what monitors see of scripts in the log.
     pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
         if let Some(out) = self.gathered(worker) {
             out.unasked_bytes += bytes;

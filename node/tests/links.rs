@@ -4,6 +4,7 @@
 
 use crate::common::{Client, Cluster, Link, command, wait_until};
 use bytes::BytesMut;
+use holdfast_proto::frame::push::{Registration, Topic};
 use holdfast_proto::frame::{AnswerStatus, ReadOp, ReadRequest, Request, Response};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::slot::Slot;
@@ -244,27 +245,36 @@ fn a_write_that_is_slow_to_come_keeps_its_link() {
     assert_eq!(signs.take(3).count(), 3);
 }
 
-#[test]
-fn a_link_that_is_too_slow_for_its_messages_is_given_up() {
-    use holdfast_proto::frame::push::{Registration, Topic};
+/// A worker registers and then reads slowly, while another one's script makes 90 MB for it.
+fn slow_link_is_given_up(topic: Topic, script: &str) {
     let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
-    let mut publisher = Client::new(&cluster.topology, 1, 1);
-    publisher.write(&[b"INCR", b"n"]);
+    let mut other = Client::new(&cluster.topology, 1, 1);
+    other.write(&[b"INCR", b"n"]);
     let (mut slow, mut entries) =
         (Link::connect(cluster.link_addr(1), 1, 2).unwrap(), BytesMut::new());
-    Registration { topic: Topic::Channel, name: b"c", clients: 1 }.encode(&mut entries);
+    Registration { topic, name: b"c", clients: 1 }.encode(&mut entries);
     slow.send(&Request::Register { number: 1, entries: entries.freeze() }).unwrap();
     while slow.receive(PATIENCE).unwrap() != (Response::Registered { number: 1 }) {}
-    let script =
-        b"local m = string.rep('x', 1e6) for i = 1, 90 do redis.call('publish', 'c', m) end";
-    assert_eq!(publisher.write(&[b"EVAL", script, b"0"]), "$-1\r\n");
-    // It reads a little, or its kernel's silence would end the connection.
+    let script = format!("local long = string.rep('c', 1e6) for i = 1, 90 do {script} end");
+    assert_eq!(other.write(&[b"EVAL", script.as_bytes(), b"0"]), "$-1\r\n");
+    // It reads 64 KiB each time, or its kernel's silence would end the connection.
+    let mut reads = 0;
     wait_until("the link to be given up", PATIENCE, || {
-        slow.skip_some();
-        cluster.log(1).contains("too slow for its messages")
+        reads += 1;
+        !slow.skip_some()
     });
-    wait_until("its end", PATIENCE, || !slow.skip_some());
-    assert_eq!(publisher.write(&[b"INCR", b"n"]), ":2\r\n");
+    assert!(reads < 1000, "it has got all");
+    assert_eq!(other.write(&[b"INCR", b"n"]), ":2\r\n");
+}
+
+#[test]
+fn a_link_that_is_too_slow_for_its_messages_is_given_up() {
+    slow_link_is_given_up(Topic::Channel, "redis.call('publish', 'c', long)");
+}
+
+#[test]
+fn a_link_that_is_too_slow_for_its_invalidations_is_given_up() {
+    slow_link_is_given_up(Topic::Prefix, "redis.call('set', long .. i, 1)");
 }
 
 #[test]

@@ -150,6 +150,8 @@ impl Executor {
             out.put_slice(key);
         }
         finish_invalidate(out, start);
+        let bytes = out.len() - start;
+        self.replies.count_unasked(worker, bytes);
     }
 
     /// Has the engine report changed keys and what scripts run while somebody wants to know.
