@@ -338,11 +338,13 @@ pub enum Bug {
     CopiedHostTaken = 208,
     /// A sentinel gives its log up if that goes on from a snapshot which is not there.
     MismatchTakenForDamage = 209,
+    /// A copy that stays after all, has lost its vote and stands still is waited for.
+    RemovedCopyAwaited = 211,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 109] = [
+    const OF_TESTS: [Self; 110] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -452,6 +454,7 @@ impl Bug {
         Self::LongNamesFillDisk,
         Self::CopiedHostTaken,
         Self::MismatchTakenForDamage,
+        Self::RemovedCopyAwaited,
     ];
 
     /// All others.

@@ -71,7 +71,9 @@ impl Recoveries {
         let can_spare = group.is_served() && (live >= all || 2 * live > all + 2);
         let still = |status: &v1::ReplicaStatus| {
             // A copy that is being made may meet another such record; nobody needs it as it is.
-            let learns = group.is_served() && !votes(status) && group.learns(status.raft_id());
+            let learns = group.is_served()
+                && (!votes(status) && group.learns(status.raft_id())
+                    || group.has_lost_its_vote(status.raft_id()));
             status.stands_still && (learns || group.is_whole() && can_spare)
         };
         let idle =
@@ -143,6 +145,17 @@ impl<'a> Group<'a> {
 
     fn learns(&self, raft_id: RaftId) -> bool {
         matches!(self.role(raft_id), Some(v1::ReplicaRole::Learner | v1::ReplicaRole::Reserve))
+    }
+
+    /// It was to leave and stays after all, but the group had let it go already: it has to learn again.
+    fn has_lost_its_vote(&self, raft_id: RaftId) -> bool {
+        let is_out = |(_, leader): (NodeId, &v1::ReplicaStatus)| {
+            let learns = |members: &v1::Membership| members.learners.contains(&raft_id.0);
+            leader.membership.is_some() && memberships(leader).all(learns)
+        };
+        self.role(raft_id) == Some(v1::ReplicaRole::Voter)
+            && self.view.leading(self.shard.id()).is_some_and(is_out)
+            && !bugs::active(Bug::RemovedCopyAwaited)
     }
 
     fn leaves(&self, raft_id: RaftId) -> bool {
@@ -562,6 +575,22 @@ mod tests {
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert!(matches!(
             recoveries.plan(SETTLED, &view)[..],
+            [Step::Replace { node: NodeId(2), .. }]
+        ));
+    }
+
+    #[test]
+    fn a_copy_that_has_to_learn_again_and_stands_still_is_made_anew() {
+        let (mut recoveries, mut view) = (Recoveries::default(), three_nodes());
+        topology_mut(&mut view).shards[0].replicas[2].role = v1::ReplicaRole::Leaving.into();
+        status_mut(&mut view, 2).stands_still = true;
+        assert_eq!(recoveries.plan(ms(0), &view), []);
+        assert_eq!(recoveries.plan(SETTLED, &view), [], "its vote is needed");
+        let members = status_mut(&mut view, 1).membership.as_mut().unwrap();
+        (members.voters, members.learners) = (vec![11, 13], vec![12]);
+        assert_eq!(recoveries.plan(SETTLED, &view), []);
+        assert!(matches!(
+            recoveries.plan(2 * SETTLED, &view)[..],
             [Step::Replace { node: NodeId(2), .. }]
         ));
     }
