@@ -158,6 +158,62 @@ fn long_names_are_given_up_a_few_at_a_time() {
     assert_eq!(victims.len(), 4);
 }
 
+/// Applies a record that names these as the primary would, and returns the length of its body.
+fn delete(client: &mut Client, op: RecordOp, names: &[&str]) -> usize {
+    let engine = &client.engine;
+    let logged: Vec<_> = names.iter().map(|name| engine.name_for_log(name.as_bytes())).collect();
+    let (mut body, slot) = (Vec::new(), Slot::of_key(names[0].as_bytes()));
+    holdfast_proto::resp::encode::command(&mut body, logged.iter().map(AsRef::as_ref));
+    let header = RecordHeader { worker: WorkerId::SHARD, slot, ..client.header(op, 0) };
+    client.send(header, &body);
+    body.len()
+}
+
+#[test]
+fn long_names_are_abbreviated_in_the_log() {
+    for len in [1023, 1024, 1025, 20_000] {
+        let mut client = Client::new();
+        // They differ only at the end, and their tables grow meanwhile.
+        let names: Vec<_> = (0..100).map(|at| format!("{{a}}{at:0>0$}", len - 3)).collect();
+        for (count, name) in (1..).zip(&names) {
+            client.run(&format!("SET {name} v PX 1000"));
+            assert!(delete(&mut client, RecordOp::Evict, &[name]) < 1100);
+            assert_eq!(client.engine.key_count(0), count - 1);
+            client.run(&format!("SET {name} v PX 1000"));
+        }
+        delete(&mut client, RecordOp::Expire, &[&names[7]]);
+        assert_eq!(client.engine.key_count(0), 100, "it is not due");
+        client.restart();
+        client.time_ms += 1000;
+        delete(&mut client, RecordOp::Expire, &[&names[7], &names[8], &names[7]]);
+        assert_eq!(client.engine.key_count(0), 98);
+    }
+}
+
+#[test]
+fn long_fields_of_long_keys_expire_in_any_encoding() {
+    for hash_max_listpack_value in [64, 1 << 20] {
+        let mut client = Client::new();
+        let limits = crate::EncodingLimits { hash_max_listpack_value, ..Default::default() };
+        client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+        let [key, due, other, kept] = [1, 2, 3, 4].map(|at| format!("{at:0>5000}"));
+        client.run(&format!("HSETEX {key} PX 1000 FIELDS 3 {due} v {other} v short v"));
+        client.run(&format!("HSET {key} {kept} v"));
+        client.time_ms += 1000;
+        assert!(delete(&mut client, RecordOp::ExpireFields, &[&key, &due, &kept, "short"]) < 3200);
+        assert_eq!(client.engine.space.stats.expired_fields, 2);
+        assert_eq!(client.run(&format!("HKEYS {key}")), format!("*1\r\n$5000\r\n{kept}\r\n"));
+    }
+}
+
+#[test]
+fn a_long_name_from_before_the_level_rose_is_understood() {
+    let (mut client, name) = (Client::new(), "k".repeat(5000));
+    client.run(&format!("SET {name} v"));
+    client.own(RecordOp::Evict, 0, &encode(&name));
+    assert_eq!(client.engine.key_count(0), 0);
+}
+
 #[test]
 fn a_huge_name_that_eviction_meets_goes_first() {
     let mut client = Client::new();

@@ -12,6 +12,7 @@
 //! command family and the dispatch table; `level` says how any of it may be changed. `rdb` is Redis's file format, `checkpoint` writes and loads
 //! the whole state in it; [`replay`] goes through a log outside of a replica.
 
+mod abbreviation;
 mod audit;
 mod blocking;
 mod checkpoint;

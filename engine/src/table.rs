@@ -269,6 +269,13 @@ impl<E: Keyed> Table<E> {
         next_cursor(cursor, mask)
     }
 
+    /// Visits the entries with this hash, and the few that share their buckets.
+    pub(crate) fn visit_buckets_of<'t>(&'t self, hash: u64, mut visit: impl FnMut(&'t E)) {
+        for table in &self.tables {
+            table.visit(hash as usize & table.mask(), &mut visit);
+        }
+    }
+
     /// Visits the entries whose hash ends in `part`, a number of `bits` bits, and few others' buckets.
     pub(crate) fn visit_part<'t>(&'t self, part: usize, bits: u8, mut visit: impl FnMut(&'t E)) {
         let mask = (1usize << bits) - 1;

@@ -3,7 +3,7 @@
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, visit_loaded_code};
+use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, Engine, visit_loaded_code};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, EVICT_VOLATILE, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
@@ -83,34 +83,27 @@ impl InternalRecord {
         Self::new(RecordOp::Unblock, 0, slot, worker.0, &body.concat())
     }
 
-    pub(crate) fn expire<'a>(
-        db: u16,
-        slot: Slot,
-        keys: impl ExactSizeIterator<Item = &'a [u8]>,
-    ) -> Self {
-        let mut body = Vec::new();
-        encode::command(&mut body, keys);
-        Self::new(RecordOp::Expire, db, slot, 0, &body)
+    /// Deletes keys of one slot. Here and below they are named by [`Engine::name_for_log`].
+    pub(crate) fn expire(db: u16, slot: Slot, keys: impl Iterator<Item: AsRef<[u8]>>) -> Self {
+        Self::new(RecordOp::Expire, db, slot, 0, &array(keys))
     }
 
     /// Deletes fields of a hash.
-    pub(crate) fn expire_fields(due: &DueFields) -> Self {
-        let mut body = Vec::new();
+    pub(crate) fn expire_fields(due: &DueFields, engine: &Engine) -> Self {
         let names = std::iter::once(&due.key[..]).chain(due.fields.iter().map(Vec::as_slice));
-        encode::command(&mut body, names.collect::<Vec<_>>().into_iter());
+        let body = array(names.map(|name| engine.name_for_log(name)));
         Self::new(RecordOp::ExpireFields, due.db, due.slot, 0, &body)
     }
 
     /// Gives up keys of one slot.
-    pub(crate) fn evict<'a>(
+    pub(crate) fn evict(
         db: u16,
         slot: Slot,
-        keys: impl ExactSizeIterator<Item = &'a [u8]>,
+        keys: impl Iterator<Item: AsRef<[u8]>>,
         only_volatile: bool,
     ) -> Self {
-        let mut body = Vec::new();
-        encode::command(&mut body, keys);
-        Self::new(RecordOp::Evict, db, slot, if only_volatile { EVICT_VOLATILE } else { 0 }, &body)
+        let tag = if only_volatile { EVICT_VOLATILE } else { 0 };
+        Self::new(RecordOp::Evict, db, slot, tag, &array(keys))
     }
 
     /// Ends a recovery; see [`RecordOp::Recover`].
@@ -165,6 +158,12 @@ impl InternalRecord {
         record.extend_from_slice(body);
         Self(record)
     }
+}
+
+fn array(names: impl Iterator<Item: AsRef<[u8]>>) -> Vec<u8> {
+    let (names, mut body): (Vec<_>, _) = (names.collect(), Vec::new());
+    encode::command(&mut body, names.iter().map(AsRef::as_ref));
+    body
 }
 
 /// Adds a record to a chunk, as the shard can take it now.

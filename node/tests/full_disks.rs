@@ -367,12 +367,8 @@ fn a_long_value_does_not_keep_the_next_one_out() {
     drop(cluster);
 }
 
-#[test]
-fn the_expiry_of_a_name_that_does_not_fit_waits_for_room() {
-    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
-    let Some(disks) = Disks::mount(&cluster) else { return };
-    cluster.start_node(1);
-    let mut client = Client::new(&cluster.topology, 1, 1);
+/// Writes a key with a name of 16 MiB that is about to expire, and fills the disk.
+fn fill_under_a_long_name(client: &mut Client<'_>, disks: &Disks) -> Vec<u8> {
     // The log compresses.
     let noise = std::iter::successors(Some(1u64), |it| {
         Some(it.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1))
@@ -380,6 +376,29 @@ fn the_expiry_of_a_name_that_does_not_fit_waits_for_room() {
     let name: Vec<u8> = noise.take(2 * MIB).flat_map(u64::to_le_bytes).collect();
     assert_eq!(client.write(&[b"SET", &name, b"1", b"PX", b"8000"]), "+OK\r\n");
     disks.fill(0);
+    name
+}
+
+#[test]
+fn a_long_name_expires_on_a_full_disk() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    cluster.change_topology(|topology| topology.level = holdfast_engine::LEVEL.into());
+    let Some(disks) = Disks::mount(&cluster) else { return };
+    cluster.start_node(1);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    fill_under_a_long_name(&mut client, &disks);
+    wait_until("it to go", Duration::from_secs(60), || client.read(&[b"DBSIZE"]) == ":0\r\n");
+    drop(cluster);
+}
+
+/// At a level without abbreviations.
+#[test]
+fn the_expiry_of_a_name_that_does_not_fit_waits_for_room() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    let Some(disks) = Disks::mount(&cluster) else { return };
+    cluster.start_node(1);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    let name = fill_under_a_long_name(&mut client, &disks);
     let patience = Duration::from_secs(60);
     let is_left = || cluster.log(1).contains("names do not fit");
     // A machine may be too slow to fill the disk in time.

@@ -338,13 +338,15 @@ pub enum Bug {
     CopiedHostTaken = 208,
     /// A sentinel gives its log up if that goes on from a snapshot which is not there.
     MismatchTakenForDamage = 209,
+    /// An expiry or eviction writes a long name to the log again.
+    LongNamesLoggedWhole = 210,
     /// A copy that stays after all, has lost its vote and stands still is waited for.
     RemovedCopyAwaited = 211,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 110] = [
+    const OF_TESTS: [Self; 111] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -454,6 +456,7 @@ impl Bug {
         Self::LongNamesFillDisk,
         Self::CopiedHostTaken,
         Self::MismatchTakenForDamage,
+        Self::LongNamesLoggedWhole,
         Self::RemovedCopyAwaited,
     ];
 

@@ -1,6 +1,7 @@
 //! Records that the shard itself puts into its log: expiry, eviction, the clock, retired workers.
 
 use super::{Engine, Place};
+use crate::abbreviation::{Abbreviation, abbreviate};
 use crate::config::EncodingLimits;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
@@ -8,8 +9,11 @@ use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{AnswerStatus, BatchHeader, EVICT_VOLATILE, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
+
+type Names<'a> = SmallVec<[Cow<'a, [u8]>; 1]>;
 
 impl Engine {
     /// Executes a record that the shard's primary made by itself.
@@ -102,6 +106,20 @@ impl Engine {
         }
     }
 
+    /// What an Expire, Evict or ExpireFields record is to say for this key or field: a long name is abbreviated.
+    pub fn name_for_log<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
+        abbreviate(self.space.level, self.space.seed(), name)
+    }
+
+    /// The keys that such a record means by `logged`.
+    fn keys_meant<'a>(&self, header: &RecordHeader, logged: &'a [u8]) -> Names<'a> {
+        let Some(long) = Abbreviation::parse(self.space.level, self.space.seed(), logged) else {
+            return smallvec![Cow::Borrowed(logged)];
+        };
+        let keys = self.space.dbs[usize::from(header.db)].slot(header.slot.index());
+        keys.into_iter().flat_map(|keys| long.in_table(&keys.entries)).map(Cow::Owned).collect()
+    }
+
     /// Expire deletes what is due by the batch's time, Evict whatever is named: with [`EVICT_VOLATILE`] only what
     /// still has a time to live.
     fn delete_keys(&mut self, header: &RecordHeader, body: &[u8]) {
@@ -112,7 +130,8 @@ impl Engine {
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         let only_volatile = header.tag == EVICT_VOLATILE && self.space.level >= 12;
-        for key in keys {
+        let keys: Names<'_> = keys.iter().flat_map(|key| self.keys_meant(header, key)).collect();
+        for key in &keys {
             let mut view = self.space.keys(header.db, clock);
             // Looking a due key up deletes it.
             if header.op == RecordOp::Expire {
@@ -136,7 +155,9 @@ impl Engine {
             let clock = Clock { now_ms, applied_ms: now_ms, apply: true, script: false };
             // Nobody used the key.
             self.space.no_touch = true;
-            self.space.keys(header.db, clock).forget_due(key, fields);
+            for key in self.keys_meant(header, key) {
+                self.space.keys(header.db, clock).forget_due(&key, fields);
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Hashes some of whose fields expire: who has them, and how such a hash looks at one time.
 
 use super::{Clock, Keys, Keyspace};
+use crate::abbreviation::Abbreviation;
 use crate::entry::{Entry, EntryRef};
 use crate::error::CommandError;
 use crate::expire::NAMES_BYTES_MAX;
@@ -82,7 +83,7 @@ const DUE_BYTES_MAX: usize = 1 << 20;
 /// A field whose name is longer together with its key's fits into no log entry. It stays, and reads do not see it.
 const PAIR_BYTES_MAX: usize = 768 << 20;
 
-/// A name goes into the log again for each deadline. After one of this length or more, such names are passed over for a
+/// A name is copied and hashed again for each deadline, and below level 18 logged. After one of this length or more, such names are passed over for a
 /// second for each time that it has this length.
 const LONG_NAME_BYTES: usize = 1 << 20;
 
@@ -144,19 +145,25 @@ impl Keyspace {
 }
 
 impl Keys<'_> {
-    /// Deletes those of the fields that are due; `true` if any was.
+    /// Deletes those of the fields that are due, named as in a record; `true` if any was.
     pub(crate) fn forget_due(&mut self, key: &[u8], fields: &[&[u8]]) -> bool {
-        let now_ms = self.clock.now_ms;
+        let (now_ms, level, seed) = (self.clock.now_ms, self.space.level, self.space.seed);
         let Ok(Some(hash)) = self.hash_mut(key) else { return false };
         if !hash.is_dated() {
             return false;
         }
         let mut forgotten = 0;
-        for field in fields {
+        let mut forget = |hash: &mut Hash, field: &[u8]| {
             let deadline = hash.get_dated(field).and_then(|(_, deadline)| deadline);
             if deadline.is_some_and(|at| at <= now_ms) {
                 hash.remove(field);
                 forgotten += 1;
+            }
+        };
+        for field in fields {
+            match Abbreviation::parse(level, seed, field) {
+                Some(long) => hash.fields_meant_by(&long).iter().for_each(|it| forget(hash, it)),
+                None => forget(hash, field),
             }
         }
         if forgotten > 0 {

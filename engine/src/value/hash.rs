@@ -10,6 +10,7 @@ use super::pick;
 use super::record::Field;
 use super::seen::Seen;
 use super::{Aggregate, PACKED_MAX};
+use crate::abbreviation::Abbreviation;
 use crate::config::EncodingLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
@@ -178,6 +179,17 @@ impl Hash {
                 Some((Item::Bytes(entry.value()), entry.deadline()))
             }
         }
+    }
+
+    /// The fields that an abbreviation stands for.
+    pub(crate) fn fields_meant_by(&self, abbreviation: &Abbreviation<'_>) -> Vec<Vec<u8>> {
+        if let Repr::Table(fields) = &self.0 {
+            return abbreviation.in_table(&fields.table);
+        }
+        abbreviation.among(self.iter().filter_map(|(field, _)| match field {
+            Item::Bytes(name) => Some(name),
+            _ => None,
+        }))
     }
 
     pub(crate) fn contains(&self, field: &[u8]) -> bool {

@@ -61,6 +61,7 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
         count: 0,
         log: Recording::default(),
     };
+    primary.delete_long_names();
     let mut checkpoint = None;
     for number in 0..commands {
         primary.next_command();
@@ -103,11 +104,15 @@ struct Primary {
 
 impl Primary {
     fn next_command(&mut self) {
-        let (op, mut body) = match self.rng.below(20) {
+        let (op, body) = match self.rng.below(20) {
             0 => (RecordOp::Exec, self.transaction()),
             1 | 2 => (RecordOp::Command, encoded(&self.script())),
             _ => (RecordOp::Command, encoded(&self.command())),
         };
+        self.add_of_client(op, body);
+    }
+
+    fn add_of_client(&mut self, op: RecordOp, mut body: Vec<u8>) {
         let epoch = self.replica.engine.slots_epoch();
         body.extend((epoch > 0).then(|| migration::stamp(epoch)).into_iter().flatten());
         let worker = WorkerId(1 + self.rng.below(WORKERS) as u64);
@@ -116,6 +121,32 @@ impl Primary {
         let seq = *seq;
         let flags = if worker.0 == 2 { flags::RESP3 } else { 0 };
         self.add(op, flags, worker, seq, seq, &body);
+    }
+
+    /// Each record that abbreviates, with names of slot 0.
+    fn delete_long_names(&mut self) {
+        let [due, victim, hash] = [1, 2, 3].map(|at| format!("{{06S}}{at:0>1100}"));
+        for command in [
+            format!("SET {due} v PX 1"),
+            format!("SET {victim} v"),
+            format!("HSETEX {hash} PX 1 FIELDS 1 {hash} v"),
+        ] {
+            let args = command.split(' ').map(Vec::from).collect();
+            self.add_of_client(RecordOp::Command, encoded(&args));
+        }
+        self.end_entry();
+        self.time_ms += 2;
+        for (op, names) in [
+            (RecordOp::Expire, vec![&due]),
+            (RecordOp::Evict, vec![&victim]),
+            (RecordOp::ExpireFields, vec![&hash, &hash]),
+        ] {
+            let logged = |name: &String| self.replica.engine.name_for_log(name.as_bytes()).to_vec();
+            let body = encoded(&names.into_iter().map(logged).collect());
+            self.add(op, 0, WorkerId::SHARD, 0, 0, &body);
+        }
+        self.end_entry();
+        assert_eq!(self.replica.engine.key_count(0), 0);
     }
 
     fn move_slots(&mut self, action: Action, slots_epoch: u64) {

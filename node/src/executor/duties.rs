@@ -195,9 +195,10 @@ impl Executor {
         due.sort_unstable_by_key(|due| (due.0, due.1));
         let groups = due.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1));
         records.extend(groups.map(|group| {
-            InternalRecord::expire(group[0].0, group[0].1, group.iter().map(|(_, _, key)| &key[..]))
+            let keys = group.iter().map(|(_, _, key)| self.engine.name_for_log(key));
+            InternalRecord::expire(group[0].0, group[0].1, keys)
         }));
-        records.extend(fields.iter().map(InternalRecord::expire_fields));
+        records.extend(fields.iter().map(|due| InternalRecord::expire_fields(due, &self.engine)));
         self.duties.expire = Some(under_way_from(records));
     }
 }

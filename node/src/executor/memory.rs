@@ -11,7 +11,7 @@ use super::duties::{may_propose, under_way_from};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
-use holdfast_engine::{EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
+use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
@@ -208,7 +208,7 @@ impl Executor {
         self.shared.set_out_of_memory(freed == 0);
         if !victims.is_empty() {
             let (shard, records) =
-                (self.shared.shard, records(victims, self.memory.eviction.policy));
+                (self.shared.shard, records(&self.engine, victims, self.memory.eviction.policy));
             self.memory.proposed = Some(under_way_from(&records));
             self.node.consensus.send(ToConsensus::Internal { shard, records });
         }
@@ -216,12 +216,12 @@ impl Executor {
 }
 
 /// One record per database and slot, of which a record has one each.
-fn records(mut victims: Vec<Victim>, policy: EvictPolicy) -> Vec<InternalRecord> {
+fn records(engine: &Engine, mut victims: Vec<Victim>, policy: EvictPolicy) -> Vec<InternalRecord> {
     victims.sort_unstable();
     let groups = victims.chunk_by(|a, b| (a.db, a.slot) == (b.db, b.slot));
     groups
         .map(|group| {
-            let keys = group.iter().map(|victim| &victim.key[..]);
+            let keys = group.iter().map(|victim| engine.name_for_log(&victim.key));
             InternalRecord::evict(group[0].db, group[0].slot, keys, policy.is_volatile())
         })
         .collect()

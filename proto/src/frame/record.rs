@@ -24,7 +24,8 @@ pub enum RecordOp {
     /// been answered [`AnswerStatus::Blocked`], so that the kept reply can be forgotten.
     Unblock = 2,
     /// Deletes keys whose time has come. Body: RESP array of keys. Each is deleted only if its
-    /// expiry is at or before the entry's time. Worker 0.
+    /// expiry is at or before the entry's time. Worker 0. From level 18 on a name of 1 KiB or more is abbreviated,
+    /// here and in the other records that delete: to 1,008 bytes of it, `length: u64` and `hash: u64`.
     Expire = 3,
     /// Deletes keys to free memory. Body: RESP array of keys. Worker 0.
     Evict = 4,
