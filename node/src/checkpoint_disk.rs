@@ -7,7 +7,7 @@ use crate::machine_memory;
 use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::ToExecutor;
-use crate::trial_load::{self, Verdict};
+use crate::trial_load::{self, Contents, Verdict};
 use anyhow::Context;
 use bytes::{Buf as _, Bytes};
 use crossbeam_channel::Receiver;
@@ -31,8 +31,7 @@ pub(crate) struct Target {
     pub(crate) expected_len: u64,
     /// Is kept at what is still to be written.
     pub(crate) earmark: Arc<Earmark>,
-    /// Of the state that is written.
-    pub(crate) key_count: u64,
+    pub(crate) contents: Contents,
     pub(crate) mark: Mark,
 }
 
@@ -156,7 +155,7 @@ fn try_write(target: &Target, slices: &Receiver<Slice>) -> Result<CheckpointFile
     let verdict = if bugs::active(Bug::CheckpointNotTried) {
         Verdict::Loads
     } else {
-        trial_load::run(&mut passing, target.key_count, machine_memory::unused)
+        trial_load::run(&mut passing, target.contents, machine_memory::unused)
     };
     target.mark.try_load(false);
     match verdict {

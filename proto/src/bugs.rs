@@ -342,11 +342,13 @@ pub enum Bug {
     LongNamesLoggedWhole = 210,
     /// A copy that stays after all, has lost its vote and stands still is waited for.
     RemovedCopyAwaited = 211,
+    /// The trial of a checkpoint counts on sixteen bytes of memory for one of the file.
+    TrialUnderrated = 212,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 111] = [
+    const OF_TESTS: [Self; 112] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -458,6 +460,7 @@ impl Bug {
         Self::MismatchTakenForDamage,
         Self::LongNamesLoggedWhole,
         Self::RemovedCopyAwaited,
+        Self::TrialUnderrated,
     ];
 
     /// All others.

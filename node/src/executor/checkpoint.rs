@@ -5,6 +5,7 @@ use super::Executor;
 use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::messages::{HostEvent, ToConsensus};
+use crate::trial_load::Contents;
 use crossbeam_channel::{Sender, bounded};
 use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointStep, Engine};
@@ -399,9 +400,12 @@ impl Executor {
             recorded: LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed)),
             expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
-            key_count: (0..self.engine.config().databases)
-                .map(|db| self.engine.key_count(db))
-                .sum(),
+            contents: Contents {
+                key_count: (0..self.engine.config().databases)
+                    .map(|db| self.engine.key_count(db))
+                    .sum(),
+                memory_bytes: (self.engine.memory_used() + self.engine.uncounted_memory()) as u64,
+            },
             mark: self.mark.clone(),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
