@@ -22,11 +22,12 @@ pub fn run(vault: &Vault, backup: &Manifest, part: &ShardPart) -> anyhow::Result
     let (cluster_id, shard) = (backup.cluster_id.as_str(), part.shard);
     let archive = ShardArchive { objects: vault, cluster_id, shard };
     let digest = archive.load(backup)?.digest();
-    let backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
+    let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
+    let mut log = vault.runtime.block_on(vault.store.log(cluster_id, shard))?;
+    archive.keep_own(&part.founding, &mut backups, &mut log);
     let before = backups
         .iter()
         .rfind(|before| before.part(shard).is_some_and(|before| before.index < part.index));
-    let log = vault.runtime.block_on(vault.store.log(cluster_id, shard))?;
     let chain = log.after_checkpoint(before.and_then(|before| before.part(shard)));
     if chain.last().is_none_or(|last| last.last < part.index) {
         return Ok(Proof::Loaded);

@@ -1,6 +1,8 @@
 //! What a backup consists of, in `manifest.json`. It says everything that is needed to restore, so the cluster
 //! that wrote it need not exist any more.
 
+use aws_lc_rs::digest::{SHA256, digest};
+use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -55,6 +57,24 @@ pub struct ShardPart {
     pub sha256: String,
     /// Names the backup key that encrypted it.
     pub key_id: String,
+    /// See [`founding_of`]; empty: not known.
+    #[serde(default)]
+    pub founding: String,
+}
+
+/// Names the founding of the shard whose engine was made with this seed, without giving the seed away.
+///
+/// Machines that start empty with the same files, after a disaster or without their volumes, found another cluster under the same id.
+/// It counts the same terms and indexes again, and writes into the same folder of the store.
+pub fn founding_of(hash_seed: u64) -> String {
+    let text = [b"holdfast founding".as_slice(), &hash_seed.to_le_bytes()].concat();
+    hex::encode(&digest(&SHA256, &text).as_ref()[..8])
+}
+
+/// Both are known, and not the same.
+pub fn are_foreign(founding: &str, other: &str) -> bool {
+    let are_known = !founding.is_empty() && !other.is_empty();
+    are_known && founding != other && !bugs::active(Bug::FoundingsShareBackups)
 }
 
 impl Manifest {
@@ -103,7 +123,17 @@ impl Manifest {
             let pairs = self.shards.iter().filter_map(|own| Some((own, other.part(own.shard)?)));
             pairs.map(|(own, other)| (own.term, own.index).cmp(&(other.term, other.index)))
         };
-        orders().all(Ordering::is_le) && orders().any(Ordering::is_lt)
+        orders().all(Ordering::is_le) && orders().any(Ordering::is_lt) && !self.is_foreign_to(other)
+    }
+
+    /// Whether the two are known to be of different foundings.
+    pub fn is_foreign_to(&self, other: &Self) -> bool {
+        other.shards.iter().any(|part| !self.may_be_of(part.shard, &part.founding))
+    }
+
+    /// False: its checkpoint of this shard is known to be of another founding.
+    pub fn may_be_of(&self, shard: u32, founding: &str) -> bool {
+        self.part(shard).is_none_or(|part| !are_foreign(&part.founding, founding))
     }
 
     /// Whether the clocks were wrong when it was made, or are now.
@@ -173,6 +203,17 @@ mod tests {
         assert_eq!(all.map(|backup| backup.id).concat(), "213");
     }
 
+    #[test]
+    fn backups_of_another_founding_are_not_ahead_for_their_longer_logs() {
+        let mut all = [(1, 900, 7), (2, 5, 8), (3, 9, 8)].map(|(hour, index, seed)| {
+            let mut backup = sample(&[&[(0, 16_383)]]);
+            (backup.shards[0].index, backup.shards[0].founding) = (index, founding_of(seed));
+            Manifest { id: hour.to_string(), begun_ms: hour * 3_600_000, ..backup }
+        });
+        sort(&mut all);
+        assert_eq!(all.map(|backup| backup.id).concat(), "123");
+    }
+
     fn sample(slots: &[&[(u32, u32)]]) -> Manifest {
         let part = |(shard, slots): (u32, &&[(u32, u32)])| ShardPart {
             shard,
@@ -186,6 +227,7 @@ mod tests {
             stored_bytes: 50,
             sha256: String::new(),
             key_id: String::new(),
+            founding: String::new(),
         };
         Manifest {
             format: FORMAT,

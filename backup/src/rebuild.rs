@@ -2,6 +2,7 @@
 //! Restores, drills and the simulation all go this way. Everything here blocks.
 
 use crate::archive::{Entry, EntryReader, Heading, Part, ShardLog, folder};
+use crate::manifest::{are_foreign, founding_of};
 use crate::{BackupError, KeyRing, Manifest, Store, StoreConfig, transfer};
 use anyhow::{Context, ensure};
 use holdfast_engine::replay::{Record, Replay};
@@ -156,6 +157,22 @@ impl ShardArchive<'_> {
             Ok(follows)
         })?;
         Ok(follows)
+    }
+
+    /// Notes in `log` whose it is, if its last piece can be read.
+    pub fn read_founding(&self, log: &mut ShardLog) {
+        if let Ok(heading) = self.heading(log.parts().last().copied().as_slice()) {
+            log.founding = founding_of(heading.hash_seed);
+        }
+    }
+
+    /// Leaves out what is known to be of another founding than this one.
+    pub fn keep_own(&self, founding: &str, backups: &mut Vec<Manifest>, log: &mut ShardLog) {
+        backups.retain(|backup| backup.may_be_of(self.shard, founding));
+        self.read_founding(log);
+        if are_foreign(&log.founding, founding) {
+            *log = ShardLog::default();
+        }
     }
 
     /// Of the first of these parts.

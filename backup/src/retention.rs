@@ -332,6 +332,7 @@ mod tests {
             stored_bytes: 0,
             sha256: String::new(),
             key_id: String::new(),
+            founding: String::new(),
         };
         let mut backups = two_months();
         for (number, backup) in (1..).zip(&mut backups) {

@@ -382,7 +382,7 @@ pub(crate) async fn event(cluster: &Cluster, kind: &str) -> String {
     }
 }
 
-async fn until_it_serves(cluster: &Cluster, key: &str) {
+pub(crate) async fn until_it_serves(cluster: &Cluster, key: &str) {
     let mut client = cluster.connect().await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(120);
     while client.call(&["SET", key, "1"]).await.unwrap().is_error() {

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
-use crate::clusters::options;
+use crate::clusters::{json, options};
 use crate::losses::{all_vote, holdfast, recoverable, remove};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_proto::resp::reply::Value;
@@ -146,6 +146,32 @@ async fn a_shard_goes_on_from_folders_of_before_a_move_when_an_operator_says_so(
     assert_eq!(client.call(&["INCR", "b"]).await.unwrap(), Value::Integer(2));
     assert!(client.call(&["MSET", "b", "3", "c", "3"]).await.unwrap().is_ok());
     assert_eq!(client.call(&["DBSIZE"]).await.unwrap(), Value::Integer(2), "no key is there twice");
+}
+
+#[tokio::test]
+async fn backups_of_another_founding_do_not_replace_an_only_copy() {
+    let (folder, lost) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    for _ in 0..100 {
+        increment(&cluster).await;
+    }
+    json(&cluster.folder, &["backup", "create"]).await;
+
+    let stateful = [cluster.names("node"), cluster.names("sentinel")].concat();
+    let all = [stateful.clone(), cluster.names("proxy")].concat();
+    all.iter().for_each(|name| cluster.signal(name, Signal::STOP).unwrap());
+    for name in &stateful {
+        std::fs::rename(cluster.folder.join(name), lost.path().join(name)).unwrap();
+    }
+    all.iter().for_each(|name| cluster.signal(name, Signal::KILL).unwrap());
+    await_proxy(&cluster).await;
+    crate::backups::until_it_serves(&cluster, "founded").await;
+    assert_eq!(increment(&cluster).await, 1);
+    json(&cluster.folder, &["backup", "create"]).await;
+
+    crate::losses::lose_disks(&cluster, &["node-1".to_owned()]);
+    crate::backups::until_it_serves(&cluster, "restored").await;
+    assert_eq!(increment(&cluster).await, 2);
 }
 
 #[tokio::test]

@@ -9,6 +9,8 @@ use crate::messages::ShardHandle;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, ShardLog, entries};
+use holdfast_backup::manifest::are_foreign;
+use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::{KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
@@ -161,7 +163,7 @@ impl Archiver {
     async fn next(&self, request: &v1::ArchiveLogRequest, lists: bool) -> anyhow::Result<Next> {
         let shard = self.handle.shared.shard;
         let archive = match lists {
-            true => Some(self.store.log(&self.cluster_id, shard.0).await?),
+            true => Some(self.own_archive().await?),
             false => None,
         };
         let has_old_gap = match &archive {
@@ -188,11 +190,32 @@ impl Archiver {
         found.await.context("look for the log")?
     }
 
+    /// What is in the store of this shard's log.
+    async fn own_archive(&self) -> anyhow::Result<ShardLog> {
+        let (shard, cluster_id) = (self.handle.shared.shard.0, self.cluster_id.clone());
+        let mut log = self.store.log(&cluster_id, shard).await?;
+        let (store, keys, runtime) = (self.store.clone(), self.keys.clone(), Handle::current());
+        let read = tokio::task::spawn_blocking(move || {
+            let objects = &Vault { store, keys, runtime };
+            ShardArchive { objects, cluster_id: &cluster_id, shard }.read_founding(&mut log);
+            log
+        });
+        let log = read.await.context("read the archive")?;
+        ensure!(
+            !are_foreign(&log.founding, &self.handle.shared.founding()),
+            "the archive is of another cluster that was founded with this id. If this is the one that is to go on: move the \
+             folder {} out of the store, keep it, and make a backup",
+            self.cluster_id
+        );
+        Ok(log)
+    }
+
     /// The sentinel that was told of a gap may have gone before a backup was made. In doubt there is one: that costs
     /// a backup, and an error would stop the archiving.
     async fn has_open_gap(&self, archive: &ShardLog) -> bool {
         let shard = self.handle.shared.shard.0;
-        let backups = self.store.manifests(&self.cluster_id).await.unwrap_or_default();
+        let mut backups = self.store.manifests(&self.cluster_id).await.unwrap_or_default();
+        backups.retain(|backup| backup.may_be_of(shard, &archive.founding));
         archive.has_gap_after(backups.iter().rev().find_map(|backup| backup.part(shard)))
     }
 
@@ -473,7 +496,7 @@ mod tests {
             let (from_ms, until_ms, sets_aside) = (0, 0, false);
             let piece = Piece { first: 4, last, before: 1, term, from_ms, until_ms, sets_aside };
             let entry = |index| entries::Entry { index, term, data: vec![byte] };
-            let archive = ShardLog { pieces: vec![piece], complete: None };
+            let archive = ShardLog { pieces: vec![piece], ..ShardLog::default() };
             may_have(SHARD, &stored, &*reader, &archive, |_| (4..=last).map(entry).collect())
         };
         assert!(may_have(7, 3, 0) && may_have(20, 1, 0), "kept, or lost in a recovery");

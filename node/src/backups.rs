@@ -265,6 +265,7 @@ impl Job {
             slots: Vec::new(),
             stored_ms: 0,
             term: term.map_or(0, |term| term.0),
+            founding: self.handle.shared.founding(),
         })
     }
 
@@ -342,5 +343,6 @@ fn shard_part(part: v1::BackupPart) -> ShardPart {
         stored_bytes: part.stored_bytes,
         sha256: part.sha256,
         key_id: part.key_id,
+        founding: part.founding,
     }
 }

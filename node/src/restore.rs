@@ -7,6 +7,7 @@ use crate::kept::{self, Kept};
 use anyhow::ensure;
 use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
+use holdfast_backup::manifest::founding_of;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::seal::SealError;
 use holdfast_engine::replay::Replay;
@@ -42,9 +43,10 @@ pub(crate) fn run(
     folder: &Path,
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
-    let backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
-    let log = vault.runtime.block_on(vault.store.log(cluster_id, shard.id))?;
+    let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
+    let mut log = vault.runtime.block_on(vault.store.log(cluster_id, shard.id))?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
+    archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
     let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));

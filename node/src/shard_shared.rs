@@ -386,6 +386,12 @@ impl ShardShared {
         self.lacks_replicas.load(Ordering::Relaxed)
     }
 
+    /// As backups name it; empty while the replica is being opened.
+    pub(crate) fn founding(&self) -> String {
+        let seed = self.engine.get().map(|engine| engine.hash_seed);
+        seed.map(holdfast_backup::manifest::founding_of).unwrap_or_default()
+    }
+
     /// The log is archived up to this entry.
     pub(crate) fn note_archived(&self, index: LogIndex) {
         *lock(&self.archived) = Some((index, holdfast_platform::clock::monotonic()));

@@ -344,11 +344,13 @@ pub enum Bug {
     RemovedCopyAwaited = 211,
     /// The trial of a checkpoint counts on sixteen bytes of memory for one of the file.
     TrialUnderrated = 212,
+    /// Backups and archived logs of two foundings are taken for one history.
+    FoundingsShareBackups = 213,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 112] = [
+    const OF_TESTS: [Self; 113] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -461,6 +463,7 @@ impl Bug {
         Self::LongNamesLoggedWhole,
         Self::RemovedCopyAwaited,
         Self::TrialUnderrated,
+        Self::FoundingsShareBackups,
     ];
 
     /// All others.

@@ -3,6 +3,7 @@
 
 use super::GENESIS;
 use crate::ShardPart;
+use crate::manifest::are_foreign;
 use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +64,8 @@ pub struct Complete {
 pub struct ShardLog {
     pub pieces: Vec<Piece>,
     pub complete: Option<Complete>,
+    /// Of its last piece, once that was read ([`crate::rebuild::ShardArchive::read_founding`]); empty: not known.
+    pub founding: String,
 }
 
 /// The entries of a piece that count.
@@ -97,7 +100,7 @@ impl ShardLog {
         let superseded = self.superseded().filter(|piece| piece.until_ms >= at_ms);
         let Some(term) = superseded.map(|piece| piece.term).min() else { return self.clone() };
         let pieces = self.pieces.iter().filter(|piece| piece.term <= term).copied().collect();
-        Self { pieces, complete: None }
+        Self { pieces, complete: None, founding: self.founding.clone() }
     }
 
     /// The last moment with writes that were archived, and that the shard is known to have lost afterwards.
@@ -140,6 +143,9 @@ impl ShardLog {
 
     /// The same after a checkpoint, or from the shard's beginning.
     pub fn after_checkpoint(&self, checkpoint: Option<&ShardPart>) -> Vec<Part> {
+        if checkpoint.is_some_and(|part| are_foreign(&part.founding, &self.founding)) {
+            return Vec::new();
+        }
         let (index, term) = checkpoint.map_or(GENESIS, |part| (part.index, part.term));
         self.after(index, Some(term).filter(|term| *term > 0))
     }
@@ -187,7 +193,7 @@ mod tests {
 
     fn log(pieces: &[(u64, u64, u64, u64)]) -> ShardLog {
         let pieces = pieces.iter().map(|(first, last, b, t)| piece(*first, *last, *b, *t));
-        ShardLog { pieces: pieces.collect(), complete: None }
+        ShardLog { pieces: pieces.collect(), ..ShardLog::default() }
     }
 
     fn after(log: &ShardLog, index: u64, term: Option<u64>) -> Vec<(u64, u64)> {
@@ -216,6 +222,17 @@ mod tests {
         assert_eq!(after(&log, 95, None), [(96, 100), (101, 200), (201, 230)]);
         assert_eq!(after(&log, 230, Some(2)), []);
         assert_eq!(log.end(), Some((230, 2)));
+    }
+
+    #[test]
+    fn backups_of_another_founding_have_no_log() {
+        let log = ShardLog { founding: "a".to_owned(), ..log(&[(2, 100, 1, 1)]) };
+        let follows = ["a", "", "b"].map(|founding| {
+            let part =
+                ShardPart { index: 50, founding: founding.to_owned(), ..ShardPart::default() };
+            !log.as_of(7).after_checkpoint(Some(&part)).is_empty()
+        });
+        assert_eq!(follows, [true, true, false]);
     }
 
     #[test]

@@ -139,6 +139,7 @@ mod tests {
             stored_bytes: 0,
             sha256: String::new(),
             key_id: String::new(),
+            founding: String::new(),
         };
         Manifest {
             format: FORMAT,
@@ -156,7 +157,7 @@ mod tests {
     fn logs(first: &[(u64, u64)], second: &[(u64, u64)]) -> BTreeMap<u32, ShardLog> {
         let log = |pieces: &[(u64, u64)]| {
             let pieces = pieces.iter().map(|(first, last)| piece(*first, *last)).collect();
-            ShardLog { pieces, complete: None }
+            ShardLog { pieces, ..ShardLog::default() }
         };
         BTreeMap::from([(1, log(first)), (2, log(second))])
     }

@@ -229,7 +229,7 @@ impl Store {
             let reason = "it lists nothing where an object can be read".to_owned();
             return Err(self.error(&folder, Failure::Other(reason)));
         }
-        Ok(ShardLog { pieces, complete })
+        Ok(ShardLog { pieces, complete, founding: String::new() })
     }
 
     /// Says that nothing more came until now.

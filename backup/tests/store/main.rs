@@ -139,7 +139,7 @@ async fn exercise_log(store: &Store) {
     }
     let complete = Complete { index: 9, term: 1, until_ms: 20 };
     store.put_complete(CLUSTER, 1, &complete).await.unwrap();
-    let log = ShardLog { pieces: vec![one, two], complete: Some(complete) };
+    let log = ShardLog { pieces: vec![one, two], complete: Some(complete), ..ShardLog::default() };
     assert_eq!(store.log(CLUSTER, 1).await.unwrap(), log);
     assert_eq!(store.log_shards(CLUSTER).await.unwrap(), [1]);
 }
@@ -157,6 +157,7 @@ fn manifest() -> Manifest {
         stored_bytes: 1,
         sha256: String::new(),
         key_id: String::new(),
+        founding: String::new(),
     };
     Manifest {
         format: FORMAT,

@@ -38,6 +38,18 @@ impl Past {
         for shard in source.store.log_shards(cluster_id).await? {
             logs.insert(shard, source.store.log(cluster_id, shard).await?);
         }
+        // Without a key nothing can be restored, but all can be listed.
+        if let Ok(vault) = source.vault() {
+            let cluster_id = cluster_id.clone();
+            let read = tokio::task::spawn_blocking(move || {
+                for (&shard, log) in &mut logs {
+                    ShardArchive { objects: &vault, cluster_id: &cluster_id, shard }
+                        .read_founding(log);
+                }
+                logs
+            });
+            logs = read.await?;
+        }
         let backups = source.store.manifests(cluster_id).await?;
         Ok(Self { cluster_id: cluster_id.clone(), bases: bases(&backups, &logs), logs })
     }

@@ -127,6 +127,13 @@ impl Source {
                     newest.id
                 );
             }
+            if let Some(other) = finished.iter().rfind(|other| other.is_foreign_to(newest)) {
+                eprintln!(
+                    "holdfast: the cluster was founded more than once with this id. Backup {} is the newest; the last one of \
+                     another founding is {}",
+                    newest.id, other.id
+                );
+            }
             return Ok(newest.clone());
         };
         for cluster in self.clusters().await? {
