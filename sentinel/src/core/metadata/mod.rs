@@ -1,6 +1,6 @@
 //! The cluster's metadata: one versioned value, changed only by commands in the sentinels' log.
 //!
-//! [`command`] is what the log holds, [`state`] applies it, [`shards`] what is about them, and [`copies`] how those
+//! [`command`] is what the log holds, [`state`] applies it, `nodes` and [`shards`] what is about those, and [`copies`] how those
 //! come and go; [`access`] says who gets in; there is a limit to everything that others may put in. A command about a
 //! shard names the shard
 //! epoch that it assumes; when that is no longer current the command does nothing and its proposer
@@ -12,6 +12,7 @@ pub mod command;
 pub mod copies;
 mod groups;
 mod limits;
+mod nodes;
 pub mod resharding;
 pub mod shards;
 pub mod state;
@@ -20,5 +21,5 @@ pub mod state;
 mod tests;
 
 pub use command::{Command, LogRecord};
+pub(crate) use nodes::{displaced, displaces};
 pub use state::{Metadata, Outcome, Rejection};
-pub(crate) use state::{displaced, displaces};
