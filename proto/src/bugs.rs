@@ -346,11 +346,13 @@ pub enum Bug {
     TrialUnderrated = 212,
     /// Backups and archived logs of two foundings are taken for one history.
     FoundingsShareBackups = 213,
+    /// A change of a user that is repeated after a time-out is made on top of itself.
+    UserChangedTwice = 214,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 113] = [
+    const OF_TESTS: [Self; 114] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -464,6 +466,7 @@ impl Bug {
         Self::RemovedCopyAwaited,
         Self::TrialUnderrated,
         Self::FoundingsShareBackups,
+        Self::UserChangedTwice,
     ];
 
     /// All others.

@@ -586,6 +586,17 @@ fn wrong_settings_change_nothing() {
 }
 
 #[test]
+fn a_change_of_users_that_is_repeated_is_made_once() {
+    let mut state = cluster();
+    let (name, rules) = ("joe".to_owned(), "on nopass (~a +get)".to_owned());
+    let changes = vec![v1::UserChange { name, expected: String::new(), rules }];
+    for outcome in [Outcome::Done, Outcome::Unchanged] {
+        let command = Command::ChangeUsers(ChangeUsers { changes: changes.clone() });
+        assert_eq!(apply(&mut state, command), Ok(outcome));
+    }
+}
+
+#[test]
 fn users_change_only_from_what_was_expected() {
     let mut state = cluster();
     let change = |name: &str, expected: &str, rules: &str| v1::UserChange {
