@@ -348,11 +348,13 @@ pub enum Bug {
     FoundingsShareBackups = 213,
     /// A change of a user that is repeated after a time-out is made on top of itself.
     UserChangedTwice = 214,
+    /// A sentinel does not notice that its snapshot was deleted.
+    DeletedSnapshotStaysAway = 218,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 114] = [
+    const OF_TESTS: [Self; 115] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -467,6 +469,7 @@ impl Bug {
         Self::TrialUnderrated,
         Self::FoundingsShareBackups,
         Self::UserChangedTwice,
+        Self::DeletedSnapshotStaysAway,
     ];
 
     /// All others.

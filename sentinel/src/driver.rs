@@ -318,6 +318,9 @@ impl Driver {
     fn keep_house(&mut self, now: Duration) {
         if now >= self.note_at {
             must(self.disk.note_synced(), "note how far the metadata log goes");
+            if let Err(error) = self.disk.snapshots.put_back() {
+                tracing::debug!(%error, "a deleted snapshot cannot be put back");
+            }
             // From its end: on a slow disk one would be due with each change, whose answer waits for it.
             self.note_at = clock::monotonic() + NOTE_EVERY;
         }

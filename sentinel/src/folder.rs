@@ -302,11 +302,11 @@ impl Folder {
         if let Decision::Amnesiac(reason) = decision {
             return Err(Trouble::Lost(reason));
         }
-        let snapshots = Snapshots::new(&self.dir);
+        let mut snapshots = Snapshots::new(&self.dir);
         let metadata = match stored_snapshot(stored.as_ref()) {
-            Some(index) => {
-                snapshots.load(index, &self.cipher).map_err(|error| self.without_snapshot(error))?
-            }
+            Some(index) => snapshots
+                .load_needed(index, &self.cipher)
+                .map_err(|error| self.without_snapshot(error))?,
             None => Metadata::default(),
         };
         Ok(Disk {

@@ -1,11 +1,13 @@
 //! Snapshots of the metadata on disk: one small file, named by the index of its last entry.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use holdfast_platform::durable;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 
 use crate::core::cipher::{Cipher, ReadError};
@@ -16,11 +18,13 @@ const SUFFIX: &str = ".snapshot";
 
 pub(crate) struct Snapshots {
     dir: PathBuf,
+    /// Those that the log may need, in case somebody deletes their files.
+    needed: BTreeMap<LogIndex, Vec<u8>>,
 }
 
 impl Snapshots {
     pub(crate) fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned() }
+        Self { dir: dir.to_owned(), needed: BTreeMap::new() }
     }
 
     /// Whether a file is one of them.
@@ -29,8 +33,28 @@ impl Snapshots {
     }
 
     /// Durable when it returns; a failed write or sync ends the process.
-    pub(crate) fn save(&self, index: LogIndex, state: &[u8]) -> io::Result<()> {
+    pub(crate) fn save(&mut self, index: LogIndex, state: &[u8]) -> io::Result<()> {
+        self.needed.insert(index, state.to_vec());
         durable::replace(&self.path(index), state)
+    }
+
+    /// As [`Snapshots::load`], for the one that the log begins with.
+    pub(crate) fn load_needed(&mut self, index: LogIndex, cipher: &Cipher) -> io::Result<Metadata> {
+        let metadata = self.load(index, cipher)?;
+        self.needed.insert(index, fs::read(self.path(index))?);
+        Ok(metadata)
+    }
+
+    /// Writes those again that are needed and were deleted: the sentinel would not start without them.
+    pub(crate) fn put_back(&self) -> io::Result<()> {
+        for (index, state) in &self.needed {
+            let path = self.path(*index);
+            if !path.try_exists()? && !bugs::active(Bug::DeletedSnapshotStaysAway) {
+                durable::replace(&path, state)?;
+                tracing::warn!(path = %path.display(), "a snapshot was deleted, and is put back");
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn load(&self, index: LogIndex, cipher: &Cipher) -> io::Result<Metadata> {
@@ -47,7 +71,8 @@ impl Snapshots {
     }
 
     /// Deletes those that the log no longer needs.
-    pub(crate) fn drop_before(&self, index: LogIndex) -> io::Result<()> {
+    pub(crate) fn drop_before(&mut self, index: LogIndex) -> io::Result<()> {
+        self.needed.retain(|needed, _| *needed >= index);
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
@@ -72,7 +97,7 @@ mod tests {
     #[test]
     fn what_is_saved_is_loaded_and_only_older_ones_go() {
         let dir = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::new(dir.path());
+        let mut snapshots = Snapshots::new(dir.path());
         let state = Metadata::default();
         for index in [3, 9, 12] {
             snapshots.save(LogIndex(index), &state.encode_snapshot()).unwrap();
@@ -82,5 +107,22 @@ mod tests {
         let left =
             [3, 9, 12].map(|index| snapshots.load(LogIndex(index), &Cipher::default()).is_ok());
         assert_eq!(left, [false, true, true]);
+    }
+
+    #[test]
+    fn a_snapshot_that_was_deleted_is_put_back() {
+        let (dir, state) = (tempfile::tempdir().unwrap(), Metadata::default().encode_snapshot());
+        Snapshots::new(dir.path()).save(LogIndex(9), &state).unwrap();
+        let mut snapshots = Snapshots::new(dir.path());
+        snapshots.load_needed(LogIndex(9), &Cipher::default()).unwrap();
+        for index in [3, 12] {
+            snapshots.save(LogIndex(index), &state).unwrap();
+        }
+        snapshots.drop_before(LogIndex(9)).unwrap();
+        for index in [9, 12] {
+            fs::remove_file(snapshots.path(LogIndex(index))).unwrap();
+        }
+        snapshots.put_back().unwrap();
+        assert_eq!([3, 9, 12].map(|at| snapshots.path(LogIndex(at)).exists()), [false, true, true]);
     }
 }
