@@ -348,13 +348,19 @@ pub enum Bug {
     FoundingsShareBackups = 213,
     /// A change of a user that is repeated after a time-out is made on top of itself.
     UserChangedTwice = 214,
+    /// A transaction is not measured again when the rules of its user have grown.
+    GrownRulesNotCounted = 215,
+    /// Each change of a user has all subscriptions of all clients checked, however long that takes.
+    AllSubscriptionsRechecked = 216,
+    /// A queued SORT keeps the right to read all keys after its user has lost it.
+    SortKeepsItsRights = 217,
     /// A sentinel does not notice that its snapshot was deleted.
     DeletedSnapshotStaysAway = 218,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 115] = [
+    const OF_TESTS: [Self; 118] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -469,6 +475,9 @@ impl Bug {
         Self::TrialUnderrated,
         Self::FoundingsShareBackups,
         Self::UserChangedTwice,
+        Self::GrownRulesNotCounted,
+        Self::AllSubscriptionsRechecked,
+        Self::SortKeepsItsRights,
         Self::DeletedSnapshotStaysAway,
     ];
 

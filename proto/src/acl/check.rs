@@ -4,6 +4,7 @@ use super::{Selector, User};
 use crate::command::{self, CommandSpec, SortBy, flag, key};
 use crate::glob;
 use crate::text;
+use std::collections::BTreeSet;
 
 /// What is not allowed. Of several selectors the one that allows most speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +69,7 @@ impl User {
         pay: &mut impl FnMut(usize) -> bool,
     ) -> Result<(), Denied> {
         let mut denied = Denied::Command;
-        for selector in std::iter::once(&self.root).chain(&self.selectors) {
+        for selector in self.all_selectors() {
             match selector.check(spec, args, pay) {
                 Ok(()) => return Ok(()),
                 Err(other) => denied = denied.max(other),
@@ -79,7 +80,7 @@ impl User {
 
     /// May the command read keys that its arguments do not name (SORT with BY and GET)?
     fn may_read_all_keys<A: AsRef<[u8]>>(&self, spec: &CommandSpec, args: &[A]) -> bool {
-        std::iter::once(&self.root).chain(&self.selectors).any(|selector| {
+        self.all_selectors().any(|selector| {
             let first_arg = args.get(1).map(AsRef::as_ref);
             let reads_all = |keys: &super::selector::KeyPattern| keys.read && keys.pattern == b"*";
             selector.allows(spec, first_arg)
@@ -116,10 +117,25 @@ impl User {
     }
 
     /// May the user still listen to this channel (or pattern, if `literally`)?
-    pub fn may_listen(&self, channel: &[u8], literally: bool) -> bool {
-        std::iter::once(&self.root)
-            .chain(&self.selectors)
-            .any(|selector| selector.has_channel(channel, literally).0)
+    /// Adds what that has taken to `steps`.
+    pub fn may_listen(&self, channel: &[u8], literally: bool, steps: &mut usize) -> bool {
+        self.all_selectors().any(|selector| {
+            let (found, taken) = selector.has_channel(channel, literally);
+            *steps += 1 + taken + selector.channels.len();
+            found
+        })
+    }
+
+    /// Whether it has every rule about channels that `former` has, and so may listen to all that that one may.
+    pub fn keeps_channels_of(&self, former: &Self) -> bool {
+        let own: BTreeSet<_> = self.all_selectors().flat_map(|it| &it.channels).collect();
+        let is_kept =
+            |it: &Selector| !it.all_channels && it.channels.iter().all(|it| own.contains(it));
+        self.all_selectors().any(|it| it.all_channels) || former.all_selectors().all(is_kept)
+    }
+
+    fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.selectors)
     }
 }
 

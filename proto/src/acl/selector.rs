@@ -4,6 +4,25 @@ use super::{COMMANDS, RuleError, bit_of};
 use crate::command::{AclCategories, CommandSpec};
 use crate::text;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+/// The bits of each category's commands. Every start of a proxy or sentinel reads all users, and a user may name a thousand
+/// categories: to look each of their commands up by its name would hold that up for most of a minute.
+static IN_CATEGORY: LazyLock<[Vec<usize>; 32]> = LazyLock::new(|| {
+    std::array::from_fn(|at| {
+        COMMANDS
+            .iter()
+            .filter(|spec| spec.categories.has(1 << at))
+            .flat_map(|spec| bits_of(spec))
+            .collect()
+    })
+});
+
+/// Of a command and its subcommands.
+fn bits_of(spec: &CommandSpec) -> impl Iterator<Item = usize> {
+    let all = std::iter::once(spec).chain(spec.subcommands);
+    all.map(|spec| bit_of(spec.name).expect("a command of the table has a bit"))
+}
 
 /// A key pattern and what may be done with keys that match it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,8 +153,8 @@ impl Selector {
     fn set_category(&mut self, category: &str, allow: bool) -> Result<(), RuleError> {
         let category = category.to_ascii_lowercase();
         let bit = AclCategories::bit(category.as_bytes()).ok_or(RuleError::UnknownCommand)?;
-        for spec in COMMANDS.iter().filter(|spec| spec.categories.has(bit)) {
-            self.set(spec, allow);
+        for &command in &IN_CATEGORY[bit.trailing_zeros() as usize] {
+            self.set_bit(command, allow);
         }
         self.note(&category, allow);
         Ok(())
@@ -178,19 +197,20 @@ impl Selector {
 
     /// Allows or forbids a command and all its subcommands.
     fn set(&mut self, spec: &CommandSpec, allow: bool) {
+        bits_of(spec).for_each(|bit| self.set_bit(bit, allow));
+    }
+
+    fn set_bit(&mut self, bit: usize, allow: bool) {
         if self.allowed.is_empty() {
             self.allowed = vec![0; COMMANDS.len().div_ceil(64)];
         }
-        for spec in std::iter::once(spec).chain(spec.subcommands) {
-            let bit = bit_of(spec.name).expect("a command of the table has a bit");
-            if allow {
-                self.allowed[bit / 64] |= 1 << (bit % 64);
-            } else {
-                self.allowed[bit / 64] &= !(1 << (bit % 64));
-                self.all_commands = false;
-            }
-            self.first_args.remove(&bit);
+        if allow {
+            self.allowed[bit / 64] |= 1 << (bit % 64);
+        } else {
+            self.allowed[bit / 64] &= !(1 << (bit % 64));
+            self.all_commands = false;
         }
+        self.first_args.remove(&bit);
     }
 
     /// Appends a command rule; earlier ones about the same command, or its subcommands, are void.

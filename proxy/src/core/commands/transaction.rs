@@ -17,6 +17,7 @@ use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{ClientKey, WorkerCore, respond, stats};
 use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{RecordOp, flags};
 use holdfast_proto::placement::Placement;
@@ -486,6 +487,10 @@ impl WorkerCore {
         let transaction = self.clients.get_mut(index).and_then(|c| c.transaction.as_mut());
         let Some(transaction) = transaction.filter(|t| t.users_version != version) else { return };
         transaction.users_version = version;
+        self.measure_transaction_again(index);
+        let Some(transaction) = self.clients.get(index).and_then(|c| c.transaction.as_ref()) else {
+            return;
+        };
         let requests: Vec<RawRequest> = transaction.requests().cloned().collect();
         for (position, request) in requests.into_iter().enumerate() {
             if let Some(error) = self.refusal_in_exec(index, &request)
@@ -497,6 +502,22 @@ impl WorkerCore {
         }
         // Without a SELECT, keys may be elsewhere.
         self.place_transaction_again(index);
+    }
+
+    /// Each script goes with the rules of its user, which may have grown since it was queued.
+    fn measure_transaction_again(&mut self, index: ClientIndex) {
+        let rules = self.rules_of_scripts();
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(transaction) = &mut client.transaction else { return };
+        let mut bytes = 0;
+        let fits = transaction.queue.iter().all(|queued| {
+            bytes += queued.len_bytes(&client.account, rules.as_deref());
+            bytes <= TRANSACTION_BYTES_MAX
+        });
+        if !fits && !bugs::active(Bug::GrownRulesNotCounted) {
+            transaction.queue.clear();
+            transaction.aborted = true;
+        }
     }
 
     /// The shard and lane of the record, or why there is none.

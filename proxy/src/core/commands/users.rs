@@ -6,6 +6,7 @@ use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push;
 use holdfast_proto::internal;
@@ -19,6 +20,9 @@ use std::sync::Arc;
 pub(crate) const DEFAULT_USER: &str = "default";
 /// Equal refusals within this time are one entry of ACL LOG (`ACL_LOG_GROUPING_MAX_TIME_DELTA`).
 const LOG_GROUPING_US: u64 = 60_000_000;
+/// For checking the subscriptions of users who have lost channels, at one change: a quarter of a second. Clients that it does not
+/// suffice for are disconnected, and are checked when they subscribe again.
+const RECHECK_STEPS_MAX: usize = 50_000_000;
 
 /// A user by name.
 pub(crate) struct Account {
@@ -201,9 +205,17 @@ impl WorkerCore {
             return;
         }
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
+        let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
+        let mut steps_left = if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX };
+        let mut keeps_channels = BTreeMap::new();
         for index in indexes {
             let Some(client) = self.clients.get_mut(index) else { continue };
-            let listens = |account: &Account| client.listens_within(&account.user);
+            let mut listens = |account: &Account| {
+                let keeps = || account.user.keeps_channels_of(&client.account.user);
+                !client.is_subscriber()
+                    || *keeps_channels.entry(account.name.clone()).or_insert_with(keeps)
+                    || client.listens_within(&account.user, &mut steps_left)
+            };
             match self.users.get(&client.account.name).filter(|account| listens(account)) {
                 Some(account) => client.account = account.clone(),
                 None => {
@@ -315,7 +327,13 @@ impl WorkerCore {
         let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
         let sub = args.get(1).copied();
         let spec = holdfast_proto::command::resolve(args[0], sub).ok()?;
-        let reason = match self.denied(index, &account, spec, &args)? {
+        let Some(denied) = self.denied(index, &account, spec, &args) else {
+            let error = account.user.check_sort(spec, &args).err();
+            return error
+                .filter(|_| !bugs::active(Bug::SortKeepsItsRights))
+                .map(respond::error_bytes);
+        };
+        let reason = match denied {
             Denied::Command => "no permission to execute the command or subcommand",
             Denied::Key(_) => "no permission to touch the specified keys",
             Denied::Channel(_) => "no permission to access one of the channels used as arguments",

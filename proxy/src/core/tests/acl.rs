@@ -57,6 +57,31 @@ fn a_subscriber_that_may_not_listen_any_more_is_disconnected() {
 }
 
 #[test]
+fn subscriptions_are_checked_again_within_a_bound() {
+    let slow: Vec<_> = (0..500).map(|at| format!("&*a?b{at}*")).collect();
+    let rules = |more: &str| format!("on nopass resetchannels {} &z* {more} +@all", slow.join(" "));
+    let mut world = World::with(with_users(&[("joe", &rules("&old"))]));
+    let joe = world.client();
+    ask(&mut world, joe, "AUTH joe x");
+    let channels: Vec<_> = (0..600).map(|at| format!("z{}{at}", "a".repeat(100))).collect();
+    ask(&mut world, joe, &format!("SUBSCRIBE {}", channels.join(" ")));
+    update(&mut world, 2, &[("joe", &rules("&old")), ("ann", "on")]);
+    update(&mut world, 3, &[("joe", &rules("&old &new"))]);
+    assert!(!world.is_closing(joe), "it has lost nothing");
+    update(&mut world, 4, &[("joe", &rules("&new"))]);
+    assert!(world.is_closing(joe));
+}
+
+#[test]
+fn a_queued_sort_loses_the_right_to_read_every_key() {
+    let mut world = World::with(with_users(&[("joe", "on nopass ~* +@all")]));
+    let client = world.client();
+    ask(&mut world, client, "AUTH joe x\nMULTI\nSORT a GET secret*");
+    update(&mut world, 2, &[("joe", "on nopass ~a +@all")]);
+    assert!(ask(&mut world, client, "EXEC").starts_with("*1\r\n-ERR GET option of SORT denied"));
+}
+
+#[test]
 fn a_user_does_what_its_rules_allow() {
     let mut world = World::with(with_users(&[("joe", READER)]));
     let client = world.client();
@@ -90,6 +115,19 @@ fn a_refused_command_spoils_its_transaction() {
     update(&mut world, 2, &[("joe", "on nopass -@all +exec")]);
     let told = ask(&mut world, client, "EXEC");
     assert!(told.starts_with("*1\r\n-NOPERM ACLs rules changed between"), "{told}");
+    assert!(world.received(0).is_empty());
+}
+
+#[test]
+fn a_transaction_is_measured_again_when_its_rules_grow() {
+    let mut world = World::with(with_users(&[("joe", "on nopass ~a* +@all")]));
+    let client = world.client();
+    ask(&mut world, client, "AUTH joe x\nMULTI");
+    for _ in 0..50 {
+        ask(&mut world, client, &["EVAL return 0"; 100].join("\n"));
+    }
+    update(&mut world, 2, &[("joe", &format!("on nopass ~{} +@all", "a".repeat(60_000)))]);
+    assert!(ask(&mut world, client, "EXEC").starts_with("-EXECABORT"));
     assert!(world.received(0).is_empty());
 }
 
