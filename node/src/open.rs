@@ -328,7 +328,7 @@ impl ReplicaDisk for DataDisk {
     }
 
     fn restore(&self, cluster_id: &[u8; 16], what: &Opening) -> anyhow::Result<Restored> {
-        let empty = engine_config(cluster_id, what.shard(), &what.spec);
+        let empty = engine_config_of(cluster_id, what);
         if !self.has_store() && what.info.slots.is_empty() {
             return restore::without_slots(what, empty, &self.folder(what.shard()));
         }
@@ -414,9 +414,9 @@ pub(crate) fn engine_config(
     }
 }
 
-pub(crate) fn engine_config_of(node: &NodeShared, what: &Opening) -> EngineConfig {
+pub(crate) fn engine_config_of(cluster_id: &[u8; 16], what: &Opening) -> EngineConfig {
     let seeded_as = if what.info.common_seed { ShardId(1) } else { what.shard() };
-    engine_config(&node.cluster_id, seeded_as, &what.spec)
+    engine_config(cluster_id, seeded_as, &what.spec)
 }
 
 /// Whether promises were made under this id, whatever the log has.
@@ -433,7 +433,7 @@ pub(crate) fn open(
     tune: fn(&mut ReplicaConfig),
 ) -> Result<Opened, OpenError> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
-    let engine_config = engine_config_of(node, what);
+    let engine_config = engine_config_of(&node.cluster_id, what);
     let recorded = disk.load_log(shard)?.0.map(|stored| stored.checkpoint.index);
     disk.tidy(shard, recorded)?;
     restore_if_due(node, disk, what)

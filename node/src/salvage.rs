@@ -56,7 +56,11 @@ pub(crate) fn remains(
         let is_usable = last_index > StoredState::GENESIS
             && stored.contradiction().is_none()
             && (recorded <= StoredState::GENESIS
-                || disk.has_checkpoint(shard, recorded, engine_config_of(node, what))?)
+                || disk.has_checkpoint(
+                    shard,
+                    recorded,
+                    engine_config_of(&node.cluster_id, what),
+                )?)
             && !bugs::active(Bug::DamagedCopyWorthless);
         if is_usable {
             let (raft_id, node, last_term, last_index) =
