@@ -63,7 +63,7 @@ impl<'a> Abbreviation<'a> {
     pub(crate) fn in_table<E: Keyed>(&self, table: &Table<E>) -> Vec<Vec<u8>> {
         debug_assert_eq!(table.hash(&[]), hash::hash(self.seed, &[]));
         let mut near = Vec::new();
-        table.visit_buckets_of(self.hash, |entry| near.push(entry.key()));
+        table.visit_candidates(self.hash, |entry| near.push(entry.key()));
         self.among(near.into_iter())
     }
 }

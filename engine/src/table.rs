@@ -12,6 +12,7 @@
 use crate::hash;
 use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::random::Rng;
+use holdfast_proto::bugs::{self, Bug};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -269,10 +270,18 @@ impl<E: Keyed> Table<E> {
         next_cursor(cursor, mask)
     }
 
-    /// Visits the entries with this hash, and the few that share their buckets.
-    pub(crate) fn visit_buckets_of<'t>(&'t self, hash: u64, mut visit: impl FnMut(&'t E)) {
+    /// Visits the entries with this hash, and those few others that a look-up would compare its key with. Clients can make
+    /// a chain long: the cursors of scans show the low bits of hashes.
+    pub(crate) fn visit_candidates<'t>(&'t self, hash: u64, mut visit: impl FnMut(&'t E)) {
         for table in &self.tables {
-            table.visit(hash as usize & table.mask(), &mut visit);
+            if bugs::active(Bug::TagsIgnored) {
+                table.visit(hash as usize & table.mask(), &mut visit);
+                continue;
+            }
+            table.find_by(hash, |entry| {
+                visit(entry);
+                false
+            });
         }
     }
 
@@ -606,6 +615,16 @@ impl<E> Buckets<E> {
 impl<E: Keyed> Buckets<E> {
     #[inline]
     fn find(&self, hash: u64, key: &[u8]) -> Option<(NonNull<Bucket<E>>, usize)> {
+        self.find_by(hash, |entry| entry.key() == key)
+    }
+
+    /// The first entry that `is_it` accepts, of those with the tag of `hash` in its chain.
+    #[inline]
+    fn find_by<'t>(
+        &'t self,
+        hash: u64,
+        mut is_it: impl FnMut(&'t E) -> bool,
+    ) -> Option<(NonNull<Bucket<E>>, usize)> {
         if self.used == 0 {
             return None;
         }
@@ -616,7 +635,7 @@ impl<E: Keyed> Buckets<E> {
                 let current = &*bucket.as_ptr();
                 let presence = current.presence;
                 for at in Bits(current.matches(tag(hash)) & !chain_bit(presence)) {
-                    if current.cells[at].entry.key() == key {
+                    if is_it(&current.cells[at].entry) {
                         return Some((bucket, at));
                     }
                 }

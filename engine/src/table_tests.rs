@@ -198,3 +198,15 @@ fn picks_do_not_cross_the_gap_that_a_scan_has_left() {
         assert!(drawn.filter(|key| edge.contains(key)).count() < 5);
     }
 }
+
+#[test]
+fn few_entries_of_a_long_chain_are_candidates_for_a_hash() {
+    let mut table = Table::<Word>::with_seed(7);
+    let in_one_chain = (0..).map(Word::new).filter(|word| hash::hash(7, word.key()) & 0xff == 0);
+    in_one_chain.take(1000).for_each(|word| table.insert(word));
+    for key in keys(&table) {
+        let mut candidates = Vec::new();
+        table.visit_candidates(table.hash(&key), |word| candidates.push(word.key()));
+        assert!(candidates.contains(&&key[..]) && candidates.len() < 20, "{}", candidates.len());
+    }
+}

@@ -356,11 +356,13 @@ pub enum Bug {
     SortKeepsItsRights = 217,
     /// A sentinel does not notice that its snapshot was deleted.
     DeletedSnapshotStaysAway = 218,
+    /// An abbreviation is compared with all names in its chain of buckets.
+    TagsIgnored = 219,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 118] = [
+    const OF_TESTS: [Self; 119] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -479,6 +481,7 @@ impl Bug {
         Self::AllSubscriptionsRechecked,
         Self::SortKeepsItsRights,
         Self::DeletedSnapshotStaysAway,
+        Self::TagsIgnored,
     ];
 
     /// All others.
