@@ -358,11 +358,15 @@ pub enum Bug {
     DeletedSnapshotStaysAway = 218,
     /// An abbreviation is compared with all names in its chain of buckets.
     TagsIgnored = 219,
+    /// Each selector of a user has the whole time for matching a name.
+    SelectorsUnbounded = 220,
+    /// A blocked command goes on waiting when its user may not run it any more.
+    WaiterKeepsItsRights = 221,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 119] = [
+    const OF_TESTS: [Self; 121] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -482,6 +486,8 @@ impl Bug {
         Self::SortKeepsItsRights,
         Self::DeletedSnapshotStaysAway,
         Self::TagsIgnored,
+        Self::SelectorsUnbounded,
+        Self::WaiterKeepsItsRights,
     ];
 
     /// All others.

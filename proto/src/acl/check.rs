@@ -117,13 +117,23 @@ impl User {
     }
 
     /// May the user still listen to this channel (or pattern, if `literally`)?
-    /// Adds what that has taken to `steps`.
-    pub fn may_listen(&self, channel: &[u8], literally: bool, steps: &mut usize) -> bool {
-        self.all_selectors().any(|selector| {
-            let (found, taken) = selector.has_channel(channel, literally);
-            *steps += 1 + taken + selector.channels.len();
-            found
-        })
+    /// `pay`: as for [`User::check_paying`].
+    pub fn may_listen(
+        &self,
+        channel: &[u8],
+        literally: bool,
+        pay: &mut impl FnMut(usize) -> bool,
+    ) -> bool {
+        for selector in self.all_selectors() {
+            let (found, steps) = selector.has_channel(channel, literally);
+            if !pay(1 + steps + selector.channels.len()) {
+                return false;
+            }
+            if found {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether it has every rule about channels that `former` has, and so may listen to all that that one may.

@@ -7,10 +7,10 @@ use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::command::CommandSpec;
-use holdfast_proto::frame::push;
+use holdfast_proto::command::{self, CommandSpec};
+use holdfast_proto::frame::{UnblockReason, push};
 use holdfast_proto::internal;
-use holdfast_proto::resp::RawRequest;
+use holdfast_proto::resp::{RawRequest, parse_array};
 use holdfast_proto::text;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,9 +20,21 @@ use std::sync::Arc;
 pub(crate) const DEFAULT_USER: &str = "default";
 /// Equal refusals within this time are one entry of ACL LOG (`ACL_LOG_GROUPING_MAX_TIME_DELTA`).
 const LOG_GROUPING_US: u64 = 60_000_000;
-/// For checking the subscriptions of users who have lost channels, at one change: a quarter of a second. Clients that it does not
-/// suffice for are disconnected, and are checked when they subscribe again.
+/// For checking the subscriptions and waits of users who may have lost rights, at one change: a quarter of a second. Those that it does
+/// not suffice for end, and are checked when they come again.
 const RECHECK_STEPS_MAX: usize = 50_000_000;
+/// For checking one command against all selectors of its user: about a second, and some passes over its arguments.
+const CHECK_STEPS_MAX: usize = 200_000_000;
+const CHECK_STEPS_PER_BYTE: usize = 4;
+
+/// Pays for steps of matching until so many are used up.
+fn budget(steps: usize) -> impl FnMut(usize) -> bool {
+    let mut left = Some(steps);
+    move |steps| {
+        left = left.and_then(|left| left.checked_sub(steps));
+        left.is_some()
+    }
+}
 
 /// A user by name.
 pub(crate) struct Account {
@@ -39,6 +51,26 @@ impl Account {
         let unrestricted = user.is_unrestricted();
         let permissions = user.permissions();
         Arc::new(Self { name: name.to_owned(), user, unrestricted, permissions })
+    }
+
+    /// Whether it may run a command. What takes too long to find out is denied.
+    pub(crate) fn check(&self, spec: &CommandSpec, args: &[&[u8]]) -> Result<(), Denied> {
+        if bugs::active(Bug::SelectorsUnbounded) {
+            return self.user.check(spec, args);
+        }
+        let bytes: usize = args.iter().map(|arg| arg.len()).sum();
+        self.user.check_paying(
+            spec,
+            args,
+            &mut budget(CHECK_STEPS_MAX + CHECK_STEPS_PER_BYTE * bytes),
+        )
+    }
+
+    /// Whether `successor` may have lost rights.
+    fn may_lose_to(&self, successor: &Self) -> bool {
+        !std::ptr::eq(self, successor)
+            && !successor.unrestricted
+            && self.permissions != successor.permissions
     }
 
     /// The cluster's own user: nothing is withheld from it.
@@ -206,7 +238,7 @@ impl WorkerCore {
         }
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
-        let mut steps_left = if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX };
+        let mut pay = budget(if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX });
         let mut keeps_channels = BTreeMap::new();
         for index in indexes {
             let Some(client) = self.clients.get_mut(index) else { continue };
@@ -214,15 +246,38 @@ impl WorkerCore {
                 let keeps = || account.user.keeps_channels_of(&client.account.user);
                 !client.is_subscriber()
                     || *keeps_channels.entry(account.name.clone()).or_insert_with(keeps)
-                    || client.listens_within(&account.user, &mut steps_left)
+                    || client.listens_within(&account.user, &mut pay)
             };
             match self.users.get(&client.account.name).filter(|account| listens(account)) {
-                Some(account) => client.account = account.clone(),
+                Some(account) => {
+                    if std::mem::replace(&mut client.account, account.clone()).may_lose_to(account)
+                    {
+                        self.end_forbidden_wait(index, &mut pay);
+                    }
+                }
                 None => {
                     self.dismiss(index);
                     self.clients.mark(index);
                 }
             }
+        }
+    }
+
+    /// Ends a blocked command that its user may not run any more, as if its time were up: an element that is on its way still arrives.
+    fn end_forbidden_wait(&mut self, index: ClientIndex, pay: &mut impl FnMut(usize) -> bool) {
+        let Some(client) = self.clients.get(index) else { return };
+        let Some(handle) = client.blocked.filter(|_| !bugs::active(Bug::WaiterKeepsItsRights))
+        else {
+            return;
+        };
+        let Some(body) = self.upstream.body_of(handle) else { return };
+        let mut args = SmallVec::new();
+        let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+        let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
+        if spec.is_some_and(is_forbidden) && !self.upstream.unblock(handle, UnblockReason::Released)
+        {
+            self.dismiss(index);
+            self.clients.mark(index);
         }
     }
 
@@ -297,7 +352,7 @@ impl WorkerCore {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Option<Denied> {
-        let denied = account.user.check(spec, args).err()?;
+        let denied = account.check(spec, args).err()?;
         let object = match denied {
             Denied::Command => {
                 self.stats.denied_commands += 1;
@@ -326,7 +381,7 @@ impl WorkerCore {
         let account = self.clients.get(index)?.account.clone();
         let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
         let sub = args.get(1).copied();
-        let spec = holdfast_proto::command::resolve(args[0], sub).ok()?;
+        let spec = command::resolve(args[0], sub).ok()?;
         let Some(denied) = self.denied(index, &account, spec, &args) else {
             let error = account.user.check_sort(spec, &args).err();
             return error

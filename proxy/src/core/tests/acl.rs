@@ -73,6 +73,37 @@ fn subscriptions_are_checked_again_within_a_bound() {
 }
 
 #[test]
+fn the_selectors_of_a_user_share_one_bound() {
+    let rules = |count| {
+        let slow = (0..count).map(|at| format!("(+get ~*{}b{at}*)", "a".repeat(400)));
+        format!("on nopass {} (+get ~a*)", slow.collect::<Vec<_>>().join(" "))
+    };
+    let mut world = World::with(with_users(&[("joe", &rules(1)), ("ann", &rules(7))]));
+    let (client, get) = (world.client(), format!("GET {}", "a".repeat(100_000)));
+    ask(&mut world, client, "AUTH ann x");
+    assert!(ask(&mut world, client, &get).starts_with("-NOPERM"));
+    ask(&mut world, client, "AUTH joe x");
+    assert_eq!(ask(&mut world, client, &get), "");
+}
+
+#[test]
+fn a_wait_ends_when_its_user_loses_the_right_to_it() {
+    let mut world = World::with(with_users(&[("joe", "on nopass ~q ~r +@all")]));
+    let (client, late) = (world.client(), world.client());
+    ask(&mut world, client, "AUTH joe x\nBLPOP q 0");
+    let sent = world.received_one(0);
+    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
+    update(&mut world, 2, &[("joe", "on nopass ~q +@all")]);
+    assert!(world.received(0).is_empty());
+    ask(&mut world, late, "AUTH joe x\nBLPOP q 0");
+    world.received_one(0);
+    update(&mut world, 3, &[("joe", "on nopass ~r +@all")]);
+    let Received::Write { body, .. } = &world.received(0)[0] else { panic!() };
+    assert_eq!(body[8], holdfast_proto::frame::UnblockReason::Released as u8);
+    assert!(!world.is_closing(client) && world.is_closing(late));
+}
+
+#[test]
 fn a_queued_sort_loses_the_right_to_read_every_key() {
     let mut world = World::with(with_users(&[("joe", "on nopass ~* +@all")]));
     let client = world.client();

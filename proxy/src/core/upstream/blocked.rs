@@ -88,6 +88,11 @@ impl Upstream {
         true
     }
 
+    /// The command, while it is not answered.
+    pub(crate) fn body_of(&self, handle: Handle) -> Option<bytes::Bytes> {
+        self.requests.resolve(handle).map(|request| request.body.clone())
+    }
+
     /// The client of a blocking command left: nothing may be taken for it from now on.
     pub(crate) fn abandon_blocked(&mut self, handle: Handle) {
         let Some(request) = self.requests.resolve(handle) else { return };

@@ -186,7 +186,7 @@ fn dry_run(core: &WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     if !spec.arity_fits(args.len()) {
         return encode::error(out, &command::arity_error(spec));
     }
-    match account.user.check(spec, &args) {
+    match account.check(spec, &args) {
         Ok(()) => encode::ok(out),
         Err(denied) => {
             encode::bulk(out, &text::bytes(&denied.verbose_text(&name, spec, &args)));

@@ -319,18 +319,13 @@ impl Client {
         self.subscriptions.as_ref().map_or(0, |all| all.count(topic))
     }
 
-    /// May the user hear everything that the client is subscribed to? False also if it takes more than `steps_left` to find out.
-    pub(crate) fn listens_within(&self, user: &User, steps_left: &mut usize) -> bool {
+    /// May the user hear everything that the client is subscribed to? False also if `pay` does not pay for finding out.
+    pub(crate) fn listens_within(&self, user: &User, pay: &mut impl FnMut(usize) -> bool) -> bool {
         let Some(all) = &self.subscriptions else { return true };
         let mut names = Topic::ALL.iter().flat_map(|&topic| {
             all.names[topic as usize].iter().map(move |name| (name, topic == Topic::Pattern))
         });
-        names.all(|(name, pattern)| {
-            let mut steps = 0;
-            let may = *steps_left > 0 && user.may_listen(name, pattern, &mut steps);
-            *steps_left = steps_left.saturating_sub(steps);
-            may
-        })
+        pay(0) && names.all(|(name, pattern)| user.may_listen(name, pattern, pay))
     }
 
     /// In RESP2 a client with subscriptions may do little else.
