@@ -160,10 +160,10 @@ pub async fn prune(
     keep: &Keep,
     now_ms: u64,
 ) -> Result<Removed, BackupError> {
-    let (mut finished, mut unfinished, mut future) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut finished, mut unfinished, mut spared) = (Vec::new(), Vec::new(), Vec::new());
     for id in store.backups(cluster_id).await? {
         match store.manifest(cluster_id, &id).await {
-            Ok(manifest) if manifest.is_in_future(now_ms) => future.push(manifest),
+            Ok(manifest) if manifest.is_in_future(now_ms) => spared.push(manifest),
             Ok(manifest) => finished.push(manifest),
             // One wrong answer must not cost a backup.
             Err(BackupError::Missing(_)) => {
@@ -176,8 +176,11 @@ pub async fn prune(
             Err(error) => return Err(error),
         }
     }
-    let newest_ms = finished.iter().map(|backup| backup.begun_ms).max().unwrap_or_default();
-    let old = finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest_ms);
+    // Those of another founding were kept by its rules, and its log counts other entries.
+    let newest = finished.iter().max_by_key(|backup| backup.begun_ms).cloned().unwrap_or_default();
+    spared.extend(finished.extract_if(.., |backup| backup.is_foreign_to(&newest)));
+    let old =
+        finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest.begun_ms);
     let old = old.map(|backup| backup.id.as_str()).max().unwrap_or_default();
     let abandoned = unfinished.iter().map(String::as_str).filter(|id| *id < old);
     let expired = expired(&finished, keep).into_iter().map(|backup| backup.id.as_str());
@@ -188,7 +191,7 @@ pub async fn prune(
             removed.backups.push(id.to_owned());
         }
     }
-    for backup in finished.iter().chain(&future) {
+    for backup in finished.iter().chain(&spared) {
         // A restore reads the log after its backup too.
         if store.holds(cluster_id, &backup.id).await?.is_read(now_ms) {
             return Ok(removed);

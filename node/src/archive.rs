@@ -200,7 +200,13 @@ impl Archiver {
             ShardArchive { objects, cluster_id: &cluster_id, shard }.read_founding(&mut log);
             log
         });
-        let log = read.await.context("read the archive")?;
+        let mut log = read.await.context("read the archive")?;
+        if log.pieces.is_empty() {
+            // It may have been pruned. Whoever stores the first piece has the archive, so it is for the founding that was there first.
+            let backups = self.store.manifests(&self.cluster_id).await?;
+            let first = backups.iter().find_map(|backup| backup.part(shard));
+            log.founding = first.map(|part| part.founding.clone()).unwrap_or_default();
+        }
         ensure!(
             !are_foreign(&log.founding, &self.handle.shared.founding()),
             "the archive is of another cluster that was founded with this id. If this is the one that is to go on: move the \

@@ -196,6 +196,23 @@ async fn a_backup_from_the_future_does_not_push_the_others_out() {
 }
 
 #[tokio::test]
+async fn backups_of_another_founding_are_not_pushed_out() {
+    const DAY_MS: u64 = 86_400_000;
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let store = Store::open(&StoreConfig::new(url, "")).unwrap();
+    for (id, day, seed) in [("foreign", 1, 7), ("old", 2, 8), ("new", 3, 8)] {
+        let mut backup = Manifest { id: id.to_owned(), begun_ms: day * DAY_MS, ..manifest() };
+        backup.shards[0].founding = manifest::founding_of(seed);
+        let name = manifest::manifest_name(CLUSTER, id);
+        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
+    }
+    let keep = retention::Keep { days: 1, weeks: 0, months: 0 };
+    let removed = retention::prune(&store, CLUSTER, &keep, 3 * DAY_MS).await.unwrap();
+    assert_eq!(removed.backups, ["old"]);
+}
+
+#[tokio::test]
 async fn the_log_before_a_backup_goes_on_request() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("file://{}", folder.path().display());
