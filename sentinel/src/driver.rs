@@ -88,7 +88,8 @@ impl Driver {
             match inputs.recv_timeout(ticks.due().saturating_duration_since(at)) {
                 Ok(input) => {
                     if self.take(input, inputs) {
-                        return self.hand_over(inputs);
+                        self.hand_over(inputs);
+                        return self.put_snapshots_back();
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -315,12 +316,16 @@ impl Driver {
         Ok(())
     }
 
+    fn put_snapshots_back(&self) {
+        if let Err(error) = self.disk.snapshots.put_back() {
+            tracing::debug!(%error, "a deleted snapshot cannot be put back");
+        }
+    }
+
     fn keep_house(&mut self, now: Duration) {
         if now >= self.note_at {
             must(self.disk.note_synced(), "note how far the metadata log goes");
-            if let Err(error) = self.disk.snapshots.put_back() {
-                tracing::debug!(%error, "a deleted snapshot cannot be put back");
-            }
+            self.put_snapshots_back();
             // From its end: on a slow disk one would be due with each change, whose answer waits for it.
             self.note_at = clock::monotonic() + NOTE_EVERY;
         }
