@@ -549,8 +549,13 @@ async fn a_sentinel_that_missed_a_resharding_learns_it_from_the_nodes() {
     cluster.signal("sentinel-3", Signal::KILL).unwrap();
     recoverable(&cluster, "sentinels").await;
     cluster.signal("node-2", Signal::STOP).unwrap();
-    let refused = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
-    assert!(text(&refused.stderr).contains("may know more"), "{refused:?}");
+    // A sentinel that is slow to answer is another reason to refuse, and is named first.
+    until("the node is missed", || {
+        let refused = holdfast(&cluster, &["recover", "sentinels", "--yes", "sentinels"]);
+        assert!(!refused.status.success(), "{refused:?}");
+        text(&refused.stderr).contains("may know more")
+    })
+    .await;
     cluster.signal("node-2", Signal::CONT).unwrap();
     recover_sentinels(&cluster).await;
     cluster.wait_healthy(LIMIT).await.unwrap();
