@@ -395,6 +395,30 @@ async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {
     assert_eq!(cluster.pids("node"), pids);
 }
 
+#[tokio::test]
+async fn a_deadly_expiry_is_set_aside_and_not_begun_again_at_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let environment = [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_DEADLY", "abort:poison")];
+    let cluster = Cluster::start_in(folder.path(), &options(1, 3), &environment).await.unwrap();
+    // Only the expiry has the whole name.
+    let script = "redis.call('SET', 'poi' .. 'son', 1, 'PX', 500)";
+    let reply = call(&mut cluster.connect().await.unwrap(), &["EVAL", script, "0"]).await;
+    assert!(!reply.is_error(), "{reply:?}");
+    let begun = Instant::now();
+    while set_aside(&cluster).await.is_empty() {
+        assert!(begun.elapsed() < 2 * SERVES_WITHIN);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+    let pids = cluster.pids("node");
+    for _ in 0..3 {
+        fill(&cluster).await;
+        // A key that stays is found again each second.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(cluster.pids("node"), pids);
+}
+
 /// Once it is in their log it would end all of them, at each start.
 #[tokio::test]
 async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {

@@ -23,6 +23,8 @@ const SUSPENSIONS_MAX: usize = 16 * 1024;
 const EXPIRE_BUDGET: usize = 20_000;
 /// Fields of hashes deleted by one turn.
 const EXPIRE_FIELDS: usize = 20_000;
+/// After an expiry that was set aside. The same keys would be found at once, and end the same processes. Clients do not see them meanwhile.
+const EXPIRY_PAUSE_MS: u64 = 10 * 60 * 1000;
 /// A proposal that is not applied by then was lost with a leadership: propose again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes are refused when there were too few replicas for this long: a new primary has not heard of all at
@@ -36,6 +38,8 @@ pub(crate) struct Duties {
     unblock: Option<Instant>,
     suspend: Option<Instant>,
     expire: Option<Instant>,
+    /// In the shard's time.
+    expiry_paused_until_ms: u64,
     limits: Option<Instant>,
     /// Since when there are too few replicas.
     short_since: Option<Instant>,
@@ -65,6 +69,16 @@ impl Duties {
             RecordOp::SetLimits => self.limits = None,
             _ => {}
         }
+    }
+
+    /// What was under way may be lost with the leadership.
+    pub(super) fn forget_proposals(&mut self) {
+        *self = Self { expiry_paused_until_ms: self.expiry_paused_until_ms, ..Self::default() };
+    }
+
+    /// An expiry of this time was set aside.
+    pub(super) fn pause_expiry(&mut self, time_ms: u64) {
+        self.expiry_paused_until_ms = time_ms + EXPIRY_PAUSE_MS;
     }
 
     pub(crate) fn want_tick(
@@ -125,7 +139,9 @@ impl Executor {
         if may_propose(self.duties.unblock) {
             self.collect_unblocks(now_ms, &mut records);
         }
-        if may_propose(self.duties.expire) && !self.node.links.subscribers.is_paused() {
+        let is_paused =
+            self.node.links.subscribers.is_paused() || now_ms < self.duties.expiry_paused_until_ms;
+        if may_propose(self.duties.expire) && !is_paused {
             self.collect_expired(now_ms, &mut records);
         }
         // Mostly it is in the log already: the host brings it there with the new settings.

@@ -465,7 +465,7 @@ impl Executor {
                 let mut execute = || {
                     tears = faults::strike(body, || {
                         let next = self.engine.lane_next(header.slot, header.worker);
-                        next.unwrap_or(1) == header.seq
+                        next.unwrap_or(1) == header.seq || header.op == RecordOp::Expire
                     });
                     self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
                 };
@@ -485,6 +485,9 @@ impl Executor {
                 self.duties.applied(&header);
                 match header.op {
                     RecordOp::Evict => self.memory.applied(),
+                    RecordOp::Expire | RecordOp::ExpireFields if treatment.refuses(position) => {
+                        self.duties.pause_expiry(batch.time_ms);
+                    }
                     RecordOp::Audit if treatment.refuses(position) => self.give_up_audits(),
                     RecordOp::Audit => self.audit(entry.index, body),
                     _ => {}
@@ -568,7 +571,7 @@ impl Executor {
             self.refuse_parked();
             self.refuse_trials();
             self.refuse_move_steps();
-            self.duties = Duties::default();
+            self.duties.forget_proposals();
             self.memory.applied();
         }
     }
