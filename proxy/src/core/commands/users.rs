@@ -274,10 +274,9 @@ impl WorkerCore {
         let mut args = SmallVec::new();
         let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
         let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
-        if spec.is_some_and(is_forbidden) && !self.upstream.unblock(handle, UnblockReason::Released)
-        {
-            self.dismiss(index);
-            self.clients.mark(index);
+        // One that is not known to wait yet is left alone: it may have taken an element, which must not be lost.
+        if spec.is_some_and(is_forbidden) {
+            self.upstream.unblock(handle, UnblockReason::Released);
         }
     }
 

@@ -96,11 +96,12 @@ fn a_wait_ends_when_its_user_loses_the_right_to_it() {
     update(&mut world, 2, &[("joe", "on nopass ~q +@all")]);
     assert!(world.received(0).is_empty());
     ask(&mut world, late, "AUTH joe x\nBLPOP q 0");
-    world.received_one(0);
+    let under_way = world.received_one(0);
     update(&mut world, 3, &[("joe", "on nopass ~r +@all")]);
     let Received::Write { body, .. } = &world.received(0)[0] else { panic!() };
     assert_eq!(body[8], holdfast_proto::frame::UnblockReason::Released as u8);
-    assert!(!world.is_closing(client) && world.is_closing(late));
+    world.reply(0, &under_way, "*2\r\n$1\r\nq\r\n$5\r\ntaken\r\n");
+    assert!(world.told(late).contains("taken") && !world.is_closing(client));
 }
 
 #[test]
