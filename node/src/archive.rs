@@ -200,15 +200,17 @@ impl Archiver {
             ShardArchive { objects, cluster_id: &cluster_id, shard }.read_founding(&mut log);
             log
         });
-        let mut log = read.await.context("read the archive")?;
-        if log.pieces.is_empty() {
-            // It may have been pruned. Whoever stores the first piece has the archive, so it is for the founding that was there first.
-            let backups = self.store.manifests(&self.cluster_id).await?;
-            let first = backups.iter().find_map(|backup| backup.part(shard));
-            log.founding = first.map(|part| part.founding.clone()).unwrap_or_default();
-        }
+        let (log, own) = (read.await.context("read the archive")?, self.handle.shared.founding());
+        let is_foreign = if log.pieces.is_empty() {
+            // It may have been pruned. Whoever stores the first piece has the archive, so the backups tell whose it is.
+            let mut backups = self.store.manifests(&self.cluster_id).await?;
+            backups.retain(|backup| backup.part(shard).is_some());
+            !backups.is_empty() && !backups.iter().any(|backup| backup.may_be_of(shard, &own))
+        } else {
+            are_foreign(&log.founding, &own)
+        };
         ensure!(
-            !are_foreign(&log.founding, &self.handle.shared.founding()),
+            !is_foreign,
             "the archive is of another cluster that was founded with this id. If this is the one that is to go on: move the \
              folder {} out of the store, keep it, and make a backup",
             self.cluster_id
