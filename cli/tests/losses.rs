@@ -629,7 +629,10 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
     for data in ["empty", "copied"] {
         let ended = end_of(copy_of_node(&cluster, "copy.toml", data, "127.0.0.1"));
         assert!(!ended.status.success());
-        assert!(text(&ended.stderr).contains("used twice"), "{}", text(&ended.stderr));
+        // Where sentinels are slow to answer, the copied folder is found to be an old one first.
+        let said = text(&ended.stderr);
+        let is_old = data == "copied" && said.contains("a later state of this data folder");
+        assert!(said.contains("used twice") || is_old, "{said}");
     }
     cluster.wait_healthy(LIMIT).await.unwrap();
     let topology = cluster.status().await.unwrap().topology.unwrap();
