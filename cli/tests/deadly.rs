@@ -371,52 +371,65 @@ async fn a_transaction_with_minutes_of_reads_ends_no_process() {
     assert!(set_aside(&cluster).await.is_empty());
 }
 
-/// Such as one that meets a value whose digest never ends.
-#[tokio::test]
-async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {
-    let folder = tempfile::tempdir().unwrap();
-    // From the start: a replay would meet those that were harmless before.
-    let environment = [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_DEADLY", "abort:audit")];
-    let cluster = Cluster::start_in(folder.path(), &options(1, 3), &environment).await.unwrap();
+/// From the start: a replay would meet records that were harmless before.
+async fn start_with_deadly(folder: &std::path::Path, how: &str) -> Cluster {
+    let environment = [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_DEADLY", how)];
+    Cluster::start_in(folder, &options(1, 3), &environment).await.unwrap()
+}
+
+/// Sends `words` until a record that the shard has made by itself is set aside. After that no node ends any more.
+async fn own_record_is_deadly_once(cluster: &Cluster, words: &[&str]) {
     let begun = Instant::now();
-    while set_aside(&cluster).await.is_empty() {
+    while set_aside(cluster).await.is_empty() {
         assert!(begun.elapsed() < 2 * SERVES_WITHIN);
-        // Replicas are compared when something has changed. The answer may be lost with the primary.
-        call(&mut cluster.connect().await.unwrap(), &["SET", "changed", "1"]).await;
+        // The answer may be lost with the primary.
+        call(&mut cluster.connect().await.unwrap(), words).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
     let pids = cluster.pids("node");
     for _ in 0..3 {
-        fill(&cluster).await;
-        // A comparison is due each second.
+        assert!(!ask(cluster, words).await.is_error());
+        // Such a record is due each second.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(cluster.pids("node"), pids);
 }
 
+/// Only its expiry or eviction has the key's whole name.
+async fn set_poison(cluster: &Cluster, ttl_ms: &str) {
+    let script = "redis.call('SET', 'poi' .. 'son', 1, 'PX', ARGV[1])";
+    let reply = ask(cluster, &["EVAL", script, "0", ttl_ms]).await;
+    assert!(!reply.is_error(), "{reply:?}");
+}
+
+/// Such as one that meets a value whose digest never ends.
+#[tokio::test]
+async fn a_deadly_comparison_of_replicas_is_set_aside_and_not_begun_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = start_with_deadly(folder.path(), "abort:audit").await;
+    // Replicas are compared when something has changed.
+    own_record_is_deadly_once(&cluster, &["INCR", "changed"]).await;
+}
+
 #[tokio::test]
 async fn a_deadly_expiry_is_set_aside_and_not_begun_again_at_once() {
     let folder = tempfile::tempdir().unwrap();
-    let environment = [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_DEADLY", "abort:poison")];
-    let cluster = Cluster::start_in(folder.path(), &options(1, 3), &environment).await.unwrap();
-    // Only the expiry has the whole name.
-    let script = "redis.call('SET', 'poi' .. 'son', 1, 'PX', 500)";
-    let reply = call(&mut cluster.connect().await.unwrap(), &["EVAL", script, "0"]).await;
-    assert!(!reply.is_error(), "{reply:?}");
-    let begun = Instant::now();
-    while set_aside(&cluster).await.is_empty() {
-        assert!(begun.elapsed() < 2 * SERVES_WITHIN);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
-    let pids = cluster.pids("node");
-    for _ in 0..3 {
-        fill(&cluster).await;
-        // A key that stays is found again each second.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    assert_eq!(cluster.pids("node"), pids);
+    let cluster = start_with_deadly(folder.path(), "abort:poison").await;
+    set_poison(&cluster, "500").await;
+    own_record_is_deadly_once(&cluster, &["INCR", "changed"]).await;
+}
+
+#[tokio::test]
+async fn a_deadly_eviction_is_set_aside_and_other_keys_make_the_room() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = start_with_deadly(folder.path(), "abort:poison").await;
+    let limit = ["CONFIG", "SET", "maxmemory", "4mb", "maxmemory-policy", "volatile-ttl"];
+    assert!(ask(&cluster, &limit).await.is_ok());
+    set_poison(&cluster, "1000000").await;
+    let script =
+        "redis.call('SET', 'k' .. redis.call('INCR', 'n'), ('v'):rep(1000000), 'EX', 5000)";
+    own_record_is_deadly_once(&cluster, &["EVAL", script, "0"]).await;
 }
 
 /// Once it is in their log it would end all of them, at each start.

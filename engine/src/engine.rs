@@ -354,12 +354,13 @@ impl Engine {
 
     /// Chooses keys to give up that free about `bytes` together, `count` at most, by the policy of
     /// [`Engine::set_eviction`], for the primary to propose Evict records. Adds to `victims` and
-    /// returns about how many bytes they free: 0 if no key may go.
+    /// returns about how many bytes they free: 0 if no key may go. `is_spared`: the keys of this database and slot stay.
     pub fn choose_victims(
         &mut self,
         now_ms: u64,
         bytes: usize,
         count: usize,
+        is_spared: impl Fn(u16, Slot) -> bool,
         victims: &mut Vec<Victim>,
     ) -> usize {
         hash::enter(self.cfg.hash_seed);
@@ -368,7 +369,7 @@ impl Engine {
             return 0;
         }
         let want = (bytes, count);
-        evict::choose(&self.space, &config, now_ms, want, &mut self.read_rng, victims)
+        evict::choose(&self.space, &config, now_ms, want, is_spared, &mut self.read_rng, victims)
     }
 
     /// Bytes of data and of the records kept beside it. In constant time.

@@ -146,11 +146,12 @@ pub(crate) fn choose(
     config: &EvictionConfig,
     now_ms: u64,
     (bytes, count): (usize, usize),
+    is_spared: impl Fn(u16, Slot) -> bool,
     rng: &mut Rng,
     victims: &mut Vec<Victim>,
 ) -> usize {
     let mut freed = 0;
-    let tables = Tables::count(space, config.policy.is_volatile(), rng);
+    let tables = Tables::count(space, config.policy.is_volatile(), is_spared, rng);
     let mut chosen = BTreeSet::new();
     let mut pool = Pool { samples: Vec::new() };
     // Samples may repeat: with few keys left a search must end.
@@ -189,11 +190,16 @@ pub(crate) fn choose(
 /// The tables with keys that may go, so that each such key is as likely a sample, however crowded its slot is.
 struct Tables {
     /// Keys up to and including this table's, its database and its slot.
-    running: Vec<(usize, u16, u16)>,
+    running: Vec<(usize, u16, Slot)>,
 }
 
 impl Tables {
-    fn count(space: &Keyspace, volatile: bool, rng: &mut Rng) -> Self {
+    fn count(
+        space: &Keyspace,
+        volatile: bool,
+        is_spared: impl Fn(u16, Slot) -> bool,
+        rng: &mut Rng,
+    ) -> Self {
         let count_of = |db: &Db| if volatile { db.expires_count() } else { db.key_count() };
         let mut dbs: Vec<_> = (0..).zip(&space.dbs).filter(|(_, db)| count_of(db) > 0).collect();
         let (mut running, mut keys, mut met) = (Vec::new(), 0, 0);
@@ -201,9 +207,11 @@ impl Tables {
             let (number, db) = dbs.swap_remove(rng.below(dbs.len()));
             for (slot, table) in db.slots() {
                 let len = if volatile { table.expires.len() } else { table.entries.len() };
-                (keys, met) = (keys + len, met + 1);
-                if len > 0 {
-                    running.push((keys, number, slot as u16));
+                let slot = Slot::new(slot as u16).expect("databases have as many slots");
+                met += 1;
+                if len > 0 && !is_spared(number, slot) {
+                    keys += len;
+                    running.push((keys, number, slot));
                 }
             }
         }
@@ -220,8 +228,7 @@ impl Tables {
         let point = rng.below(self.running.last()?.0);
         let (_, db, slot) = self.running[self.running.partition_point(|(keys, ..)| *keys <= point)];
         let entry =
-            entry_of(&space.dbs[usize::from(db)], slot.into(), config.policy.is_volatile(), rng)?;
-        let slot = Slot::new(slot).expect("databases have as many slots");
+            entry_of(&space.dbs[usize::from(db)], slot.index(), config.policy.is_volatile(), rng)?;
         let victim = Victim { db, slot, key: entry.key().to_vec() };
         let bytes = entry.own_memory() + entry.accounted();
         Some(Sample { rank: rank(entry, config, now_ms, rng), bytes, victim })

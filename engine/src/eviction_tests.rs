@@ -15,7 +15,7 @@ fn eviction_prefers_what_was_not_used() {
     let choose = |client: &mut Client, policy, bytes, count| {
         client.engine.set_eviction(EvictionConfig { policy, ..EvictionConfig::default() });
         let mut victims = Vec::new();
-        let freed = client.engine.choose_victims(now_ms, bytes, count, &mut victims);
+        let freed = client.engine.choose_victims(now_ms, bytes, count, |_, _| false, &mut victims);
         (freed, victims)
     };
     let (freed, victims) = choose(&mut client, EvictPolicy::AllKeysLru, usize::MAX, 80);
@@ -154,7 +154,7 @@ fn long_names_are_given_up_a_few_at_a_time() {
     let policy = holdfast_proto::parameters::EvictPolicy::AllKeysRandom;
     client.engine.set_eviction(crate::EvictionConfig { policy, ..Default::default() });
     let mut victims = Vec::new();
-    client.engine.choose_victims(client.time_ms, usize::MAX, 1024, &mut victims);
+    client.engine.choose_victims(client.time_ms, usize::MAX, 1024, |_, _| false, &mut victims);
     assert_eq!(victims.len(), 4);
 }
 
@@ -222,7 +222,7 @@ fn a_huge_name_that_eviction_meets_goes_first() {
     let policy = holdfast_proto::parameters::EvictPolicy::VolatileTtl;
     client.engine.set_eviction(crate::EvictionConfig { policy, samples: 64, ..Default::default() });
     let mut victims = Vec::new();
-    client.engine.choose_victims(client.time_ms, 1, 1024, &mut victims);
+    client.engine.choose_victims(client.time_ms, 1, 1024, |_, _| false, &mut victims);
     assert_eq!(victims[0].key.len(), 3 + crate::NAMES_BYTES_MAX);
 }
 
@@ -235,7 +235,7 @@ fn keys_of_a_crowded_slot_are_sampled_like_all_others() {
     let policy = EvictPolicy::AllKeysLru;
     client.engine.set_eviction(EvictionConfig { policy, ..Default::default() });
     let mut victims = Vec::new();
-    client.engine.choose_victims(client.time_ms, usize::MAX, 200, &mut victims);
+    client.engine.choose_victims(client.time_ms, usize::MAX, 200, |_, _| false, &mut victims);
     assert_eq!(victims.iter().filter(|victim| victim.key.starts_with(b"{cold}")).count(), 200);
 }
 

@@ -362,11 +362,15 @@ pub enum Bug {
     SelectorsUnbounded = 220,
     /// A blocked command goes on waiting when its user may not run it any more.
     WaiterKeepsItsRights = 221,
+    /// An expiry that was set aside is made again at once.
+    DeadlyExpiryRepeated = 222,
+    /// An eviction that was set aside is made again at once.
+    DeadlyEvictionRepeated = 223,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 121] = [
+    const OF_TESTS: [Self; 123] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -488,6 +492,8 @@ impl Bug {
         Self::TagsIgnored,
         Self::SelectorsUnbounded,
         Self::WaiterKeepsItsRights,
+        Self::DeadlyExpiryRepeated,
+        Self::DeadlyEvictionRepeated,
     ];
 
     /// All others.

@@ -8,6 +8,7 @@ use crate::shard_shared::{Follower, ShardShared};
 use crate::shared::NodeShared;
 use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
@@ -23,8 +24,9 @@ const SUSPENSIONS_MAX: usize = 16 * 1024;
 const EXPIRE_BUDGET: usize = 20_000;
 /// Fields of hashes deleted by one turn.
 const EXPIRE_FIELDS: usize = 20_000;
-/// After an expiry that was set aside. The same keys would be found at once, and end the same processes. Clients do not see them meanwhile.
-const EXPIRY_PAUSE_MS: u64 = 10 * 60 * 1000;
+/// After an expiry or eviction that was set aside. The same keys would be found at once, and end the same processes. Clients do not see
+/// expired ones meanwhile.
+pub(super) const SET_ASIDE_PAUSE_MS: u64 = 10 * 60 * 1000;
 /// A proposal that is not applied by then was lost with a leadership: propose again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes are refused when there were too few replicas for this long: a new primary has not heard of all at
@@ -78,7 +80,9 @@ impl Duties {
 
     /// An expiry of this time was set aside.
     pub(super) fn pause_expiry(&mut self, time_ms: u64) {
-        self.expiry_paused_until_ms = time_ms + EXPIRY_PAUSE_MS;
+        if !bugs::active(Bug::DeadlyExpiryRepeated) {
+            self.expiry_paused_until_ms = time_ms + SET_ASIDE_PAUSE_MS;
+        }
     }
 
     pub(crate) fn want_tick(

@@ -465,7 +465,8 @@ impl Executor {
                 let mut execute = || {
                     tears = faults::strike(body, || {
                         let next = self.engine.lane_next(header.slot, header.worker);
-                        next.unwrap_or(1) == header.seq || header.op == RecordOp::Expire
+                        next.unwrap_or(1) == header.seq
+                            || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
                     });
                     self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
                 };
@@ -484,7 +485,12 @@ impl Executor {
             if header.worker == WorkerId::SHARD {
                 self.duties.applied(&header);
                 match header.op {
-                    RecordOp::Evict => self.memory.applied(),
+                    RecordOp::Evict => {
+                        self.memory.applied();
+                        if treatment.refuses(position) {
+                            self.memory.spare(header.db, header.slot, batch.time_ms);
+                        }
+                    }
                     RecordOp::Expire | RecordOp::ExpireFields if treatment.refuses(position) => {
                         self.duties.pause_expiry(batch.time_ms);
                     }
