@@ -366,11 +366,15 @@ pub enum Bug {
     DeadlyExpiryRepeated = 222,
     /// An eviction that was set aside is made again at once.
     DeadlyEvictionRepeated = 223,
+    /// A blocking command that is on its way when its user loses the right to it goes on waiting.
+    WaitUnderWayKeepsItsRights = 224,
+    /// After a change of its user each command of a transaction is checked with a bound of its own.
+    RecheckOfExecUnbounded = 225,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 123] = [
+    const OF_TESTS: [Self; 125] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -494,6 +498,8 @@ impl Bug {
         Self::WaiterKeepsItsRights,
         Self::DeadlyExpiryRepeated,
         Self::DeadlyEvictionRepeated,
+        Self::WaitUnderWayKeepsItsRights,
+        Self::RecheckOfExecUnbounded,
     ];
 
     /// All others.

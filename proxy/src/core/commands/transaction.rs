@@ -9,7 +9,7 @@ use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
 use super::routing::Route;
 use super::script::spread_of_cache;
-use super::users::Account;
+use super::users::{Account, Budget};
 use crate::core::allowance::STEPS_PER_REPLY_BYTE;
 use crate::core::clients::{Stall, Watches, is_heavy_in_transaction, is_long_write};
 use crate::core::index::{ClientIndex, ShardIndex};
@@ -47,8 +47,8 @@ pub(crate) struct Transaction {
     pub(crate) aborted: bool,
     /// One of its commands may take long.
     pub(super) heavy: bool,
-    /// Of the users, when its first command was checked.
-    users_version: u64,
+    /// Its user may have lost rights since its first command was checked.
+    pub(super) needs_recheck: bool,
     /// By the last SELECT in it.
     db: Option<u16>,
     /// Nodes have been asked for the queued commands that they answer.
@@ -138,9 +138,7 @@ impl WorkerCore {
         if client.transaction.is_some() {
             return self.refuse_nested(index, "multi", respond::NESTED_MULTI);
         }
-        let users_version = self.users.version;
-        client.transaction =
-            Some(Box::new(Transaction { users_version, ..Transaction::default() }));
+        client.transaction = Some(Box::default());
         self.reply_with(index, encode::ok);
     }
 
@@ -481,24 +479,29 @@ impl WorkerCore {
         (has_records && self.upstream.has_no_room(shard)).then_some(shard)
     }
 
-    /// What its user may not do any more is left out of a transaction.
+    /// What its user may not do any more is left out of a transaction. One of which that takes too long to find out is aborted.
     fn recheck_transaction(&mut self, index: ClientIndex) {
-        let version = self.users.version;
         let transaction = self.clients.get_mut(index).and_then(|c| c.transaction.as_mut());
-        let Some(transaction) = transaction.filter(|t| t.users_version != version) else { return };
-        transaction.users_version = version;
+        if !transaction.is_some_and(|it| std::mem::take(&mut it.needs_recheck)) {
+            return;
+        }
         self.measure_transaction_again(index);
         let Some(transaction) = self.clients.get(index).and_then(|c| c.transaction.as_ref()) else {
             return;
         };
         let requests: Vec<RawRequest> = transaction.requests().cloned().collect();
+        let mut budget = Budget::for_checking(requests.iter().map(|it| it.raw.len()).sum());
         for (position, request) in requests.into_iter().enumerate() {
-            if let Some(error) = self.refusal_in_exec(index, &request)
-                && let Some(client) = self.clients.get_mut(index)
-                && let Some(transaction) = &mut client.transaction
-            {
-                transaction.queue[position] = Queued::Refused(request, error);
+            if bugs::active(Bug::RecheckOfExecUnbounded) {
+                budget = Budget::for_checking(request.raw.len());
             }
+            let Some(error) = self.refusal_in_exec(index, &request, &mut budget) else { continue };
+            let Some(client) = self.clients.get_mut(index) else { return };
+            let Some(transaction) = &mut client.transaction else { return };
+            if budget.is_spent() {
+                return transaction.abort();
+            }
+            transaction.queue[position] = Queued::Refused(request, error);
         }
         // Without a SELECT, keys may be elsewhere.
         self.place_transaction_again(index);
@@ -515,8 +518,7 @@ impl WorkerCore {
             bytes <= TRANSACTION_BYTES_MAX
         });
         if !fits && !bugs::active(Bug::GrownRulesNotCounted) {
-            transaction.queue.clear();
-            transaction.aborted = true;
+            transaction.abort();
         }
     }
 
@@ -678,6 +680,11 @@ impl Transaction {
             }
             Queued::Shard(_) | Queued::Refused(..) => None,
         })
+    }
+
+    fn abort(&mut self) {
+        self.queue.clear();
+        self.aborted = true;
     }
 
     fn requests(&self) -> impl Iterator<Item = &RawRequest> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
-use holdfast_proto::frame::{UnblockReason, push};
+use holdfast_proto::frame::push;
 use holdfast_proto::internal;
 use holdfast_proto::resp::{RawRequest, parse_array};
 use holdfast_proto::text;
@@ -27,12 +27,25 @@ const RECHECK_STEPS_MAX: usize = 50_000_000;
 const CHECK_STEPS_MAX: usize = 200_000_000;
 const CHECK_STEPS_PER_BYTE: usize = 4;
 
-/// Pays for steps of matching until so many are used up.
-fn budget(steps: usize) -> impl FnMut(usize) -> bool {
-    let mut left = Some(steps);
-    move |steps| {
-        left = left.and_then(|left| left.checked_sub(steps));
-        left.is_some()
+/// For telling ACL LOG of a refusal.
+const REFUSAL_STEPS: usize = 1000;
+
+/// The steps of matching that are left; `None` once they have not sufficed.
+pub(super) struct Budget(Option<usize>);
+
+impl Budget {
+    /// For one turn of checking commands of so many bytes.
+    pub(super) fn for_checking(bytes: usize) -> Self {
+        Self(Some(CHECK_STEPS_MAX + CHECK_STEPS_PER_BYTE * bytes))
+    }
+
+    fn pay(&mut self, steps: usize) -> bool {
+        self.0 = self.0.and_then(|left| left.checked_sub(steps));
+        !self.is_spent()
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.0.is_none()
     }
 }
 
@@ -59,11 +72,8 @@ impl Account {
             return self.user.check(spec, args);
         }
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-        self.user.check_paying(
-            spec,
-            args,
-            &mut budget(CHECK_STEPS_MAX + CHECK_STEPS_PER_BYTE * bytes),
-        )
+        let mut budget = Budget::for_checking(bytes);
+        self.user.check_paying(spec, args, &mut |steps| budget.pay(steps))
     }
 
     /// Whether `successor` may have lost rights.
@@ -99,8 +109,6 @@ pub(crate) struct Users {
     internal: Arc<Account>,
     /// What the accounts were made from.
     source: (String, BTreeMap<String, String>),
-    /// Counts the changes, so that a queued transaction notices one.
-    pub(crate) version: u64,
 }
 
 impl Users {
@@ -112,7 +120,6 @@ impl Users {
             accounts: BTreeMap::from([(DEFAULT_USER.to_owned(), default)]),
             internal: Account::new(internal::USER, internal),
             source: Default::default(),
-            version: 0,
         }
     }
 
@@ -139,7 +146,7 @@ impl Users {
 
     /// Takes over what the metadata says; false when it is nothing new.
     fn update(&mut self, password: &str, rules: BTreeMap<String, String>) -> bool {
-        if self.version > 0 && self.source.0 == password && self.source.1 == rules {
+        if self.source.0 == password && self.source.1 == rules {
             return false;
         }
         let mut former = std::mem::take(&mut self.accounts);
@@ -164,7 +171,6 @@ impl Users {
             }
         }
         self.source = (password.to_owned(), rules);
-        self.version += 1;
         true
     }
 }
@@ -238,7 +244,8 @@ impl WorkerCore {
         }
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
-        let mut pay = budget(if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX });
+        let mut budget = Budget(Some(if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX }));
+        let mut pay = |steps| budget.pay(steps);
         let mut keeps_channels = BTreeMap::new();
         for index in indexes {
             let Some(client) = self.clients.get_mut(index) else { continue };
@@ -252,6 +259,7 @@ impl WorkerCore {
                 Some(account) => {
                     if std::mem::replace(&mut client.account, account.clone()).may_lose_to(account)
                     {
+                        client.transaction.iter_mut().for_each(|it| it.needs_recheck = true);
                         self.end_forbidden_wait(index, &mut pay);
                     }
                 }
@@ -274,9 +282,8 @@ impl WorkerCore {
         let mut args = SmallVec::new();
         let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
         let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
-        // One that is not known to wait yet is left alone: it may have taken an element, which must not be lost.
         if spec.is_some_and(is_forbidden) {
-            self.upstream.unblock(handle, UnblockReason::Released);
+            self.upstream.release_now_or_when_blocked(handle);
         }
     }
 
@@ -337,21 +344,22 @@ impl WorkerCore {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Result<(), String> {
-        match self.denied(index, account, spec, args) {
-            Some(denied) => Err(format!("NOPERM {}", denied.text(&account.name, spec))),
-            None => account.user.check_sort(spec, args).map_err(str::to_owned),
-        }
+        let Err(denied) = account.check(spec, args) else {
+            return account.user.check_sort(spec, args).map_err(str::to_owned);
+        };
+        self.note_denial(index, account, spec, args, denied);
+        Err(format!("NOPERM {}", denied.text(&account.name, spec)))
     }
 
-    /// What the user may not do; it is logged and counted.
-    fn denied(
+    /// Logs and counts what the user may not do.
+    fn note_denial(
         &mut self,
         index: ClientIndex,
         account: &Account,
         spec: &'static CommandSpec,
         args: &[&[u8]],
-    ) -> Option<Denied> {
-        let denied = account.check(spec, args).err()?;
+        denied: Denied,
+    ) {
         let object = match denied {
             Denied::Command => {
                 self.stats.denied_commands += 1;
@@ -367,26 +375,30 @@ impl WorkerCore {
             }
         };
         self.log_refusal(index, denied.reason(), object, account.name.clone());
-        Some(denied)
     }
 
-    /// Checks a command again that was queued since MULTI, for users have changed meanwhile: the error that
-    /// takes the place of its reply.
-    pub(crate) fn refusal_in_exec(
+    /// Checks a command again that was queued since MULTI, for its user has changed meanwhile: the error that
+    /// takes the place of its reply. That means nothing if `budget` is spent.
+    pub(super) fn refusal_in_exec(
         &mut self,
         index: ClientIndex,
         request: &RawRequest,
+        budget: &mut Budget,
     ) -> Option<Bytes> {
         let account = self.clients.get(index)?.account.clone();
         let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
         let sub = args.get(1).copied();
         let spec = command::resolve(args[0], sub).ok()?;
-        let Some(denied) = self.denied(index, &account, spec, &args) else {
+        let Err(denied) = account.user.check_paying(spec, &args, &mut |steps| budget.pay(steps))
+        else {
             let error = account.user.check_sort(spec, &args).err();
             return error
                 .filter(|_| !bugs::active(Bug::SortKeepsItsRights))
                 .map(respond::error_bytes);
         };
+        if budget.pay(REFUSAL_STEPS) {
+            self.note_denial(index, &account, spec, &args, denied);
+        }
         let reason = match denied {
             Denied::Command => "no permission to execute the command or subcommand",
             Denied::Key(_) => "no permission to touch the specified keys",

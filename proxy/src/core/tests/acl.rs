@@ -105,6 +105,40 @@ fn a_wait_ends_when_its_user_loses_the_right_to_it() {
 }
 
 #[test]
+fn a_wait_that_begins_after_its_user_has_lost_the_right_to_it_ends() {
+    let mut world = World::with(with_users(&[("joe", "on nopass ~q +@all")]));
+    let client = world.client();
+    ask(&mut world, client, "AUTH joe x\nBLPOP q 0");
+    let under_way = world.received_one(0);
+    update(&mut world, 2, &[("joe", "on nopass ~r +@all")]);
+    assert!(world.received(0).is_empty());
+    world.answer(0, under_way.tag(), AnswerStatus::Blocked, b"");
+    let Received::Write { body, .. } = world.received_one(0) else { panic!() };
+    assert_eq!(body[8], holdfast_proto::frame::UnblockReason::Released as u8);
+}
+
+#[test]
+fn the_commands_of_a_transaction_are_checked_again_within_one_bound() {
+    let rules =
+        |keys| format!("on nopass +multi +exec (+get ~*{}b*) (+get {keys})", "a".repeat(400));
+    let mut world = World::with(with_users(&[("joe", &rules("~a* ~b"))]));
+    let (first, second) = (world.client(), world.client());
+    for client in [first, second] {
+        ask(&mut world, client, "AUTH joe x\nMULTI");
+        for _ in 0..7 {
+            assert_eq!(
+                ask(&mut world, client, &format!("GET {}", "a".repeat(100_000))),
+                "+QUEUED\r\n"
+            );
+        }
+    }
+    update(&mut world, 2, &[("joe", &rules("~a* ~b")), ("ann", "on")]);
+    assert_eq!(ask(&mut world, first, "EXEC"), "", "it has lost nothing");
+    update(&mut world, 3, &[("joe", &rules("~a*"))]);
+    assert!(ask(&mut world, second, "EXEC").starts_with("-EXECABORT"));
+}
+
+#[test]
 fn a_queued_sort_loses_the_right_to_read_every_key() {
     let mut world = World::with(with_users(&[("joe", "on nopass ~* +@all")]));
     let client = world.client();

@@ -6,6 +6,7 @@ use super::{Draft, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::index::{RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::frame::{RecordOp, UnblockReason};
 use holdfast_proto::resp::parse_array;
@@ -28,8 +29,12 @@ impl Upstream {
         }
         // It may wait for hours: the buffer that it came in with others must not.
         request.body = Bytes::copy_from_slice(&request.body);
+        let (slot, seq, must_not_wait) = (request.slot, request.seq, request.must_not_wait);
         self.leave_lane(index);
         self.offer_room(shard);
+        if must_not_wait {
+            self.submit_unblock(shard, slot, seq, UnblockReason::Released);
+        }
     }
 
     /// Whether a command of this length may begin to wait. Short ones are bounded by the number of clients.
@@ -86,6 +91,17 @@ impl Upstream {
         let (shard, slot, seq) = (request.shard, request.slot, request.seq);
         self.submit_unblock(shard, slot, seq, reason);
         true
+    }
+
+    /// Ends the wait of a blocking command as if its time were up. One that is not known to wait yet may have taken an element,
+    /// which must not be lost: its answer is waited for.
+    pub(crate) fn release_now_or_when_blocked(&mut self, handle: Handle) {
+        if self.requests.resolve(handle).is_some()
+            && !self.unblock(handle, UnblockReason::Released)
+            && !bugs::active(Bug::WaitUnderWayKeepsItsRights)
+        {
+            self.requests.get_mut(handle.index).must_not_wait = true;
+        }
     }
 
     /// The command, while it is not answered.

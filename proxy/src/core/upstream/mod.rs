@@ -251,6 +251,7 @@ impl Upstream {
             was_blocked: false,
             refused_unexecuted: false,
             outdated: false,
+            must_not_wait: false,
             held_back: false,
             body: draft.body,
         });

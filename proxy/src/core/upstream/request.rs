@@ -133,6 +133,8 @@ pub(crate) struct Request {
     pub(crate) in_lane: bool,
     /// Has it been answered "blocked" ever: its kept reply is to be released by a record.
     pub(crate) was_blocked: bool,
+    /// It is not to wait: if it is answered "blocked", that is ended at once.
+    pub(crate) must_not_wait: bool,
     /// The shard refused it because the session expired, at its first sending.
     pub(crate) refused_unexecuted: bool,
     /// Slots have moved so that it must not be executed as it is.
