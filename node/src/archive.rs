@@ -9,7 +9,6 @@ use crate::messages::ShardHandle;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, ShardLog, entries};
-use holdfast_backup::manifest::are_foreign;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::{KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
@@ -201,16 +200,12 @@ impl Archiver {
             log
         });
         let (log, own) = (read.await.context("read the archive")?, self.handle.shared.founding());
-        let is_foreign = if log.pieces.is_empty() {
-            // It may have been pruned. Whoever stores the first piece has the archive, so the backups tell whose it is.
-            let mut backups = self.store.manifests(&self.cluster_id).await?;
-            backups.retain(|backup| backup.part(shard).is_some());
-            !backups.is_empty() && !backups.iter().any(|backup| backup.may_be_of(shard, &own))
-        } else {
-            are_foreign(&log.founding, &own)
+        let backups = match log.pieces.is_empty() {
+            true => self.store.manifests(&self.cluster_id).await?,
+            false => Vec::new(),
         };
         ensure!(
-            !is_foreign,
+            !log.is_foreign_to(shard, &own, &backups),
             "the archive is of another cluster that was founded with this id. If this is the one that is to go on: move the \
              folder {} out of the store, keep it, and make a backup",
             self.cluster_id

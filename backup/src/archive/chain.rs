@@ -2,8 +2,8 @@
 //! for that.
 
 use super::GENESIS;
-use crate::ShardPart;
 use crate::manifest::are_foreign;
+use crate::{Manifest, ShardPart};
 use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 
@@ -166,6 +166,16 @@ impl ShardLog {
         term > 0 && pieces.any(|p| is_later(p.last, p.term) || is_later(p.first - 1, p.before))
     }
 
+    /// Whether a shard of this founding must not add to it. Whoever stores the first piece has the archive. One without
+    /// pieces may have been pruned, so `backups`, which are needed only then, tell whose it is.
+    pub fn is_foreign_to(&self, shard: u32, founding: &str, backups: &[Manifest]) -> bool {
+        if !self.pieces.is_empty() {
+            return are_foreign(&self.founding, founding);
+        }
+        let mut of_shard = backups.iter().filter(|backup| backup.part(shard).is_some()).peekable();
+        of_shard.peek().is_some() && !of_shard.any(|backup| backup.may_be_of(shard, founding))
+    }
+
     /// Index and term of the last entry; `None`: nothing is archived.
     pub fn end(&self) -> Option<(u64, u64)> {
         self.parts().last().map(|part| (part.last, part.piece.term))
@@ -233,6 +243,22 @@ mod tests {
             !log.as_of(7).after_checkpoint(Some(&part)).is_empty()
         });
         assert_eq!(follows, [true, true, false]);
+    }
+
+    #[test]
+    fn an_archive_is_begun_by_a_founding_with_a_backup_or_where_none_has_one() {
+        let backups = [(1, "mistaken"), (1, "real"), (2, "third")].map(|(shard, founding)| {
+            let part = ShardPart { shard, founding: founding.to_owned(), ..ShardPart::default() };
+            Manifest { shards: vec![part], ..Manifest::default() }
+        });
+        let empty = ShardLog::default();
+        assert!(!empty.is_foreign_to(1, "real", &backups), "though another one's is older");
+        assert!(empty.is_foreign_to(1, "third", &backups));
+        assert!(!empty.is_foreign_to(3, "real", &backups), "a new shard is in no backup");
+        let begun = ShardLog { founding: "real".to_owned(), ..log(&[(2, 100, 1, 1)]) };
+        assert!(
+            begun.is_foreign_to(1, "mistaken", &backups) && !begun.is_foreign_to(1, "real", &[])
+        );
     }
 
     #[test]
