@@ -233,6 +233,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", ends_of_logs(&self.folder));
+        }
         stop(&mut self.supervisor);
     }
 }
@@ -251,7 +254,7 @@ fn ends_of_logs(folder: &Path) -> String {
     let ends = files.filter(|file| file.path().is_file()).map(|file| {
         let text = std::fs::read_to_string(file.path()).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
-        let end = lines[lines.len().saturating_sub(12)..].join("\n");
+        let end = lines[lines.len().saturating_sub(30)..].join("\n");
         format!("== {}\n{end}\n", file.file_name().display())
     });
     ends.collect()
