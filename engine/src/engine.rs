@@ -227,9 +227,9 @@ impl Engine {
         self.lanes.next(slot, worker)
     }
 
-    /// The highest id of a retired worker; 0: there is none.
-    pub fn last_retired_worker(&self) -> u64 {
-        self.lanes.retired().last().map_or(0, |(_, last)| last)
+    /// The highest id of a worker that has had a lane or is retired; 0: there is none.
+    pub fn last_worker(&self) -> u64 {
+        self.lanes.last_worker()
     }
 
     /// How many workers have lanes, and how many ranges of retired ones are remembered. Visits every slot.

@@ -135,6 +135,8 @@ pub(crate) struct Lanes {
     slots: Vec<Vec<Lane>>,
     /// Workers that may not come back.
     retired: Ranges,
+    /// The highest id that has had a lane.
+    last_worker: u64,
     count: usize,
     /// Bytes of kept replies.
     kept: usize,
@@ -265,6 +267,11 @@ impl Lanes {
         self.retired.iter()
     }
 
+    /// The highest id that has had a lane or is retired.
+    pub(crate) fn last_worker(&self) -> u64 {
+        self.retired.iter().last().map_or(0, |(_, last)| last).max(self.last_worker)
+    }
+
     /// The lanes of one slot.
     pub(crate) fn of_slot(&self, slot: Slot) -> &[Lane] {
         self.slots.get(slot.index()).map_or(&[], Vec::as_slice)
@@ -294,6 +301,9 @@ impl Lanes {
     /// Puts back a lane from a checkpoint.
     pub(crate) fn restore(&mut self, slot: Slot, lane: Lane) {
         let kept = lane.kept_memory();
+        if !bugs::active(Bug::IdsOfWritersGiven) {
+            self.last_worker = self.last_worker.max(lane.worker.0);
+        }
         let lanes = self.slot_mut(slot);
         if let Err(at) = lanes.binary_search_by_key(&lane.worker, |lane| lane.worker) {
             lanes.reserve_exact(1);
@@ -407,6 +417,17 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_worker_is_one_that_has_written_or_is_retired() {
+        let mut lanes = Lanes::default();
+        lanes.retire(WorkerId(1)..=WorkerId(5));
+        assert_eq!(lanes.last_worker(), 5);
+        for worker in [9, 7] {
+            assert_eq!(lanes.admit(Slot::default(), WorkerId(worker), 1, 1), Admission::Execute);
+        }
+        assert_eq!(lanes.last_worker(), 9);
+    }
 
     #[test]
     fn kept_replies_have_a_budget() {

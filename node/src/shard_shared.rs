@@ -69,7 +69,7 @@ pub(crate) struct ShardShared {
     /// Of the libraries of functions; `u64::MAX` likewise.
     pub(crate) libraries_checksum: AtomicU64,
     pub(crate) code_bytes: AtomicU64,
-    pub(crate) last_retired_worker: AtomicU64,
+    pub(crate) last_worker: AtomicU64,
     pub(crate) used_memory: AtomicU64,
     /// See [`Engine::uncounted_memory`].
     pub(crate) uncounted_memory: AtomicU64,
@@ -209,7 +209,7 @@ impl ShardShared {
             databases_used: AtomicU64::new(u64::MAX),
             libraries_checksum: AtomicU64::new(u64::MAX),
             code_bytes: AtomicU64::new(0),
-            last_retired_worker: AtomicU64::new(0),
+            last_worker: AtomicU64::new(0),
             used_memory: AtomicU64::new(0),
             uncounted_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
@@ -424,7 +424,7 @@ impl ShardShared {
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
         status.clogged = self.is_clogged.load(Ordering::Relaxed);
         status.refuses_writes = self.is_out_of_room();
-        status.last_retired_worker = self.last_retired_worker.load(Ordering::Relaxed);
+        status.last_worker = self.last_worker.load(Ordering::Relaxed);
         status.code_bytes = self.code_bytes.load(Ordering::Relaxed);
         status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));

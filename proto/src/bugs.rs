@@ -370,11 +370,13 @@ pub enum Bug {
     WaitUnderWayKeepsItsRights = 224,
     /// After a change of its user each command of a transaction is checked with a bound of its own.
     RecheckOfExecUnbounded = 225,
+    /// A shard tells the sentinels only of retired workers, not of those that have written to it.
+    IdsOfWritersGiven = 228,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 125] = [
+    const OF_TESTS: [Self; 126] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -500,6 +502,7 @@ impl Bug {
         Self::DeadlyEvictionRepeated,
         Self::WaitUnderWayKeepsItsRights,
         Self::RecheckOfExecUnbounded,
+        Self::IdsOfWritersGiven,
     ];
 
     /// All others.

@@ -661,7 +661,7 @@ impl Executor {
         let last_used = databases.clone().rfind(|db| self.engine.key_count(*db) > 0);
         shared.databases_used.store(last_used.map_or(0, |db| u64::from(db) + 1), Ordering::Relaxed);
         shared.libraries_checksum.store(self.engine.libraries_checksum().into(), Ordering::Relaxed);
-        shared.last_retired_worker.store(self.engine.last_retired_worker(), Ordering::Relaxed);
+        shared.last_worker.store(self.engine.last_worker(), Ordering::Relaxed);
         shared.code_bytes.store(self.engine.code_memory() as u64, Ordering::Relaxed);
         let expires = databases.map(|db| self.engine.expires_count(db)).sum();
         shared.counters.expires.store(expires, Ordering::Relaxed);

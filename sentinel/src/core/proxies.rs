@@ -93,14 +93,15 @@ fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
     }
 }
 
-/// A shard refuses every session up to the last id that it has retired, whoever told it to.
+/// A shard refuses every session up to the last id that it has retired, whoever told it to. A worker with the id of one that
+/// has written to it would be given that one's replies.
 fn worker_floor(view: &ClusterView) -> u64 {
     // An older build would give other ids for the same record.
     if view.unknowing(&view.knowing_worker_floor).is_some() || bugs::active(Bug::RetiredIdsGiven) {
         return 0;
     }
     let replicas = view.nodes.values().flat_map(|node| &node.replicas);
-    replicas.map(|it| it.last_retired_worker).filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
+    replicas.map(|it| it.last_worker).filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -120,8 +121,8 @@ mod tests {
     fn workers_begin_above_what_any_shard_has_retired() {
         let mut view = three_nodes();
         topology_mut(&mut view).sentinels = vec![v1::SentinelInfo { id: 2, ..Default::default() }];
-        status_mut(&mut view, 2).last_retired_worker = 70_000;
-        status_mut(&mut view, 3).last_retired_worker = u64::MAX;
+        status_mut(&mut view, 2).last_worker = 70_000;
+        status_mut(&mut view, 3).last_worker = u64::MAX;
         assert_eq!(floor(ms(0), &view, 4), Some(0));
         view.knowing_worker_floor.insert(SentinelId(2));
         assert_eq!(floor(ms(0), &view, 4), Some(70_000));

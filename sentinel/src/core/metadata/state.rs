@@ -399,7 +399,7 @@ impl Metadata {
         };
         self.last_worker_id = next_worker - 1;
         if command.floor > passed {
-            let text = "a shard has retired worker ids that these sentinels never gave, and they go on above them: \
+            let text = "a shard knows of worker ids that these sentinels never gave, and they go on above them: \
                         were their folders put back, or do others run on copies of them?";
             self.event("worker-ids-skipped", 0, 0, text.to_owned());
         }
