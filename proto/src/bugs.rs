@@ -372,11 +372,13 @@ pub enum Bug {
     RecheckOfExecUnbounded = 225,
     /// A shard tells the sentinels only of retired workers, not of those that have written to it.
     IdsOfWritersGiven = 228,
+    /// The sentinels' records get the time of their leader's own clock.
+    RecordsByLeadersClock = 229,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 126] = [
+    const OF_TESTS: [Self; 127] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -503,6 +505,7 @@ impl Bug {
         Self::WaitUnderWayKeepsItsRights,
         Self::RecheckOfExecUnbounded,
         Self::IdsOfWritersGiven,
+        Self::RecordsByLeadersClock,
     ];
 
     /// All others.

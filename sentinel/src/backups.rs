@@ -62,9 +62,9 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     // Neither the archived log nor a shard's last backup leads across a resharding.
     let is_kept =
         settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
-    let useless_ms = group.topology.resharded_ms.max(backups.replacement_due_ms(now_ms));
-    let gap_ms = gap_ms.max(if is_kept { useless_ms } else { 0 });
-    let after_gap = || Some(gap_ms).filter(|ms| *ms > 0).and_then(|ms| backups.wanted(ms, now_ms));
+    let useless_ms = [group.topology.resharded_ms, backups.replacement_due_ms(now_ms)];
+    let gaps_ms = useless_ms.into_iter().filter(|_| is_kept).chain([gap_ms]);
+    let after_gap = || backups.wanted_after(gaps_ms, now_ms);
     let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
         return;
     };

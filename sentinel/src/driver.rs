@@ -1,6 +1,7 @@
 //! The metadata group's thread: it finds the sentinel's part in the group ([`Entrance`]), feeds the
 //! [`Group`] and carries out its effects. Changes are rare, so the thread writes its log itself.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::group::Input;
 use crate::now;
 use crate::peers::Peers;
 use crate::pulse::Pulse;
+use crate::sight::Sight;
 
 /// Inputs taken at once; more wait for the next turn.
 const INPUTS_PER_TURN: usize = 256;
@@ -42,6 +44,8 @@ pub(crate) struct Driver {
     disk: Disk,
     part: Part,
     peers: Peers,
+    /// For the time of records.
+    sight: Arc<Sight>,
     published: watch::Sender<Published>,
     note_at: Duration,
     purge_at: Duration,
@@ -60,13 +64,14 @@ impl Driver {
         sentinels: Vec<SentinelId>,
         mut folder: Folder,
         peers: Peers,
+        sight: Arc<Sight>,
         published: watch::Sender<Published>,
     ) -> anyhow::Result<Self> {
         let disk = load(&mut folder)?;
         let part = Part::Outside(entrance(own, &sentinels, &folder, &disk));
         let now = clock::monotonic();
         let (note_at, purge_at) = (now, now + PURGE_EVERY);
-        Ok(Self { own, sentinels, folder, disk, part, peers, published, note_at, purge_at })
+        Ok(Self { own, sentinels, folder, disk, part, peers, sight, published, note_at, purge_at })
     }
 
     /// The thread's life.
@@ -124,7 +129,7 @@ impl Driver {
             let founded_ms = self.folder.founded_ms();
             match (input, &mut self.part) {
                 (Input::Propose(command, author, asker), Part::Member(group)) => {
-                    group.propose_for(now(), author, command, asker);
+                    group.propose_for(self.sight.now(), author, command, asker);
                 }
                 // Whoever asked may have gone away.
                 (Input::Propose(_, _, asker), _) => drop(asker.send(Err(ProposeError::NotLeader))),

@@ -99,7 +99,15 @@ async fn serve(
         inputs: inputs.clone(),
     };
     let sentinels = config.members.iter().map(|m| SentinelId(m.id)).collect();
-    let driver = Driver::open(SentinelId(config.id), sentinels, folder, peers, published.clone())?;
+    let sight = Arc::new(Sight::new(Ages::load(&config.data_dir)));
+    let driver = Driver::open(
+        SentinelId(config.id),
+        sentinels,
+        folder,
+        peers,
+        Arc::clone(&sight),
+        published.clone(),
+    )?;
     let pulse = Arc::new(Pulse::default());
     let beating = Arc::clone(&pulse);
     let (lives, died) = tokio::sync::oneshot::channel::<()>();
@@ -108,7 +116,6 @@ async fn serve(
         driver.run(&inputs_received, &beating);
     })?;
 
-    let sight = Arc::new(Sight::new(Ages::load(&config.data_dir)));
     let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
     let group = MetadataGroup::new(inputs.clone(), published_receiver);
     if let Some(dashboard) = &config.dashboard {

@@ -37,7 +37,7 @@ use crate::core::resharding::plan;
 use crate::core::view::Primary;
 use crate::recall::{Inquiry, OPERATOR};
 use crate::shared::Sentinel;
-use crate::{backups, certificates, now, roles};
+use crate::{backups, certificates, roles};
 
 /// Settings in one request; Redis has some 200 parameters.
 const SETTINGS_MAX: usize = 512;
@@ -131,7 +131,7 @@ impl Service {
 
     fn topology(&self) -> v1::Topology {
         let mut topology = (*self.sentinel.group.published().topology).clone();
-        let (observer, now) = (self.sentinel.observer(), now());
+        let (observer, now) = (self.sentinel.observer(), self.sentinel.sight.now());
         for proxy in &mut topology.proxies {
             if let Some(at) = observer.proxy_heard(proxy.id()) {
                 let ago = now.monotonic.saturating_sub(at).as_millis() as u64;

@@ -122,7 +122,7 @@ impl Sentinel {
     /// Tells the core something and carries out what it wants.
     pub(crate) fn step(self: &Arc<Self>, input: Input) {
         let mut effects = Vec::new();
-        self.observer().step(now(), input, &mut effects);
+        self.observer().step(self.sight.now(), input, &mut effects);
         effects.into_iter().for_each(|effect| self.perform(effect));
         self.stepped.notify_one();
     }

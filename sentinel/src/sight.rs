@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::ages::Ages;
 use crate::certificates::Certificates;
+use crate::core::Now;
 use crate::core::detector::{HEARTBEAT_INTERVAL, Input, REFUSAL_SPACING};
 use crate::core::group::Published;
 use crate::core::heard::{Heard, Seen};
@@ -96,6 +97,11 @@ impl Sight {
     pub(crate) fn heard_sentinel(&self, opinion: &v1::SentinelOpinion) {
         self.certificates.note(Role::Sentinel, opinion.sentinel, opinion.tls);
         self.lock().sentinel(clock::monotonic(), opinion);
+    }
+
+    /// See [`Heard::now`].
+    pub(crate) fn now(&self) -> Now {
+        self.lock().now(clock::monotonic(), clock::wall_us())
     }
 
     /// See [`Heard::time_us`].

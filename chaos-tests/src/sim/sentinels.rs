@@ -172,7 +172,11 @@ impl Sentinel {
     }
 
     fn now(&self, now: Duration) -> Now {
-        Now { monotonic: self.clock.monotonic(now), unix_ms: self.clock.wall_us(now) / 1000 }
+        let (monotonic, own_us) = (self.clock.monotonic(now), self.clock.wall_us(now));
+        match &self.process {
+            Some(process) => process.heard.now(monotonic, own_us),
+            None => Now { monotonic, unix_ms: own_us / 1000 },
+        }
     }
 
     /// As the entrance says: of a member with this raft id.

@@ -1,11 +1,13 @@
 //! What the heartbeats have said since the last look.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_proto::v1;
 
+use super::Now;
 use super::clocks::ClusterTime;
 use super::detector::{Change, Detector, HEARTBEAT_INTERVAL, Input, Opinion};
 
@@ -101,6 +103,14 @@ impl Heard {
     /// 0 if no majority agrees: as the heartbeats tell it.
     pub fn time_us(&self, now: Duration, own_us: u64) -> u64 {
         self.time.unix_us(now, own_us).unwrap_or(0)
+    }
+
+    /// The moment for records and events. Backups are kept, and worker ids given, by these times: so this machine's clock
+    /// counts only while no majority agrees.
+    pub fn now(&self, monotonic: Duration, own_us: u64) -> Now {
+        let agreed = self.time.unix_us(monotonic, own_us);
+        let agreed = agreed.filter(|_| !bugs::active(Bug::RecordsByLeadersClock));
+        Now { monotonic, unix_ms: agreed.unwrap_or(own_us) / 1000 }
     }
 
     /// `time_us` and `earliest_us` of a heartbeat.

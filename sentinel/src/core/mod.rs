@@ -50,6 +50,6 @@ pub mod view;
 pub struct Now {
     /// All that lasts is measured by this one.
     pub monotonic: Duration,
-    /// The wall clock, for people and for the history.
+    /// The wall clock; where something is recorded, the cluster's ([`heard::Heard::now`]).
     pub unix_ms: u64,
 }

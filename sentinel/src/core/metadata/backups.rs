@@ -134,6 +134,16 @@ impl Backups {
         self.wanted(schedule.last_due_ms(now_ms)?, now_ms)
     }
 
+    /// The backup that is to follow the last of these moments; 0 is none. One that is still to come is from when the
+    /// clocks were ahead, and must not hide others.
+    pub fn wanted_after(
+        &self,
+        gaps_ms: impl Iterator<Item = u64>,
+        now_ms: u64,
+    ) -> Option<BeginBackup> {
+        self.wanted(gaps_ms.filter(|ms| *ms > 0 && !is_to_come(*ms, now_ms)).max()?, now_ms)
+    }
+
     /// The backup that was due at `due_ms`, unless there is a later one or another attempt has just failed.
     pub fn wanted(&self, due_ms: u64, now_ms: u64) -> Option<BeginBackup> {
         if self.under_way().is_some() || self.is_done(due_ms, now_ms) {
@@ -167,6 +177,7 @@ impl Backups {
             true => now_ms >= self.verified_ms.saturating_add(VERIFY_EVERY_MS),
             false => last.ended_ms > self.verified_ms,
         };
+        let is_due = is_due || is_to_come(self.verified_ms, now_ms);
         (is_due && self.under_way().is_none()).then_some(last)
     }
 
@@ -286,6 +297,11 @@ impl Backups {
         let backup = under_way.filter(|backup| backup.number == number);
         backup.ok_or_else(|| Rejection::Invalid(format!("backup {number} is not under way")))
     }
+}
+
+/// Whether a moment of the past is dated by clocks that were ahead.
+fn is_to_come(time_ms: u64, now_ms: u64) -> bool {
+    time_ms > now_ms.saturating_add(60_000)
 }
 
 fn end_note(backup: &v1::Backup) -> (&'static str, String) {
@@ -426,6 +442,15 @@ mod tests {
     }
 
     #[test]
+    fn a_resharding_from_when_the_clocks_were_ahead_hides_no_gap() {
+        let due_ms = |gaps_ms: [u64; 2]| {
+            Backups::default().wanted_after(gaps_ms.into_iter(), TIME_MS).map(|it| it.due_ms)
+        };
+        assert_eq!(due_ms([TIME_MS + 400 * DAY_MS, TIME_MS - 5]), Some(TIME_MS - 5));
+        assert_eq!(due_ms([TIME_MS + 400 * DAY_MS, 0]), None);
+    }
+
+    #[test]
     fn a_backup_is_read_through_each_week_and_the_one_after_a_damaged_one() {
         let mut backups = Backups::default();
         assert_eq!(backups.unverified(TIME_MS), None, "there is none");
@@ -443,6 +468,8 @@ mod tests {
         let is_due = |backups: &Backups, now_ms| backups.unverified(now_ms).is_some();
         make(&mut backups, TIME_MS);
         assert!(is_due(&backups, TIME_MS + 60_000));
+        verify(&mut backups, TIME_MS + 100 * DAY_MS, "");
+        assert!(is_due(&backups, TIME_MS + 60_000), "the clocks were ahead");
         verify(&mut backups, TIME_MS + HOUR_MS, "");
         make(&mut backups, TIME_MS + DAY_MS);
         assert!(!is_due(&backups, TIME_MS + 2 * DAY_MS));

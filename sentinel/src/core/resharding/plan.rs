@@ -267,7 +267,8 @@ pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest>
     let hour = (unix_ms / HOUR_MS + 24 - settings.rebalance_from_hour) % 24;
     let is_allowed = settings.rebalance_rate > 0
         && hour < settings.rebalance_hours
-        && unix_ms >= topology.resharded_ms + HOUR_MS;
+        // Either way: the clocks may have been ahead.
+        && unix_ms.abs_diff(topology.resharded_ms) >= HOUR_MS;
     let is_calm = obstacle(view).is_none()
         && topology.nodes.iter().all(|node| serves(view, node) || !view.hosts(node.id()))
         && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len());

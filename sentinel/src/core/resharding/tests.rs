@@ -234,6 +234,10 @@ fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
     set(&mut view, "rebalance-from-hour", 23);
     set(&mut view, "rebalance-hours", 2);
     assert_eq!([22, 23, 0, 1].map(|hour| is_due(&view, hour)), [false, true, true, false]);
+    for (resharded_hour, due) in [(24, false), (24 * 400, true)] {
+        topology_mut(&mut view).resharded_ms = resharded_hour * 3_600_000;
+        assert_eq!(is_due(&view, 0), due, "the clocks may have been ahead");
+    }
     let mut off = view.clone();
     set(&mut off, "rebalance-rate", 0);
     assert!(!is_due(&off, 0));
