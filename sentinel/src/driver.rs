@@ -94,7 +94,7 @@ impl Driver {
                 Ok(input) => {
                     if self.take(input, inputs) {
                         self.hand_over(inputs);
-                        return self.put_snapshots_back();
+                        return self.put_files_back();
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -321,16 +321,19 @@ impl Driver {
         Ok(())
     }
 
-    fn put_snapshots_back(&self) {
+    fn put_files_back(&self) {
         if let Err(error) = self.disk.snapshots.put_back() {
             tracing::debug!(%error, "a deleted snapshot cannot be put back");
+        }
+        if let Err(error) = self.folder.put_identity_back() {
+            tracing::debug!(%error, "a deleted identity cannot be put back");
         }
     }
 
     fn keep_house(&mut self, now: Duration) {
         if now >= self.note_at {
             must(self.disk.note_synced(), "note how far the metadata log goes");
-            self.put_snapshots_back();
+            self.put_files_back();
             // From its end: on a slow disk one would be due with each change, whose answer waits for it.
             self.note_at = clock::monotonic() + NOTE_EVERY;
         }

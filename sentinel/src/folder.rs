@@ -211,6 +211,17 @@ impl Folder {
         self.write_owner()
     }
 
+    /// Writes whose folder this is again, if that was deleted or emptied beside the log: the next process would not go on from that.
+    pub(crate) fn put_identity_back(&self) -> anyhow::Result<()> {
+        let path = self.dir.join(IDENTITY);
+        let is_there = path.try_exists()? && fs::metadata(&path)?.len() > 0;
+        if !is_there && !files_in(&self.dir.join(LOG))?.is_empty() {
+            self.write_owner()?;
+            tracing::warn!(path = %path.display(), "this file was deleted or emptied, and is put back");
+        }
+        Ok(())
+    }
+
     fn write_owner(&self) -> anyhow::Result<()> {
         let path = self.dir.join(IDENTITY);
         let text = serde_json::to_vec_pretty(&self.owner)?;

@@ -501,6 +501,24 @@ mod folders {
     }
 
     #[test]
+    fn a_running_sentinel_puts_its_identity_back_beside_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut folder, identity) = (open(dir.path()).unwrap(), dir.path().join("identity.json"));
+        folder.load().ok().unwrap();
+        let whole = fs::read(&identity).unwrap();
+        fs::write(&identity, "").unwrap();
+        folder.put_identity_back().unwrap();
+        assert_eq!(fs::read(&identity).unwrap(), whole);
+        fs::remove_file(&identity).unwrap();
+        folder.put_identity_back().unwrap();
+        assert_eq!(fs::read(&identity).unwrap(), whole);
+        fs::remove_file(&identity).unwrap();
+        fs::remove_dir_all(dir.path().join("log")).unwrap();
+        folder.put_identity_back().unwrap();
+        assert!(!identity.exists(), "somebody empties the folder");
+    }
+
+    #[test]
     fn a_log_whose_snapshot_is_not_in_this_folder_is_not_given_up() {
         use holdfast_consensus::{CheckpointMeta, HardState, LogWrite};
         use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};

@@ -45,13 +45,14 @@ impl Snapshots {
         Ok(metadata)
     }
 
-    /// Writes those again that are needed and were deleted: the sentinel would not start without them.
+    /// Writes those again that are needed and were deleted or cut short: the sentinel would not start without them.
     pub(crate) fn put_back(&self) -> io::Result<()> {
         for (index, state) in &self.needed {
             let path = self.path(*index);
-            if !path.try_exists()? && !bugs::active(Bug::DeletedSnapshotStaysAway) {
+            let is_there = path.try_exists()? && fs::metadata(&path)?.len() == state.len() as u64;
+            if !is_there && !bugs::active(Bug::DeletedSnapshotStaysAway) {
                 durable::replace(&path, state)?;
-                tracing::warn!(path = %path.display(), "a snapshot was deleted, and is put back");
+                tracing::warn!(path = %path.display(), "a snapshot was deleted or cut short, and is put back");
             }
         }
         Ok(())
@@ -61,7 +62,9 @@ impl Snapshots {
         let path = self.path(index);
         let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
         let bytes = fs::read(&path).map_err(named)?;
-        cipher.read(&bytes).map_err(|error| {
+        // No snapshot is empty, but that would be read as the state before the founding.
+        let read = if bytes.is_empty() { Err(ReadError::Damaged) } else { cipher.read(&bytes) };
+        read.map_err(|error| {
             named(match error {
                 // A mistake in the configuration must not make the sentinel give up its data.
                 ReadError::UnknownKey => io::Error::other(error),
@@ -107,6 +110,18 @@ mod tests {
         let left =
             [3, 9, 12].map(|index| snapshots.load(LogIndex(index), &Cipher::default()).is_ok());
         assert_eq!(left, [false, true, true]);
+    }
+
+    #[test]
+    fn a_snapshot_that_was_emptied_is_damaged_until_it_is_put_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut snapshots, index) = (Snapshots::new(dir.path()), LogIndex(9));
+        snapshots.save(index, &Metadata::default().encode_snapshot()).unwrap();
+        fs::write(snapshots.path(index), "").unwrap();
+        let error = snapshots.load(index, &Cipher::default()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+        snapshots.put_back().unwrap();
+        snapshots.load(index, &Cipher::default()).unwrap();
     }
 
     #[test]
