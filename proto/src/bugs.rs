@@ -370,6 +370,8 @@ pub enum Bug {
     WaitUnderWayKeepsItsRights = 224,
     /// After a change of its user each command of a transaction is checked with a bound of its own.
     RecheckOfExecUnbounded = 225,
+    /// The matching of a command's keys against its user's patterns does not count as the worker's own work.
+    AclMatchingIsFree = 227,
     /// A shard tells the sentinels only of retired workers, not of those that have written to it.
     IdsOfWritersGiven = 228,
     /// The sentinels' records get the time of their leader's own clock.
@@ -378,7 +380,7 @@ pub enum Bug {
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 127] = [
+    const OF_TESTS: [Self; 128] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -504,6 +506,7 @@ impl Bug {
         Self::DeadlyEvictionRepeated,
         Self::WaitUnderWayKeepsItsRights,
         Self::RecheckOfExecUnbounded,
+        Self::AclMatchingIsFree,
         Self::IdsOfWritersGiven,
         Self::RecordsByLeadersClock,
     ];

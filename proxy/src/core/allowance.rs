@@ -72,10 +72,12 @@ impl WorkerCore {
         let may_cost = || match &client.transaction {
             Some(transaction) => {
                 request.arg(0).eq_ignore_ascii_case(b"exec")
-                    && transaction.not_for_the_record().any(may_be_costly)
+                    && (transaction.needs_recheck
+                        || transaction.not_for_the_record().any(may_be_costly))
             }
             None => may_be_costly(request),
         };
+        let may_cost = || may_cost() || client.account.may_be_slow_to_check(request);
         let waits = (owes || client.authenticated && may_cost()) && !client.account.is_internal();
         if waits {
             self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN));

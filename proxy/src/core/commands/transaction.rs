@@ -48,7 +48,7 @@ pub(crate) struct Transaction {
     /// One of its commands may take long.
     pub(super) heavy: bool,
     /// Its user may have lost rights since its first command was checked.
-    pub(super) needs_recheck: bool,
+    pub(crate) needs_recheck: bool,
     /// By the last SELECT in it.
     db: Option<u16>,
     /// Nodes have been asked for the queued commands that they answer.
@@ -499,10 +499,12 @@ impl WorkerCore {
             let Some(client) = self.clients.get_mut(index) else { return };
             let Some(transaction) = &mut client.transaction else { return };
             if budget.is_spent() {
-                return transaction.abort();
+                transaction.abort();
+                break;
             }
             transaction.queue[position] = Queued::Refused(request, error);
         }
+        self.book_local_work(index, budget.used);
         // Without a SELECT, keys may be elsewhere.
         self.place_transaction_again(index);
     }

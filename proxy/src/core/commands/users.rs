@@ -29,23 +29,28 @@ const CHECK_STEPS_PER_BYTE: usize = 4;
 
 /// For telling ACL LOG of a refusal.
 const REFUSAL_STEPS: usize = 1000;
+/// A check that can take more waits for its turn while the worker's allowance is spent: a millisecond.
+const COSTLY_STEPS: usize = 200_000;
 
-/// The steps of matching that are left; `None` once they have not sufficed.
-pub(super) struct Budget(Option<usize>);
+/// Steps of matching.
+pub(super) struct Budget {
+    max: usize,
+    pub(super) used: usize,
+}
 
 impl Budget {
     /// For one turn of checking commands of so many bytes.
     pub(super) fn for_checking(bytes: usize) -> Self {
-        Self(Some(CHECK_STEPS_MAX + CHECK_STEPS_PER_BYTE * bytes))
+        Self { max: CHECK_STEPS_MAX + CHECK_STEPS_PER_BYTE * bytes, used: 0 }
     }
 
     fn pay(&mut self, steps: usize) -> bool {
-        self.0 = self.0.and_then(|left| left.checked_sub(steps));
+        self.used = self.used.saturating_add(steps);
         !self.is_spent()
     }
 
     pub(super) fn is_spent(&self) -> bool {
-        self.0.is_none()
+        self.used > self.max
     }
 }
 
@@ -57,23 +62,40 @@ pub(crate) struct Account {
     pub(crate) unrestricted: bool,
     /// What goes with the user's scripts, for the shard to check their commands.
     permissions: String,
+    /// Of its patterns for keys and channels.
+    pattern_bytes: usize,
 }
 
 impl Account {
     fn new(name: &str, user: User) -> Arc<Self> {
         let unrestricted = user.is_unrestricted();
         let permissions = user.permissions();
-        Arc::new(Self { name: name.to_owned(), user, unrestricted, permissions })
+        let patterns = permissions.split(' ').filter(|rule| rule.contains(['~', '&']));
+        let pattern_bytes = patterns.map(str::len).sum();
+        Arc::new(Self { name: name.to_owned(), user, unrestricted, permissions, pattern_bytes })
     }
 
-    /// Whether it may run a command. What takes too long to find out is denied.
-    pub(crate) fn check(&self, spec: &CommandSpec, args: &[&[u8]]) -> Result<(), Denied> {
-        if bugs::active(Bug::SelectorsUnbounded) {
-            return self.user.check(spec, args);
+    /// By the worst case of matching, in which each byte of a name meets each of all patterns.
+    pub(crate) fn may_be_slow_to_check(&self, request: &RawRequest) -> bool {
+        let is_slow = |bytes: usize| bytes.saturating_mul(self.pattern_bytes) > COSTLY_STEPS;
+        if self.unrestricted || !is_slow(request.raw.len()) {
+            return false;
         }
+        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let spec = command::resolve(args[0], args.get(1).copied()).ok();
+        let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
+        // Without keys there may be channels.
+        keys.is_empty() || is_slow(keys.iter().map(|key| 1 + args[key.index as usize].len()).sum())
+    }
+
+    /// Whether it may run a command, and the steps that this has taken. What takes too long to find out is denied.
+    pub(crate) fn check(&self, spec: &CommandSpec, args: &[&[u8]]) -> (Result<(), Denied>, usize) {
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let mut budget = Budget::for_checking(bytes);
-        self.user.check_paying(spec, args, &mut |steps| budget.pay(steps))
+        let is_unbounded = bugs::active(Bug::SelectorsUnbounded);
+        let found =
+            self.user.check_paying(spec, args, &mut |steps| budget.pay(steps) || is_unbounded);
+        (found, budget.used)
     }
 
     /// Whether `successor` may have lost rights.
@@ -244,7 +266,8 @@ impl WorkerCore {
         }
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
-        let mut budget = Budget(Some(if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX }));
+        let mut budget =
+            Budget { max: if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX }, used: 0 };
         let mut pay = |steps| budget.pay(steps);
         let mut keeps_channels = BTreeMap::new();
         for index in indexes {
@@ -344,7 +367,11 @@ impl WorkerCore {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Result<(), String> {
-        let Err(denied) = account.check(spec, args) else {
+        let (found, steps) = account.check(spec, args);
+        if !bugs::active(Bug::AclMatchingIsFree) {
+            self.book_local_work(index, steps);
+        }
+        let Err(denied) = found else {
             return account.user.check_sort(spec, args).map_err(str::to_owned);
         };
         self.note_denial(index, account, spec, args, denied);

@@ -87,6 +87,26 @@ fn the_selectors_of_a_user_share_one_bound() {
 }
 
 #[test]
+fn commands_that_are_slow_to_check_take_turns_and_end_with_their_client() {
+    let rules = format!("on nopass ~*{}b* ~a* +@all", "a".repeat(400));
+    let get = format!("GET {}\n", "a".repeat(4000));
+    for flood in [get.clone(), format!("ACL DRYRUN joe {get}")] {
+        let mut world = World::with(with_users(&[("joe", &rules)]));
+        let (client, other) = (world.client(), world.client());
+        ask(&mut world, client, "AUTH joe x");
+        world.send(client, &flood.repeat(50));
+        assert!(world.core.stats().commands < 25 && world.core.ends_with_hang_up(client));
+        let before = world.core.stats().commands;
+        let newcomer = world.client();
+        world.send(newcomer, &format!("AUTH joe x\n{flood}"));
+        assert_eq!(world.core.stats().commands, before + 1, "there may be thousands with one each");
+        let set = format!("AUTH joe x\nSET a {}", "v".repeat(4000));
+        assert_eq!(ask(&mut world, other, &set), "+OK\r\n");
+        assert_eq!(world.core.stats().commands, before + 3, "its key is short");
+    }
+}
+
+#[test]
 fn a_wait_ends_when_its_user_loses_the_right_to_it() {
     let mut world = World::with(with_users(&[("joe", "on nopass ~q ~r +@all")]));
     let (client, late) = (world.client(), world.client());
@@ -130,6 +150,7 @@ fn the_commands_of_a_transaction_are_checked_again_within_one_bound() {
                 ask(&mut world, client, &format!("GET {}", "a".repeat(100_000))),
                 "+QUEUED\r\n"
             );
+            world.pass(1000, &[0, 1, 2]);
         }
     }
     update(&mut world, 2, &[("joe", &rules("~a* ~b")), ("ann", "on")]);

@@ -173,7 +173,7 @@ fn delete_users(
 }
 
 /// ACL DRYRUN user command [arg …]
-fn dry_run(core: &WorkerCore, request: &RawRequest, out: &mut BytesMut) {
+fn dry_run(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     let name = text::of(request.arg(2)).into_owned();
     let Some(account) = core.users.get(&name) else {
         return encode::error(out, &format!("ERR User '{name}' not found"));
@@ -186,7 +186,9 @@ fn dry_run(core: &WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     if !spec.arity_fits(args.len()) {
         return encode::error(out, &command::arity_error(spec));
     }
-    match account.check(spec, &args) {
+    let (found, steps) = account.check(spec, &args);
+    core.local_work += steps;
+    match found {
         Ok(()) => encode::ok(out),
         Err(denied) => {
             encode::bulk(out, &text::bytes(&denied.verbose_text(&name, spec, &args)));
