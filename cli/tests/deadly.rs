@@ -432,6 +432,23 @@ async fn a_deadly_eviction_is_set_aside_and_other_keys_make_the_room() {
     own_record_is_deadly_once(&cluster, &["EVAL", script, "0"]).await;
 }
 
+#[tokio::test]
+async fn a_record_is_not_blamed_for_the_patterns_of_subscribers() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let pids = cluster.pids("node");
+    let patterns: Vec<String> = (0..20_000).map(|at| format!("news:*user{at}")).collect();
+    let words: Vec<&str> =
+        ["PSUBSCRIBE"].into_iter().chain(patterns.iter().map(String::as_str)).collect();
+    let mut subscriber = cluster.connect().await.unwrap();
+    call(&mut subscriber, &words).await;
+    // Each message alone is quick. All together would take minutes, and the proxy may give up waiting.
+    let script = "redis.call('SET', 'a', 1) for i = 1, 50000 do redis.call('PUBLISH', 'news:of:somebody', i) end";
+    call(&mut cluster.connect().await.unwrap(), &["EVAL", script, "0"]).await;
+    assert_eq!(ask(&cluster, &["INCR", "a"]).await, Value::Integer(2));
+    assert_eq!(cluster.pids("node"), pids);
+}
+
 /// Once it is in their log it would end all of them, at each start.
 #[tokio::test]
 async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {

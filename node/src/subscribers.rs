@@ -90,12 +90,12 @@ impl Subscribers {
     }
 
     /// Appends the workers with a client that receives a message on `channel`, each once, with the
-    /// number of deliveries.
+    /// number of deliveries. Without an `allowance` patterns are left out.
     pub(crate) fn receivers(
         &self,
         channel: &[u8],
         sharded: bool,
-        allowance: &mut glob::Allowance,
+        allowance: Option<&mut glob::Allowance>,
         out: &mut SmallVec<[(WorkerId, u32); 8]>,
     ) {
         if !self.any.load(Ordering::Acquire) {
@@ -104,12 +104,13 @@ impl Subscribers {
         let table = lock(&self.table);
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let direct = table.names[topic as usize].get(channel).into_iter().flatten();
-        let patterns = &table.names[Topic::Pattern as usize];
-        let mut matches = allowance.matcher(channel);
-        let patterns = patterns
-            .iter()
-            .filter(|(pattern, _)| !sharded && matches(pattern))
-            .flat_map(|(_, receivers)| receivers);
+        let matcher = allowance.filter(|_| !sharded).map(|allowance| allowance.matcher(channel));
+        let patterns = matcher.into_iter().flat_map(|mut matches| {
+            let patterns = table.names[Topic::Pattern as usize].iter();
+            patterns
+                .filter(move |(pattern, _)| matches(pattern))
+                .flat_map(|(_, receivers)| receivers)
+        });
         for &(worker, clients) in direct.chain(patterns) {
             match out.iter_mut().find(|(known, _)| *known == worker) {
                 Some((_, count)) => *count += clients,
@@ -231,7 +232,7 @@ mod tests {
 
     fn receivers(of: &Subscribers, channel: &str, sharded: bool) -> Vec<(u64, u32)> {
         let mut out = SmallVec::new();
-        of.receivers(channel.as_bytes(), sharded, &mut glob::Allowance::default(), &mut out);
+        of.receivers(channel.as_bytes(), sharded, Some(&mut glob::Allowance::default()), &mut out);
         out.iter().map(|(worker, clients)| (worker.0, *clients)).collect()
     }
 

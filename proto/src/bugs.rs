@@ -376,11 +376,13 @@ pub enum Bug {
     IdsOfWritersGiven = 228,
     /// The sentinels' records get the time of their leader's own clock.
     RecordsByLeadersClock = 229,
+    /// The time that subscribers' patterns take for a record's messages counts as that record's.
+    RecordBlamedForSubscribers = 230,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 128] = [
+    const OF_TESTS: [Self; 129] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -509,6 +511,7 @@ impl Bug {
         Self::AclMatchingIsFree,
         Self::IdsOfWritersGiven,
         Self::RecordsByLeadersClock,
+        Self::RecordBlamedForSubscribers,
     ];
 
     /// All others.

@@ -47,15 +47,21 @@ pub struct Allowance {
     linear: usize,
     /// Pays for the rest, so that a few slow patterns do not cost the ordinary ones their messages.
     slow: usize,
+    taken: usize,
 }
 
 impl Default for Allowance {
     fn default() -> Self {
-        Self { linear: STEPS_MAX, slow: STEPS_MAX }
+        Self { linear: STEPS_MAX, slow: STEPS_MAX, taken: 0 }
     }
 }
 
 impl Allowance {
+    /// All steps so far, also the few that each pattern gets for nothing.
+    pub fn taken(&self) -> usize {
+        self.taken
+    }
+
     /// Tells which patterns match `text`. When all is used up, only those do that need little search.
     pub fn matcher(&mut self, text: &[u8]) -> impl FnMut(&[u8]) -> bool {
         let pass = STEPS_PER_BYTE * text.len();
@@ -63,13 +69,16 @@ impl Allowance {
         move |pattern| {
             let linear = pass.min(self.linear);
             let granted = STEPS_MIN + linear + self.slow;
+            self.taken += 1;
             // A single attempt may read all of it.
             if pattern.len() > granted {
                 return false;
             }
             let mut steps_left = granted;
             let (found, unread) = search(pattern, text, &mut steps_left);
-            let spent = (granted - steps_left + pattern.len() - unread).saturating_sub(STEPS_MIN);
+            let steps = granted - steps_left + pattern.len() - unread;
+            self.taken += steps;
+            let spent = steps.saturating_sub(STEPS_MIN);
             self.linear -= spent.min(linear);
             self.slow = self.slow.saturating_sub(spent.saturating_sub(linear));
             found

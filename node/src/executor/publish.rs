@@ -8,6 +8,7 @@ use super::Executor;
 use super::info::encode_names;
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{
     Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
@@ -18,6 +19,9 @@ use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
 
+/// Steps of matching for all messages of one record: some seconds. Its further messages reach no patterns.
+const MATCHING_STEPS_MAX: usize = 600_000_000;
+
 impl Executor {
     /// PUBLISH or SPUBLISH outside transactions.
     pub(super) fn publish_message(&mut self, to: WorkerId, read: &ReadHeader, body: &[u8]) {
@@ -25,7 +29,8 @@ impl Executor {
         match Message::decode(body) {
             Ok(message) => {
                 let resent = read.flags & flags::RESENT != 0;
-                let clients = self.hand_out(&Message { resent, ..message }, body, Some(to));
+                let clients =
+                    self.hand_out(&Message { resent, ..message }, body, Some(to), usize::MAX);
                 encode::integer(&mut reply, clients as i64);
             }
             Err(_) => encode::error(&mut reply, "ERR Protocol error: malformed message"),
@@ -90,21 +95,26 @@ impl Executor {
 
     fn deliver(&mut self, effects: &[Effect], mut source: impl FnMut() -> Source) {
         let mut channel = Vec::new();
+        let steps_max = self.matching.taken() + MATCHING_STEPS_MAX;
         for effect in effects {
+            // How long this takes is up to the subscribers: the watchdog is not to take the record for one that never ends.
+            if !bugs::active(Bug::RecordBlamedForSubscribers) {
+                self.mark.turn();
+            }
             match effect {
                 Effect::Published { channel, message, sharded } => {
-                    self.send_message(source(), channel, message, *sharded);
+                    self.send_message(source(), channel, message, *sharded, steps_max);
                 }
                 Effect::Event { event, db, key, .. } => {
                     if self.events.intersects(EventClasses::KEYSPACE) {
                         channel.clear();
                         channel.extend_from_slice(format!("__keyspace@{db}__:").as_bytes());
                         channel.extend_from_slice(key);
-                        self.send_message(source(), &channel, event.as_bytes(), false);
+                        self.send_message(source(), &channel, event.as_bytes(), false, steps_max);
                     }
                     if self.events.intersects(EventClasses::KEYEVENT) {
                         let channel = format!("__keyevent@{db}__:{event}");
-                        self.send_message(source(), channel.as_bytes(), key, false);
+                        self.send_message(source(), channel.as_bytes(), key, false, steps_max);
                     }
                 }
                 _ => {}
@@ -112,24 +122,33 @@ impl Executor {
         }
     }
 
-    fn send_message(&mut self, source: Source, channel: &[u8], payload: &[u8], sharded: bool) {
+    fn send_message(
+        &mut self,
+        source: Source,
+        channel: &[u8],
+        payload: &[u8],
+        sharded: bool,
+        steps_max: usize,
+    ) {
         let message = Message { source, sharded, resent: false, channel, payload };
         let mut encoded = Vec::with_capacity(message.encoded_len());
         message.encode(&mut encoded);
-        self.hand_out(&message, &encoded, None);
+        self.hand_out(&message, &encoded, None, steps_max);
     }
 
     /// Puts a message into the output of every link with a receiver; how many clients that are. `publisher`: whose link
-    /// has brought it.
+    /// has brought it. Patterns are left out once the matching has taken `steps_max`.
     fn hand_out(
         &mut self,
         message: &Message<'_>,
         encoded: &[u8],
         publisher: Option<WorkerId>,
+        steps_max: usize,
     ) -> u64 {
         let mut receivers = SmallVec::new();
         let Message { channel, sharded, .. } = *message;
-        self.node.links.subscribers.receivers(channel, sharded, &mut self.matching, &mut receivers);
+        let matching = Some(&mut self.matching).filter(|matching| matching.taken() < steps_max);
+        self.node.links.subscribers.receivers(channel, sharded, matching, &mut receivers);
         if receivers.is_empty() {
             return 0;
         }
