@@ -69,6 +69,7 @@ mod node;
 mod old_checkpoints;
 mod open;
 mod page;
+mod pauses;
 mod pull;
 mod readiness;
 mod records;

@@ -9,6 +9,7 @@
 //! What becomes of a record that is *feared* is decided by the group: `consensus_loop/impasse.rs`.
 
 use crate::page::{Page, WORDS};
+use crate::pauses::Pauses;
 use holdfast_consensus::log::side_record::boot_id;
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
@@ -134,27 +135,33 @@ pub(crate) const UNKNOWN: u64 = u64::MAX;
 
 /// The page of one replica.
 #[derive(Clone)]
-pub(crate) struct Mark(Arc<Page>);
+pub(crate) struct Mark {
+    page: Arc<Page>,
+    /// Likewise left to the next process.
+    pub(crate) pauses: Arc<Pauses>,
+}
 
 impl Mark {
     /// That of the replica in `folder`, as the last process left it.
     pub(crate) fn of_folder(folder: &Path) -> std::io::Result<Self> {
         std::fs::create_dir_all(folder)?;
-        Page::of_file(&folder.join(FILE)).map(|page| Self(Arc::new(page)))
+        let page = Arc::new(Page::of_file(&folder.join(FILE))?);
+        Ok(Self { page, pauses: Arc::new(Pauses::of_folder(folder)) })
     }
 
     /// One that is forgotten with the process.
     pub(crate) fn forgetful() -> Self {
-        Self(Arc::new(Page::anonymous().expect("the system has a page of memory")))
+        let page = Arc::new(Page::anonymous().expect("the system has a page of memory"));
+        Self { page, pauses: Arc::new(Pauses::forgetful()) }
     }
 
     fn word(&self, at: usize) -> u64 {
-        self.0[at].load(Ordering::Relaxed)
+        self.page[at].load(Ordering::Relaxed)
     }
 
     fn set(&self, at: usize, value: u64) {
         // In order: another process may read them.
-        self.0[at].store(value, Ordering::Release);
+        self.page[at].store(value, Ordering::Release);
     }
 
     /// The replica begins to run, from the state after `applied`.
@@ -248,9 +255,9 @@ impl Mark {
 
     fn set_saving(&self, bit: u64, on: bool) {
         if on {
-            self.0[SAVING].fetch_or(bit, Ordering::Release);
+            self.page[SAVING].fetch_or(bit, Ordering::Release);
         } else {
-            self.0[SAVING].fetch_and(!bit, Ordering::Release);
+            self.page[SAVING].fetch_and(!bit, Ordering::Release);
         }
     }
 

@@ -370,6 +370,8 @@ pub enum Bug {
     WaitUnderWayKeepsItsRights = 224,
     /// After a change of its user each command of a transaction is checked with a bound of its own.
     RecheckOfExecUnbounded = 225,
+    /// That an expiry or eviction was set aside is forgotten with the process.
+    PausesForgotten = 226,
     /// The matching of a command's keys against its user's patterns does not count as the worker's own work.
     AclMatchingIsFree = 227,
     /// A shard tells the sentinels only of retired workers, not of those that have written to it.
@@ -382,7 +384,7 @@ pub enum Bug {
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 129] = [
+    const OF_TESTS: [Self; 130] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -508,6 +510,7 @@ impl Bug {
         Self::DeadlyEvictionRepeated,
         Self::WaitUnderWayKeepsItsRights,
         Self::RecheckOfExecUnbounded,
+        Self::PausesForgotten,
         Self::AclMatchingIsFree,
         Self::IdsOfWritersGiven,
         Self::RecordsByLeadersClock,

@@ -445,7 +445,12 @@ fn describe(header: &RecordHeader, body: &[u8]) -> String {
     } else {
         format!("a record of the kind {:?}", header.op)
     };
-    format!("{what}, {} bytes, hash slot {}", body.len(), header.slot.get())
+    let pause = match header.op {
+        RecordOp::Expire | RecordOp::ExpireFields => " (no expired key is freed for ten minutes)",
+        RecordOp::Evict => " (no key of it is evicted for ten minutes; writes may get OOM)",
+        _ => "",
+    };
+    format!("{what}, {} bytes, hash slot {}{pause}", body.len(), header.slot.get())
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use crate::shard_shared::{Follower, ShardShared};
 use crate::shared::NodeShared;
 use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
@@ -24,9 +23,6 @@ const SUSPENSIONS_MAX: usize = 16 * 1024;
 const EXPIRE_BUDGET: usize = 20_000;
 /// Fields of hashes deleted by one turn.
 const EXPIRE_FIELDS: usize = 20_000;
-/// After an expiry or eviction that was set aside. The same keys would be found at once, and end the same processes. Clients do not see
-/// expired ones meanwhile.
-pub(super) const SET_ASIDE_PAUSE_MS: u64 = 10 * 60 * 1000;
 /// A proposal that is not applied by then was lost with a leadership: propose again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes are refused when there were too few replicas for this long: a new primary has not heard of all at
@@ -40,8 +36,6 @@ pub(crate) struct Duties {
     unblock: Option<Instant>,
     suspend: Option<Instant>,
     expire: Option<Instant>,
-    /// In the shard's time.
-    expiry_paused_until_ms: u64,
     limits: Option<Instant>,
     /// Since when there are too few replicas.
     short_since: Option<Instant>,
@@ -75,14 +69,7 @@ impl Duties {
 
     /// What was under way may be lost with the leadership.
     pub(super) fn forget_proposals(&mut self) {
-        *self = Self { expiry_paused_until_ms: self.expiry_paused_until_ms, ..Self::default() };
-    }
-
-    /// An expiry of this time was set aside.
-    pub(super) fn pause_expiry(&mut self, time_ms: u64) {
-        if !bugs::active(Bug::DeadlyExpiryRepeated) {
-            self.expiry_paused_until_ms = time_ms + SET_ASIDE_PAUSE_MS;
-        }
+        *self = Self::default();
     }
 
     pub(crate) fn want_tick(
@@ -144,7 +131,7 @@ impl Executor {
             self.collect_unblocks(now_ms, &mut records);
         }
         let is_paused =
-            self.node.links.subscribers.is_paused() || now_ms < self.duties.expiry_paused_until_ms;
+            self.node.links.subscribers.is_paused() || self.mark.pauses.is_expiry_paused(now_ms);
         if may_propose(self.duties.expire) && !is_paused {
             self.collect_expired(now_ms, &mut records);
         }

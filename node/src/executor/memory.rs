@@ -7,16 +7,14 @@
 //! way may add, which is counted where it is applied.
 
 use super::Executor;
-use super::duties::{SET_ASIDE_PAUSE_MS, may_propose, under_way_from};
+use super::duties::{may_propose, under_way_from};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::slot::Slot;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -57,8 +55,6 @@ pub(super) struct MemoryLimit {
     code_room: Cell<usize>,
     /// Since this limit holds. It is not for writes to suffer if it was lowered.
     least_excess: Cell<Option<usize>>,
-    /// The databases and slots whose eviction was set aside, and until when, in the shard's time, it is not tried again.
-    spared: BTreeMap<(u16, Slot), u64>,
 }
 
 impl MemoryLimit {
@@ -113,21 +109,13 @@ impl MemoryLimit {
     pub(super) fn applied(&mut self) {
         self.proposed = None;
     }
-
-    /// An eviction of this time was set aside. Other slots make the room meanwhile, so that writes go on.
-    pub(super) fn spare(&mut self, db: u16, slot: Slot, time_ms: u64) {
-        self.spared.retain(|_, until_ms| *until_ms > time_ms);
-        if !bugs::active(Bug::DeadlyEvictionRepeated) {
-            self.spared.insert((db, slot), time_ms + SET_ASIDE_PAUSE_MS);
-        }
-    }
 }
 
 impl Executor {
     pub(super) fn configure_memory(&mut self, shards: u32) {
         let former =
             std::mem::replace(&mut self.memory, MemoryLimit::new(&self.settings, shards.into()));
-        (self.memory.proposed, self.memory.spared) = (former.proposed, former.spared);
+        self.memory.proposed = former.proposed;
         if self.memory.max == former.max {
             self.memory.least_excess = former.least_excess;
         }
@@ -215,8 +203,8 @@ impl Executor {
         let mut victims = Vec::new();
         let hurry = if excess > self.memory.max.unwrap_or(0) / HURRY { HURRY } else { 1 };
         let count = hurry * SAMPLES_MAX / self.memory.eviction.samples.clamp(5, 64) as usize;
-        let is_spared =
-            |db, slot| self.memory.spared.get(&(db, slot)).is_some_and(|until| now_ms < *until);
+        let spared = self.mark.pauses.spared(now_ms);
+        let is_spared = |db, slot| spared.contains(db, slot);
         let freed = self.engine.choose_victims(now_ms, wanted, count, is_spared, &mut victims);
         // Nothing may go: as without eviction.
         self.shared.set_out_of_memory(freed == 0);

@@ -488,11 +488,11 @@ impl Executor {
                     RecordOp::Evict => {
                         self.memory.applied();
                         if treatment.refuses(position) {
-                            self.memory.spare(header.db, header.slot, batch.time_ms);
+                            self.mark.pauses.spare(header.db, header.slot, batch.time_ms);
                         }
                     }
                     RecordOp::Expire | RecordOp::ExpireFields if treatment.refuses(position) => {
-                        self.duties.pause_expiry(batch.time_ms);
+                        self.mark.pauses.pause_expiry(batch.time_ms);
                     }
                     RecordOp::Audit if treatment.refuses(position) => self.give_up_audits(),
                     RecordOp::Audit => self.audit(entry.index, body),
