@@ -380,11 +380,13 @@ pub enum Bug {
     RecordsByLeadersClock = 229,
     /// The time that subscribers' patterns take for a record's messages counts as that record's.
     RecordBlamedForSubscribers = 230,
+    /// Only the date of a resharding says that a backup is to follow it.
+    BackupOwedByDate = 233,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 130] = [
+    const OF_TESTS: [Self; 131] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -515,6 +517,7 @@ impl Bug {
         Self::IdsOfWritersGiven,
         Self::RecordsByLeadersClock,
         Self::RecordBlamedForSubscribers,
+        Self::BackupOwedByDate,
     ];
 
     /// All others.

@@ -143,7 +143,10 @@ impl Archivist {
         match answer {
             Ok(reply) => {
                 progress.archived = (reply.index, reply.term);
-                progress.until_ms = progress.until_ms.max(reply.until_ms);
+                // Also an earlier one: the clocks may have been ahead.
+                if reply.until_ms > 0 {
+                    progress.until_ms = reply.until_ms;
+                }
                 progress.more = reply.more;
                 let told = std::mem::take(&mut progress.failures) >= FAILURES_TOLD;
                 progress.trouble.clear();

@@ -1,6 +1,7 @@
 //! What the metadata know of backups: the one under way, whatever becomes of the sentinel that leads, and
 //! the last ones. What is in the store is the store's to tell.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::Schedule;
 use holdfast_proto::v1;
 use jiff::Timestamp;
@@ -37,6 +38,10 @@ pub struct Backups {
     /// What was found then; empty: it can be restored.
     #[prost(string, tag = "6")]
     damage: String,
+    /// Slots have moved, and no backup with this number or a later one has succeeded; 0: none is owed, or an earlier build
+    /// has made the snapshot.
+    #[prost(uint64, tag = "7")]
+    owed_from: u64,
 }
 
 /// An entry of the log about backups.
@@ -135,13 +140,25 @@ impl Backups {
     }
 
     /// The backup that is to follow the last of these moments; 0 is none. One that is still to come is from when the
-    /// clocks were ahead, and must not hide others.
+    /// clocks were ahead, and must not hide others. `is_kept`: one is to follow a resharding, whatever its date.
     pub fn wanted_after(
         &self,
         gaps_ms: impl Iterator<Item = u64>,
+        is_kept: bool,
         now_ms: u64,
     ) -> Option<BeginBackup> {
-        self.wanted(gaps_ms.filter(|ms| *ms > 0 && !is_to_come(*ms, now_ms)).max()?, now_ms)
+        let dated_ms = gaps_ms
+            .filter(|ms| *ms > 0 && !is_to_come(*ms, now_ms))
+            .max()
+            .filter(|ms| !self.is_done(*ms, now_ms));
+        let is_owed = is_kept && self.owed_from > 0 && !bugs::active(Bug::BackupOwedByDate);
+        // Due at the first moment that is not done.
+        self.wanted(dated_ms.or_else(|| is_owed.then_some(self.scheduled_until_ms + 1))?, now_ms)
+    }
+
+    /// A resharding has ended.
+    pub(super) fn owe(&mut self) {
+        self.owed_from = self.last_number + 1;
     }
 
     /// The backup that was due at `due_ms`, unless there is a later one or another attempt has just failed.
@@ -152,7 +169,8 @@ impl Backups {
         let attempts = || self.backups.iter().filter(|backup| backup.due_ms == due_ms);
         let count = attempts().count() as u64;
         let rested = |last: &v1::Backup| now_ms >= last.ended_ms + count * RETRY_AFTER_MS;
-        let nonce = due_ms + count;
+        // Earlier attempts may be forgotten. With a known nonce nothing would begin.
+        let nonce = (due_ms + count..).find(|nonce| self.by_nonce(*nonce).is_none())?;
         attempts().next_back().is_none_or(rested).then_some(BeginBackup { nonce, due_ms })
     }
 
@@ -249,6 +267,9 @@ impl Backups {
                 let (note, begun_ms, due_ms) = (end_note(backup), backup.begun_ms, backup.due_ms);
                 if end.error.is_empty() {
                     self.last_good_ms = begun_ms;
+                    if end.number >= self.owed_from {
+                        self.owed_from = 0;
+                    }
                     if due_ms != 0 {
                         self.scheduled_until_ms = due_ms;
                     }
@@ -444,10 +465,53 @@ mod tests {
     #[test]
     fn a_resharding_from_when_the_clocks_were_ahead_hides_no_gap() {
         let due_ms = |gaps_ms: [u64; 2]| {
-            Backups::default().wanted_after(gaps_ms.into_iter(), TIME_MS).map(|it| it.due_ms)
+            Backups::default().wanted_after(gaps_ms.into_iter(), true, TIME_MS).map(|it| it.due_ms)
         };
         assert_eq!(due_ms([TIME_MS + 400 * DAY_MS, TIME_MS - 5]), Some(TIME_MS - 5));
         assert_eq!(due_ms([TIME_MS + 400 * DAY_MS, 0]), None);
+    }
+
+    fn make(backups: &mut Backups, begin: BeginBackup, now_ms: u64, error: &str) {
+        let change = BackupChange { step: Some(BackupStep::Begin(begin)) };
+        backups.apply(now_ms, &shards(), &change).unwrap().expect("it begins");
+        end(backups, now_ms, error);
+    }
+
+    #[test]
+    fn one_backup_follows_a_resharding_whatever_its_date() {
+        for resharded_ms in [TIME_MS - DAY_MS, TIME_MS + 5, TIME_MS + DAY_MS] {
+            let mut backups = Backups::default();
+            backups.schedule_from(TIME_MS);
+            backups.owe();
+            let wanted = |backups: &Backups, minutes: u64| {
+                backups.wanted_after([resharded_ms].into_iter(), true, TIME_MS + minutes * 60_000)
+            };
+            let first = wanted(&backups, 1).unwrap();
+            make(&mut backups, first, TIME_MS + 60_000, "the store is away");
+            assert_eq!(wanted(&backups, 3), None);
+            let second = wanted(&backups, 40).unwrap();
+            make(&mut backups, second, TIME_MS + 40 * 60_000, "");
+            assert_eq!(wanted(&backups, 200), None);
+        }
+    }
+
+    #[test]
+    fn a_scheduled_backup_is_tried_again_when_its_first_attempt_is_forgotten() {
+        let mut backups = Backups::default();
+        for hour in [0, 1] {
+            let begin = backups.wanted(TIME_MS, TIME_MS + hour * HOUR_MS).unwrap();
+            make(&mut backups, begin, TIME_MS + hour * HOUR_MS, "the key is away");
+        }
+        for nonce in 1..BACKUPS_MAX as u64 {
+            make(
+                &mut backups,
+                BeginBackup { nonce, due_ms: 0 },
+                TIME_MS + HOUR_MS,
+                "the key is away",
+            );
+        }
+        let begin = backups.wanted(TIME_MS, TIME_MS + 5 * HOUR_MS).unwrap();
+        make(&mut backups, begin, TIME_MS + 5 * HOUR_MS, "");
     }
 
     #[test]

@@ -181,6 +181,7 @@ impl Metadata {
         for v1::ShardInfo { id, .. } in empty {
             self.event("shard-removed", id, 0, format!("shard {id} has no slots and is removed"));
         }
+        self.backups.owe();
         let seconds = now_ms.saturating_sub(job.begun_ms) as f64 / 1000.0;
         let text = format!(
             "{}: {} of {} slots moved in {seconds:.1} s",

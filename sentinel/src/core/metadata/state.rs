@@ -44,7 +44,7 @@ pub struct Metadata {
     #[prost(uint64, tag = "8")]
     time_ms: u64,
     #[prost(message, required, tag = "20")]
-    backups: Backups,
+    pub(super) backups: Backups,
     #[prost(message, required, tag = "40")]
     access: Access,
     /// Tells this founding from another one under the same cluster id; 0 after a snapshot of an earlier build.
