@@ -331,7 +331,7 @@ impl Api for Service {
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
         let command =
-            proxies::register(clock::monotonic(), self.sentinel.observer().view(), request);
+            proxies::register(self.sentinel.sight.now(), self.sentinel.observer().view(), request);
         let command = command.map_err(Status::unavailable)?;
         let Outcome::ProxyRegistered { id, workers } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));

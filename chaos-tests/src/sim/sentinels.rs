@@ -302,7 +302,7 @@ impl World {
                     (format!("proxy:{proxy}"), format!("admin:{proxy}"));
                 let request = v1::RegisterProxyRequest { client_addr, admin_addr, ..request };
                 let refused = self.with_sentinel(at, |p, now| {
-                    let command = proxies::register(now.monotonic, p.observer.view(), request);
+                    let command = proxies::register(now, p.observer.view(), request);
                     command.map(|it| p.propose(now, it, Asker::Proxy { proxy, attempt })).is_err()
                 });
                 if refused == Some(true) {

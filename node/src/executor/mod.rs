@@ -635,6 +635,7 @@ impl Executor {
     fn publish(&mut self) {
         self.publish_memory();
         self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
+        self.shared.last_worker.store(self.engine.last_worker(), Ordering::Relaxed);
         self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
         self.shared.publish_applied(self.applied, &self.engine);
     }
@@ -661,7 +662,6 @@ impl Executor {
         let last_used = databases.clone().rfind(|db| self.engine.key_count(*db) > 0);
         shared.databases_used.store(last_used.map_or(0, |db| u64::from(db) + 1), Ordering::Relaxed);
         shared.libraries_checksum.store(self.engine.libraries_checksum().into(), Ordering::Relaxed);
-        shared.last_worker.store(self.engine.last_worker(), Ordering::Relaxed);
         shared.code_bytes.store(self.engine.code_memory() as u64, Ordering::Relaxed);
         let expires = databases.map(|db| self.engine.expires_count(db)).sum();
         shared.counters.expires.store(expires, Ordering::Relaxed);

@@ -7,8 +7,9 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 
-use super::metadata::Command;
+use super::Now;
 use super::metadata::command::RegisterProxy;
+use super::metadata::{Command, worker_id_at};
 use super::view::ClusterView;
 
 /// A node that lives answers its first heartbeat sooner.
@@ -16,9 +17,16 @@ const FIRST_HEARD_WITHIN: Duration = Duration::from_secs(1);
 /// No sentinel gives such an id, and the sources of messages have room for a third more.
 const FLOOR_MAX: u64 = 3 << 38;
 
+/// More worker ids than proxies that start together take.
+const IDS_AHEAD_MIN: u64 = 1024;
+/// A shard that does not serve after this long may never.
+const SHARDS_SERVE_WITHIN: Duration = Duration::from_secs(60);
+/// Every build that knows this behaviour level heeds a floor.
+const FLOOR_LEVEL: u32 = 18;
+
 /// The change that registers a proxy, or why it has to ask again.
 pub fn register(
-    now: Duration,
+    now: Now,
     view: &ClusterView,
     request: v1::RegisterProxyRequest,
 ) -> Result<Command, &'static str> {
@@ -30,7 +38,10 @@ pub fn register(
         return Err("this proxy has its ids from another founding of the cluster");
     }
     if request.proxy_id == 0 {
-        check_nodes(now, view)?;
+        check_nodes(now.monotonic, view)?;
+        if awaits_shards(now, view) {
+            return Err("the shards have not told yet which worker ids they know");
+        }
     }
     let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
     let (proxy, floor) = (request.proxy_id, worker_floor(view));
@@ -93,11 +104,26 @@ fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
     }
 }
 
+/// After clocks that were ahead, time does not keep ids apart from those that sentinels from old folders have forgotten. Only
+/// shards can then, once they have gone through their logs.
+fn awaits_shards(now: Now, view: &ClusterView) -> bool {
+    let retired = view.topology.retired_workers.iter().map(|range| range.last);
+    let is_starting = |shard: &v1::ShardInfo| {
+        let mut nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
+        !view.has_heard_serving(shard.id())
+            && nodes.all(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
+    };
+    retired.max().unwrap_or(0) > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN
+        && view.topology.shards.iter().any(is_starting)
+}
+
 /// A shard refuses every session up to the last id that it has retired, whoever told it to. A worker with the id of one that
 /// has written to it would be given that one's replies.
 fn worker_floor(view: &ClusterView) -> u64 {
     // An older build would give other ids for the same record.
-    if view.unknowing(&view.knowing_worker_floor).is_some() || bugs::active(Bug::RetiredIdsGiven) {
+    let is_heeded =
+        view.topology.level >= FLOOR_LEVEL || view.unknowing(&view.knowing_worker_floor).is_none();
+    if !is_heeded || bugs::active(Bug::RetiredIdsGiven) {
         return 0;
     }
     let replicas = view.nodes.values().flat_map(|node| &node.replicas);
@@ -108,10 +134,15 @@ fn worker_floor(view: &ClusterView) -> u64 {
 mod tests {
     use super::super::view::testing::*;
     use super::*;
-    use holdfast_proto::ids::SentinelId;
+    use crate::core::view::Primary;
+    use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
 
     fn floor(now: Duration, view: &ClusterView, proxy_id: u64) -> Option<u64> {
-        match register(now, view, v1::RegisterProxyRequest { proxy_id, ..Default::default() }) {
+        match register(
+            Now { monotonic: now, unix_ms: 0 },
+            view,
+            v1::RegisterProxyRequest { proxy_id, ..Default::default() },
+        ) {
             Ok(Command::RegisterProxy(command)) => Some(command.floor),
             _ => None,
         }
@@ -124,8 +155,25 @@ mod tests {
         status_mut(&mut view, 2).last_worker = 70_000;
         status_mut(&mut view, 3).last_worker = u64::MAX;
         assert_eq!(floor(ms(0), &view, 4), Some(0));
+        let mut later = view.clone();
+        topology_mut(&mut later).level = FLOOR_LEVEL;
+        assert_eq!(floor(ms(0), &later, 4), Some(70_000), "though a sentinel is away");
         view.knowing_worker_floor.insert(SentinelId(2));
         assert_eq!(floor(ms(0), &view, 4), Some(70_000));
+    }
+
+    #[test]
+    fn while_ids_are_ahead_of_time_a_new_proxy_waits_for_shards_that_start() {
+        let mut view = three_nodes();
+        status_mut(&mut view, 1).serving = false;
+        assert!(floor(ms(2_000), &view, 0).is_some());
+        topology_mut(&mut view).retired_workers = vec![v1::WorkerRange { first: 1, last: 70_000 }];
+        assert!(floor(ms(2_000), &view, 0).is_none());
+        assert!(floor(ms(2_000) + SHARDS_SERVE_WITHIN, &view, 0).is_some(), "it may never serve");
+        view.primary_reported(ShardId(SHARD), Primary { term: 5, node: NodeId(1) });
+        assert!(floor(ms(2_000), &view, 0).is_none(), "its last heartbeat is from before");
+        view.heartbeat(ms(2_000), reply(1));
+        assert!(floor(ms(2_000), &view, 0).is_some());
     }
 
     #[test]
@@ -156,7 +204,10 @@ mod tests {
                 assert_eq!(answer_if_foreign(now, &view, &beat).map(|it| it.superseded), expected);
                 let request =
                     v1::RegisterProxyRequest { proxy_id: 4, founding, ..Default::default() };
-                assert_eq!(register(now, &view, request).is_ok(), expected.is_none());
+                assert_eq!(
+                    register(Now { monotonic: now, unix_ms: 0 }, &view, request).is_ok(),
+                    expected.is_none()
+                );
             }
         }
     }

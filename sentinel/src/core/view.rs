@@ -42,6 +42,8 @@ pub const HEARD_WITHIN: Duration = Duration::from_millis(500);
 pub struct NodeView {
     pub verdict: Verdict,
     pub last_reply: Duration,
+    /// Its present process; of one that was never heard, since when it is known.
+    pub heard_since: Duration,
     pub incarnation: u64,
     pub impaired: bool,
     pub fsync_latency: Duration,
@@ -146,6 +148,7 @@ impl NodeView {
         Self {
             verdict: Verdict::Unknown,
             last_reply: now,
+            heard_since: now,
             incarnation: 0,
             impaired: false,
             fsync_latency: Duration::ZERO,
@@ -255,9 +258,11 @@ impl ClusterView {
         let unlinked_since = unlinked.then(|| last.and_then(|it| it.unlinked_since).unwrap_or(now));
         let left_out_since = (unlinked && self.nodes.values().any(has_links))
             .then(|| last.and_then(|it| it.left_out_since).unwrap_or(now));
+        let same = former.filter(|it| it.incarnation == reply.incarnation);
         let mut view = NodeView {
             verdict,
             last_reply: now,
+            heard_since: same.map_or(now, |it| it.heard_since),
             incarnation: reply.incarnation,
             impaired: reply.impaired,
             fsync_latency: Duration::from_micros(reply.fsync_latency_us),
@@ -417,6 +422,12 @@ impl ClusterView {
     /// The primary that serves as far as live nodes say: the greatest term.
     pub fn serving(&self, shard: ShardId) -> Option<Primary> {
         self.leaders(shard).filter(|(p, s)| s.serving && self.is_live(p.node)).map(|(p, _)| p).max()
+    }
+
+    /// Whether a primary's heartbeat has said that it serves: what else that says is of a state with all that was acknowledged.
+    pub fn has_heard_serving(&self, shard: ShardId) -> bool {
+        let node = self.serving(shard).and_then(|primary| self.nodes.get(&primary.node));
+        node.is_some_and(|node| node.reported.keys().all(|(of, _)| *of != shard.0))
     }
 
     /// Its primary serves other slots than it owns, and only an operator can say that no better folders exist.

@@ -22,4 +22,4 @@ mod tests;
 
 pub use command::{Command, LogRecord};
 pub(crate) use nodes::{displaced, displaces};
-pub use state::{Metadata, Outcome, Rejection};
+pub use state::{Metadata, Outcome, Rejection, worker_id_at};

@@ -409,11 +409,8 @@ impl Metadata {
     /// Worker ids also go on with time. The count alone goes back with folders that are put back from old copies, and a
     /// worker with an earlier one's id would be given that one's replies instead of having its writes executed.
     fn worker_ids_passed(&self) -> u64 {
-        const ID_MS: u64 = 16;
-        /// Half of what the sources of messages have room for, whatever a clock shows.
-        const ID_MAX: u64 = 1 << 39;
         match self.topology().is_some_and(|topology| topology.level >= 4) {
-            true => (self.time_ms / ID_MS).min(ID_MAX),
+            true => worker_id_at(self.time_ms),
             false => 0,
         }
     }
@@ -661,6 +658,14 @@ impl Metadata {
         let shards = &mut self.topology_mut()?.shards;
         shards.iter_mut().find(|s| s.id == id).ok_or(Rejection::UnknownShard(id))
     }
+}
+
+/// The worker id that time alone has reached.
+pub fn worker_id_at(unix_ms: u64) -> u64 {
+    const ID_MS: u64 = 16;
+    /// Half of what the sources of messages have room for, whatever a clock shows.
+    const ID_MAX: u64 = 1 << 39;
+    (unix_ms / ID_MS).min(ID_MAX)
 }
 
 /// All that were ever given and that no proxy has: a few ranges, however many there were.
