@@ -24,6 +24,7 @@ use holdfast_proto::ids::ShardId;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const IDENTITY: &str = "identity.json";
 const RECORD: &str = "raft/durable.json";
@@ -229,6 +230,39 @@ impl DataDir {
     }
 }
 
+/// Puts `identity.json` back if somebody deletes it from the folder of a running node, which would not start again.
+pub(crate) struct IdentityKeeper {
+    folder: PathBuf,
+    text: Vec<u8>,
+    missing_since: Option<Instant>,
+}
+
+impl IdentityKeeper {
+    /// Whoever empties the whole folder is done with that sooner.
+    const PATIENCE: Duration = Duration::from_secs(2);
+
+    /// Of a node that has its id.
+    pub(crate) fn new(dir: &DataDir) -> std::io::Result<Self> {
+        let text = fs::read(dir.path.join(IDENTITY))?;
+        Ok(Self { folder: dir.path.clone(), text, missing_since: None })
+    }
+
+    pub(crate) fn look(&mut self, now: Instant) {
+        let file = self.folder.join(IDENTITY);
+        let is_missing = file.try_exists().is_ok_and(|exists| !exists)
+            && [LOG_OPENED, RECORD].iter().all(|other| self.folder.join(other).exists());
+        let since = self.missing_since.unwrap_or(now);
+        self.missing_since = is_missing.then_some(since);
+        if is_missing && now >= since + Self::PATIENCE {
+            self.missing_since = None;
+            match durable::replace(&file, &self.text) {
+                Ok(()) => tracing::warn!("{IDENTITY} was deleted, and is put back"),
+                Err(error) => tracing::debug!(%error, "{IDENTITY} cannot be put back"),
+            }
+        }
+    }
+}
+
 fn log_opened(folder: &Path) -> Option<(String, u64)> {
     let text = fs::read_to_string(folder.join(LOG_OPENED)).ok()?;
     let (instance, count) = text.trim_end().split_once(' ')?;
@@ -263,6 +297,29 @@ mod tests {
         assert_eq!(dir.identity(&[1; 16]).unwrap(), identity);
         let error = dir.identity(&[2; 16]).unwrap_err().to_string();
         assert!(error.contains("another cluster") && error.contains("0202"), "{error}");
+    }
+
+    #[test]
+    fn a_deleted_identity_is_put_back_unless_the_folder_is_emptied() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(folder.path()).unwrap();
+        let identity = dir.identity(&[1; 16]).unwrap();
+        fs::create_dir(dir.raft_dir()).unwrap();
+        fs::write(dir.path.join(RECORD), "").unwrap();
+        dir.claim_log(&identity.instance).unwrap();
+        let mut keeper = IdentityKeeper::new(&dir).unwrap();
+        let mut is_put_back = || {
+            let (file, now) = (dir.path.join(IDENTITY), clock::instant());
+            fs::remove_file(&file).unwrap();
+            keeper.look(now);
+            assert!(!file.exists());
+            keeper.look(now + IdentityKeeper::PATIENCE);
+            file.exists()
+        };
+        assert!(is_put_back());
+        assert_eq!(dir.identity(&[1; 16]).unwrap(), identity);
+        fs::remove_dir_all(dir.raft_dir()).unwrap();
+        assert!(!is_put_back());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
 use crate::damaged_log;
 use crate::host::{Host, RETAKE_TIMEOUT};
-use crate::identity::{DataDir, Identity};
+use crate::identity::{DataDir, Identity, IdentityKeeper};
 use crate::links::LinkTable;
 use crate::loops::Loops;
 use crate::messages::{ShardHandle, ToConsensus, ToExecutor};
@@ -526,12 +526,14 @@ impl Starter {
             })?;
         }
         let node = Arc::clone(&self.shared);
+        let mut keeper = IdentityKeeper::new(&self.data).context("read the node's identity")?;
         self.thread("room", move || {
             // On a thread of its own: a disk that hangs answers no question about its room either.
             while node.stop.reason().is_none() {
                 let waiting = node.log.stats().queued_bytes();
                 node.room.look();
                 node.room.settle_claims(waiting);
+                keeper.look(clock::instant());
                 std::thread::sleep(clock::until_next(node.room.look_period()));
             }
         })?;
