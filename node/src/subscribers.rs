@@ -139,13 +139,18 @@ impl Subscribers {
         self.paused.load(Ordering::Acquire)
     }
 
-    /// Appends the workers that are told of every change of this key, each once.
-    pub(crate) fn prefix_receivers(&self, key: &[u8], out: &mut SmallVec<[WorkerId; 2]>) {
+    /// Appends the workers that are told of every change of this key, each once; `steps` as for [`prefixes_of`].
+    pub(crate) fn prefix_receivers(
+        &self,
+        key: &[u8],
+        steps: &mut usize,
+        out: &mut SmallVec<[WorkerId; 2]>,
+    ) {
         if !self.any_prefix() {
             return;
         }
         let table = lock(&self.table);
-        for (_, receivers) in prefixes_of(&table.names[Topic::Prefix as usize], key) {
+        for (_, receivers) in prefixes_of(&table.names[Topic::Prefix as usize], key, steps) {
             for (worker, _) in receivers {
                 if !out.contains(worker) {
                     out.push(*worker);

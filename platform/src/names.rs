@@ -54,10 +54,16 @@ impl<K: Ord + Borrow<[u8]>, V: Default> Aging<K, V> {
     }
 }
 
-/// The entries whose names `text` begins with, the longest first, without a look at all the others.
+/// So many steps of [`prefixes_of`] take about a second. Whoever has spent them at a stretch has all keys invalidated instead.
+pub const PREFIX_STEPS_MAX: usize = 400_000_000;
+const LOOK_UP_STEPS: usize = 64;
+
+/// The entries whose names `text` begins with, the longest first, without a look at all the others. Names that nearly
+/// match make that slow: it adds to `steps`.
 pub fn prefixes_of<'a, K: Ord + Borrow<[u8]>, V>(
     names: &'a BTreeMap<K, V>,
     text: &[u8],
+    steps: &mut usize,
 ) -> impl Iterator<Item = (&'a K, &'a V)> {
     let mut longest = Some(text.len());
     std::iter::from_fn(move || {
@@ -66,6 +72,7 @@ pub fn prefixes_of<'a, K: Ord + Borrow<[u8]>, V>(
             let (name, value) = names.range::<[u8], _>(up_to).next_back()?;
             let bytes: &[u8] = name.borrow();
             let common = bytes.iter().zip(text).take_while(|(a, b)| a == b).count();
+            *steps += LOOK_UP_STEPS + common;
             if common == bytes.len() {
                 longest = common.checked_sub(1);
                 return Some((name, value));
@@ -99,7 +106,7 @@ mod tests {
             let names: BTreeMap<_, _> = (1..64).step_by(step).map(|n| (word(n), ())).collect();
             for text in (1..128).map(word) {
                 let all = names.iter().rev().filter(|(name, ())| text.starts_with(name));
-                assert!(prefixes_of(&names, &text).eq(all));
+                assert!(prefixes_of(&names, &text, &mut 0).eq(all));
             }
         }
     }

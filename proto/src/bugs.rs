@@ -380,13 +380,17 @@ pub enum Bug {
     RecordsByLeadersClock = 229,
     /// The time that subscribers' patterns take for a record's messages counts as that record's.
     RecordBlamedForSubscribers = 230,
+    /// A worker matches any number of messages against its clients' patterns at a stretch.
+    PatternsHoldWorker = 231,
+    /// Commands that have waited for something else do not wait for the worker's allowance.
+    ResumedSkipAllowance = 232,
     /// Only the date of a resharding says that a backup is to follow it.
     BackupOwedByDate = 233,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 131] = [
+    const OF_TESTS: [Self; 133] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -517,6 +521,8 @@ impl Bug {
         Self::IdsOfWritersGiven,
         Self::RecordsByLeadersClock,
         Self::RecordBlamedForSubscribers,
+        Self::PatternsHoldWorker,
+        Self::ResumedSkipAllowance,
         Self::BackupOwedByDate,
     ];
 

@@ -50,6 +50,9 @@ pub struct Allowance {
     taken: usize,
 }
 
+/// For one text against millions of patterns: about a second. Further ones do not match.
+const TEXT_STEPS_MAX: usize = 6 * STEPS_MAX;
+
 impl Default for Allowance {
     fn default() -> Self {
         Self { linear: STEPS_MAX, slow: STEPS_MAX, taken: 0 }
@@ -66,7 +69,11 @@ impl Allowance {
     pub fn matcher(&mut self, text: &[u8]) -> impl FnMut(&[u8]) -> bool {
         let pass = STEPS_PER_BYTE * text.len();
         self.linear = self.linear.min(STEPS_MAX) + 2 * pass;
+        let taken_max = self.taken + TEXT_STEPS_MAX;
         move |pattern| {
+            if self.taken > taken_max {
+                return false;
+            }
             let linear = pass.min(self.linear);
             let granted = STEPS_MIN + linear + self.slow;
             self.taken += 1;
@@ -219,6 +226,16 @@ fn match_class(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_text_is_matched_against_only_so_many_patterns() {
+        let (mut allowance, text) = (Allowance::default(), [b'a'; 1000]);
+        let mut matches = allowance.matcher(&text);
+        let found = (0..250_000).filter(|_| matches(&text)).count();
+        assert!((150_000..250_000).contains(&found), "{found}");
+        drop(matches);
+        assert!(allowance.matcher(&text)(&text));
+    }
 
     #[test]
     fn patterns_of_redis() {

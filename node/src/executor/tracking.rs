@@ -7,7 +7,7 @@
 use super::Executor;
 use bytes::BufMut;
 use holdfast_engine::Effect;
-use holdfast_platform::names::Aging;
+use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
 use holdfast_proto::command;
 use holdfast_proto::frame::push::{begin_invalidate, finish_invalidate};
 use holdfast_proto::ids::WorkerId;
@@ -110,14 +110,17 @@ impl Executor {
         // Each worker has its own tags.
         let cause = |worker| if worker == cause.0 { cause.1 } else { 0 };
         let mut told: BTreeMap<WorkerId, Vec<&[u8]>> = BTreeMap::new();
-        let mut all = false;
+        let (mut all, mut steps) = (false, 0);
         for effect in effects {
+            // As with messages, the record is not to blame for how long this takes.
+            self.mark.turn();
             match effect {
+                Effect::Changed { .. } if steps > PREFIX_STEPS_MAX => all = true,
                 Effect::AllChanged => all = true,
                 Effect::Changed { key } => {
                     let readers = self.tracked.remove(key);
                     let mut receivers = SmallVec::new();
-                    self.node.links.subscribers.prefix_receivers(key, &mut receivers);
+                    self.node.links.subscribers.prefix_receivers(key, &mut steps, &mut receivers);
                     for worker in readers.into_iter().chain(receivers) {
                         let keys = told.entry(worker).or_default();
                         if keys.last() != Some(&&key[..]) {

@@ -38,6 +38,8 @@ pub(super) struct Allowance {
     queue_spent_until_us: u64,
     /// Who waits, its generation, and the steps that its turn counts in advance.
     waiting: VecDeque<(ClientIndex, u32, usize)>,
+    /// Who has just left the queue.
+    turn: Option<ClientIndex>,
 }
 
 impl Allowance {
@@ -62,6 +64,14 @@ impl Allowance {
 }
 
 impl WorkerCore {
+    /// A request has waited for something else, and thousands may go on with it: whether it is queued now.
+    pub(super) fn queue_resumed(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
+        self.allowance.turn.take_if(|turn| *turn == index).is_none()
+            && self.allowance.is_short()
+            && !bugs::active(Bug::ResumedSkipAllowance)
+            && self.queue_for_local_work(index, request)
+    }
+
     pub(super) fn queue_for_local_work(
         &mut self,
         index: ClientIndex,
@@ -142,7 +152,9 @@ impl WorkerCore {
                 let before_us = self.allowance.booked_us;
                 self.book_local_work(index, steps);
                 self.clients.unstall(vec![(index, generation)]);
+                self.allowance.turn = Some(index);
                 self.settle();
+                self.allowance.turn = None;
                 let allowance = &mut self.allowance;
                 let until_us =
                     allowance.queue_spent_until_us + 2 * (allowance.booked_us - before_us);

@@ -418,7 +418,11 @@ impl WorkerCore {
             return;
         }
         if let Some(parked) = client.parked.take() {
-            self.dispatch(index, *parked);
+            if self.queue_resumed(index, &parked) {
+                self.clients.park(index, *parked, Stall::Throttled);
+            } else {
+                self.dispatch(index, *parked);
+            }
         }
         self.process_kept_input(index);
         if let Some(client) = self.clients.of_generation(index, generation)
@@ -702,7 +706,7 @@ impl WorkerCore {
     /// Lets time pass; to be called after [`WorkerCore::tick_interval`].
     pub fn tick(&mut self, now: Now) {
         self.set_now(now);
-        self.matching = Allowance::default();
+        (self.matching, self.tracking.prefix_steps) = (Allowance::default(), 0);
         self.upstream.abandon_in_held_lanes(|asker| self.clients.is_connected(asker));
         self.upstream.abandon_stuck(|asker| self.clients.is_connected(asker));
         let last_writes = self.clients.iter().flat_map(|(_, client)| &client.last_writes);

@@ -18,7 +18,7 @@ use crate::core::index::ClientIndex;
 use crate::core::upstream::{Asker, Owner, Request};
 use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
-use holdfast_platform::names::{Aging, prefixes_of};
+use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX, prefixes_of};
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::flags;
@@ -86,6 +86,8 @@ pub(crate) struct TrackingTable {
     items: usize,
     /// Of the keys.
     bytes: usize,
+    /// For finding the prefixes of keys, since the last tick.
+    pub(crate) prefix_steps: usize,
 }
 
 impl TrackingTable {
@@ -240,7 +242,11 @@ impl WorkerCore {
         // By prefix and not by client: those may be thousands, and what they hold counts only once it is their output.
         let mut broadcasts: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
-            for (prefix, _) in prefixes_of(&self.tracking.prefixes, &key) {
+            let TrackingTable { prefixes, prefix_steps, .. } = &mut self.tracking;
+            if *prefix_steps > PREFIX_STEPS_MAX {
+                return self.flush_tracking();
+            }
+            for (prefix, _) in prefixes_of(prefixes, &key, prefix_steps) {
                 broadcasts.entry(prefix.clone()).or_default().push(key.clone());
             }
             let readers = self.tracking.take(&key);

@@ -160,6 +160,23 @@ fn who_leaves_under_a_rate_limit_holds_nobody_up() {
 }
 
 #[test]
+fn costly_commands_that_a_rate_limit_has_held_back_take_turns() {
+    let mut world = world(&[("rate-limit", "10")]);
+    let clients = [(); 90].map(|()| world.client());
+    for (at, client) in clients.iter().enumerate() {
+        world.send(*client, if at < 20 { "PING" } else { "COMMAND" });
+    }
+    world.core.book_local_work(clients[0].index, usize::MAX / 2);
+    let before = world.core.stats().commands;
+    world.core.release_throttled(u64::MAX);
+    world.core.settle();
+    assert!(world.core.stats().commands - before < 20);
+    assert!(world.core.ends_with_hang_up(clients[89]));
+    world.pass(5000, &[0, 1, 2]);
+    assert_eq!(world.core.stats().commands, 90);
+}
+
+#[test]
 fn a_proxy_that_ends_answers_what_it_took_and_lets_transactions_end() {
     use crate::core::Drain;
     let mut world = world(&[]);

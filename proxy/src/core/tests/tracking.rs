@@ -350,3 +350,15 @@ fn errors_are_those_of_redis() {
          *6 $5 flags *2 $2 on $5 bcast $8 redirect :0 $8 prefixes *1 $1 a "
     );
 }
+
+#[test]
+fn prefixes_that_take_too_long_to_find_have_all_keys_invalidated() {
+    let mut world = World::new(1);
+    let client = world.tracking_client(" BCAST PREFIX a");
+    world.core.tracking.prefix_steps = holdfast_platform::names::PREFIX_STEPS_MAX;
+    world.invalidate(0, 0, &["a1", "a2"]);
+    assert_eq!(line(&world.told(client)), ">2 $10 invalidate _ ");
+    world.pass(100, &[0, 1, 2]);
+    world.invalidate(0, 0, &["a1"]);
+    assert_eq!(line(&world.told(client)), ">2 $10 invalidate *1 $2 a1 ");
+}

@@ -18,12 +18,16 @@ use crate::core::upstream::{Asker, Handle, Kind, Upstream};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::User;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::push::{Message, Registration, Source, Topic};
 use holdfast_proto::frame::{ReadOp, Request as Frame};
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
 use seen::Seen;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Steps of matching messages against patterns between two ticks: about a second. Further messages reach no patterns.
+const MATCHING_STEPS_MAX: usize = 200_000_000;
 
 /// A subscription is confirmed to its client after this long at the latest, even if a node has not
 /// taken note of it: one that cannot answer for a second is not going to publish either.
@@ -666,7 +670,10 @@ impl WorkerCore {
         let mut targets = std::mem::take(&mut self.pubsub.targets);
         self.pubsub.collect(registered, topic, message.channel, &mut targets);
         self.push_to(&targets, publisher, |out, resp3| encode_message(out, &message, resp3));
-        if !message.sharded {
+        // Until its next tick the worker serves nobody, and does not see the subscriber leave.
+        let may_match =
+            self.matching.taken() < MATCHING_STEPS_MAX || bugs::active(Bug::PatternsHoldWorker);
+        if !message.sharded && may_match {
             let patterns = &self.pubsub.topics[Topic::Pattern as usize];
             let mut matches = self.matching.matcher(message.channel);
             let matching: Vec<Bytes> =
