@@ -407,11 +407,11 @@ fn a_killed_client_that_does_not_read_hears_and_takes_nothing_more() {
 fn the_matching_of_messages_between_two_ticks_is_bounded() {
     let mut world = World::new(1);
     let slow: Vec<_> = (0..2000).map(|at| format!("*{}b{at}", "a".repeat(15))).collect();
-    let client = world.subscribed(&format!("PSUBSCRIBE a* {}", slow.join(" ")));
-    let channel = "a".repeat(100);
-    (1..=150).for_each(|number| world.message(0, number, &channel, "hello"));
-    assert!((50..150).contains(&world.told(client).matches("hello").count()));
-    world.pass(100, &[0, 1, 2]);
-    world.message(0, 151, &channel, "hello");
-    assert!(world.told(client).contains("hello"));
+    let greedy = world.subscribed(&format!("PSUBSCRIBE {}", slow.join(" ")));
+    let (modest, channel) = (world.subscribed("PSUBSCRIBE a*"), "a".repeat(100));
+    (1..=10).for_each(|number| world.message(0, number, &channel, "hello"));
+    assert!(!world.is_closing(greedy));
+    (11..=150).for_each(|number| world.message(0, number, &channel, "hello"));
+    assert!(world.is_closing(greedy) && !world.is_closing(modest));
+    assert_eq!(world.told(modest).matches("hello").count(), 150);
 }

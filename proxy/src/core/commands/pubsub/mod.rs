@@ -26,8 +26,8 @@ use holdfast_proto::slot::Slot;
 use seen::Seen;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Steps of matching messages against patterns between two ticks: about a second. Further messages reach no patterns.
-const MATCHING_STEPS_MAX: usize = 200_000_000;
+/// Steps of matching messages against patterns between two ticks: some seconds, in which the worker serves nobody.
+const MATCHING_STEPS_MAX: usize = if cfg!(test) { 100_000_000 } else { 600_000_000 };
 
 /// A subscription is confirmed to its client after this long at the latest, even if a node has not
 /// taken note of it: one that cannot answer for a second is not going to publish either.
@@ -664,16 +664,16 @@ impl WorkerCore {
             self.stats.messages_repeated += 1;
             return;
         }
+        if self.matching.taken() > MATCHING_STEPS_MAX && !bugs::active(Bug::PatternsHoldWorker) {
+            self.shed_patterns();
+        }
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
         let registered = self.upstream.registered_at(link);
         let publisher = self.pubsub.publisher_of(message.source, &self.upstream);
         let mut targets = std::mem::take(&mut self.pubsub.targets);
         self.pubsub.collect(registered, topic, message.channel, &mut targets);
         self.push_to(&targets, publisher, |out, resp3| encode_message(out, &message, resp3));
-        // Until its next tick the worker serves nobody, and does not see the subscriber leave.
-        let may_match =
-            self.matching.taken() < MATCHING_STEPS_MAX || bugs::active(Bug::PatternsHoldWorker);
-        if !message.sharded && may_match {
+        if !message.sharded {
             let patterns = &self.pubsub.topics[Topic::Pattern as usize];
             let mut matches = self.matching.matcher(message.channel);
             let matching: Vec<Bytes> =
@@ -690,6 +690,24 @@ impl WorkerCore {
             }
         }
         self.pubsub.targets = targets;
+    }
+
+    /// Disconnects the clients with the most patterns, which together have at least half of all. So nobody misses a message unawares.
+    #[cold]
+    fn shed_patterns(&mut self) {
+        let count = |client: &Client| client.subscribed(Topic::Pattern);
+        let counts =
+            self.clients.iter().map(|(_, client)| count(client)).filter(|count| *count > 0);
+        let (clients, patterns) =
+            counts.fold((0, 0), |(clients, sum), count| (clients + 1, sum + count));
+        tracing::warn!(
+            patterns,
+            "matching takes too long: the clients with most patterns are disconnected"
+        );
+        self.dismiss_where(|_, client| 2 * count(client) * clients > patterns);
+        // Only then are their patterns gone.
+        self.register_changes();
+        self.matching = holdfast_proto::glob::Allowance::default();
     }
 
     /// Gives clients a message; its publisher after the reply to PUBLISH.
