@@ -111,7 +111,7 @@ fn awaits_shards(now: Now, view: &ClusterView) -> bool {
     let is_starting = |shard: &v1::ShardInfo| {
         let mut nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
         !view.has_heard_serving(shard.id())
-            && nodes.all(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
+            && nodes.any(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
     };
     retired.max().unwrap_or(0) > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN
         && view.topology.shards.iter().any(is_starting)
@@ -170,6 +170,9 @@ mod tests {
         topology_mut(&mut view).retired_workers = vec![v1::WorkerRange { first: 1, last: 70_000 }];
         assert!(floor(ms(2_000), &view, 0).is_none());
         assert!(floor(ms(2_000) + SHARDS_SERVE_WITHIN, &view, 0).is_some(), "it may never serve");
+        let (mut looping, late) = (view.clone(), ms(2_000) + SHARDS_SERVE_WITHIN);
+        looping.heartbeat(late, v1::HeartbeatReply { incarnation: 101, ..reply(2) });
+        assert!(floor(late, &looping, 0).is_some(), "a node may restart for ever");
         view.primary_reported(ShardId(SHARD), Primary { term: 5, node: NodeId(1) });
         assert!(floor(ms(2_000), &view, 0).is_none(), "its last heartbeat is from before");
         view.heartbeat(ms(2_000), reply(1));

@@ -42,7 +42,7 @@ pub const HEARD_WITHIN: Duration = Duration::from_millis(500);
 pub struct NodeView {
     pub verdict: Verdict,
     pub last_reply: Duration,
-    /// Its present process; of one that was never heard, since when it is known.
+    /// When it first answered; of one that was never heard, since when it is known.
     pub heard_since: Duration,
     pub incarnation: u64,
     pub impaired: bool,
@@ -258,11 +258,11 @@ impl ClusterView {
         let unlinked_since = unlinked.then(|| last.and_then(|it| it.unlinked_since).unwrap_or(now));
         let left_out_since = (unlinked && self.nodes.values().any(has_links))
             .then(|| last.and_then(|it| it.left_out_since).unwrap_or(now));
-        let same = former.filter(|it| it.incarnation == reply.incarnation);
+        let heard = former.filter(|it| it.incarnation != 0);
         let mut view = NodeView {
             verdict,
             last_reply: now,
-            heard_since: same.map_or(now, |it| it.heard_since),
+            heard_since: heard.map_or(now, |it| it.heard_since),
             incarnation: reply.incarnation,
             impaired: reply.impaired,
             fsync_latency: Duration::from_micros(reply.fsync_latency_us),
