@@ -230,7 +230,7 @@ impl DataDir {
     }
 }
 
-/// Puts `identity.json` back if somebody deletes it from the folder of a running node, which would not start again.
+/// Puts `identity.json` back if somebody deletes or empties it in the folder of a running node, which would not start again.
 pub(crate) struct IdentityKeeper {
     folder: PathBuf,
     text: Vec<u8>,
@@ -249,14 +249,17 @@ impl IdentityKeeper {
 
     pub(crate) fn look(&mut self, now: Instant) {
         let file = self.folder.join(IDENTITY);
-        let is_missing = file.try_exists().is_ok_and(|exists| !exists)
-            && [LOG_OPENED, RECORD].iter().all(|other| self.folder.join(other).exists());
+        let is_missing =
+            fs::metadata(&file).map_or_else(
+                |error| error.kind() == std::io::ErrorKind::NotFound,
+                |found| found.len() == 0,
+            ) && [LOG_OPENED, RECORD].iter().all(|other| self.folder.join(other).exists());
         let since = self.missing_since.unwrap_or(now);
         self.missing_since = is_missing.then_some(since);
         if is_missing && now >= since + Self::PATIENCE {
             self.missing_since = None;
             match durable::replace(&file, &self.text) {
-                Ok(()) => tracing::warn!("{IDENTITY} was deleted, and is put back"),
+                Ok(()) => tracing::warn!("{IDENTITY} was deleted or emptied, and is put back"),
                 Err(error) => tracing::debug!(%error, "{IDENTITY} cannot be put back"),
             }
         }
