@@ -108,12 +108,13 @@ fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
 /// shards can then, once they have gone through their logs.
 fn awaits_shards(now: Now, view: &ClusterView) -> bool {
     let retired = view.topology.retired_workers.iter().map(|range| range.last);
+    let living = view.topology.proxies.iter().flat_map(|proxy| proxy.workers.iter().copied());
     let is_starting = |shard: &v1::ShardInfo| {
         let mut nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
         !view.has_heard_serving(shard.id())
             && nodes.any(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
     };
-    retired.max().unwrap_or(0) > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN
+    retired.chain(living).max().unwrap_or(0) > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN
         && view.topology.shards.iter().any(is_starting)
 }
 
@@ -167,6 +168,10 @@ mod tests {
         let mut view = three_nodes();
         status_mut(&mut view, 1).serving = false;
         assert!(floor(ms(2_000), &view, 0).is_some());
+        let mut living = view.clone();
+        topology_mut(&mut living).proxies =
+            vec![v1::ProxyInfo { workers: vec![70_000], ..Default::default() }];
+        assert!(floor(ms(2_000), &living, 0).is_none());
         topology_mut(&mut view).retired_workers = vec![v1::WorkerRange { first: 1, last: 70_000 }];
         assert!(floor(ms(2_000), &view, 0).is_none());
         assert!(floor(ms(2_000) + SHARDS_SERVE_WITHIN, &view, 0).is_some(), "it may never serve");
