@@ -386,11 +386,15 @@ pub enum Bug {
     ResumedSkipAllowance = 232,
     /// Only the date of a resharding says that a backup is to follow it.
     BackupOwedByDate = 233,
+    /// Worker ids that are ahead of time go on one by one while a shard cannot tell which it knows.
+    IdsGoOnBlindly = 234,
+    /// A new proxy gets ids that are ahead of time before the shards have started.
+    ShardsNotAwaited = 235,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 133] = [
+    const OF_TESTS: [Self; 135] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -524,6 +528,8 @@ impl Bug {
         Self::PatternsHoldWorker,
         Self::ResumedSkipAllowance,
         Self::BackupOwedByDate,
+        Self::IdsGoOnBlindly,
+        Self::ShardsNotAwaited,
     ];
 
     /// All others.

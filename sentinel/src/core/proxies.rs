@@ -21,6 +21,8 @@ const FLOOR_MAX: u64 = 3 << 38;
 const IDS_AHEAD_MIN: u64 = 1024;
 /// A shard that does not serve after this long may never.
 const SHARDS_SERVE_WITHIN: Duration = Duration::from_secs(60);
+/// Ids leap by less than this: what time does in a quarter of an hour.
+const LEAP_SPREAD: u64 = 1 << 16;
 /// Every build that knows this behaviour level heeds a floor.
 const FLOOR_LEVEL: u32 = 18;
 
@@ -44,7 +46,7 @@ pub fn register(
         }
     }
     let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
-    let (proxy, floor) = (request.proxy_id, worker_floor(view));
+    let (proxy, floor) = (request.proxy_id, worker_floor(now, view));
     Ok(Command::RegisterProxy(RegisterProxy {
         client_addr,
         admin_addr,
@@ -107,20 +109,36 @@ fn check_nodes(now: Duration, view: &ClusterView) -> Result<(), &'static str> {
 /// After clocks that were ahead, time does not keep ids apart from those that sentinels from old folders have forgotten. Only
 /// shards can then, once they have gone through their logs.
 fn awaits_shards(now: Now, view: &ClusterView) -> bool {
-    let retired = view.topology.retired_workers.iter().map(|range| range.last);
-    let living = view.topology.proxies.iter().flat_map(|proxy| proxy.workers.iter().copied());
     let is_starting = |shard: &v1::ShardInfo| {
         let mut nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
         !view.has_heard_serving(shard.id())
             && nodes.any(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
     };
-    retired.chain(living).max().unwrap_or(0) > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN
+    last_id_ahead(now, view).is_some()
         && view.topology.shards.iter().any(is_starting)
+        && !bugs::active(Bug::ShardsNotAwaited)
+}
+
+/// The last worker id that these sentinels have given, if it is ahead of time.
+fn last_id_ahead(now: Now, view: &ClusterView) -> Option<u64> {
+    let retired = view.topology.retired_workers.iter().map(|range| range.last);
+    let living = view.topology.proxies.iter().flat_map(|proxy| proxy.workers.iter().copied());
+    retired.chain(living).max().filter(|id| *id > worker_id_at(now.unix_ms) + IDS_AHEAD_MIN)
+}
+
+/// Where ids go on if neither time nor all shards can tell which are taken. A forgotten history has gone on from the same id,
+/// one by one or with leaps of its own: this leap passes the former, and depends on the millisecond so as to miss the latter.
+fn leap(now: Now, view: &ClusterView) -> Option<u64> {
+    let is_unheard = |shard: &v1::ShardInfo| !view.has_heard_serving(shard.id());
+    let is_blind = view.topology.shards.iter().any(is_unheard);
+    let last =
+        last_id_ahead(now, view).filter(|_| is_blind && !bugs::active(Bug::IdsGoOnBlindly))?;
+    Some(last + IDS_AHEAD_MIN + now.unix_ms % LEAP_SPREAD)
 }
 
 /// A shard refuses every session up to the last id that it has retired, whoever told it to. A worker with the id of one that
 /// has written to it would be given that one's replies.
-fn worker_floor(view: &ClusterView) -> u64 {
+fn worker_floor(now: Now, view: &ClusterView) -> u64 {
     // An older build would give other ids for the same record.
     let is_heeded =
         view.topology.level >= FLOOR_LEVEL || view.unknowing(&view.knowing_worker_floor).is_none();
@@ -128,7 +146,8 @@ fn worker_floor(view: &ClusterView) -> u64 {
         return 0;
     }
     let replicas = view.nodes.values().flat_map(|node| &node.replicas);
-    replicas.map(|it| it.last_worker).filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
+    let floors = replicas.map(|it| it.last_worker).chain(leap(now, view));
+    floors.filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -182,6 +201,28 @@ mod tests {
         assert!(floor(ms(2_000), &view, 0).is_none(), "its last heartbeat is from before");
         view.heartbeat(ms(2_000), reply(1));
         assert!(floor(ms(2_000), &view, 0).is_some());
+    }
+
+    #[test]
+    fn ids_that_are_ahead_of_time_leap_while_a_shard_cannot_tell_which_it_knows() {
+        let mut view = three_nodes();
+        topology_mut(&mut view).level = FLOOR_LEVEL;
+        let floor_at = |view: &ClusterView, unix_ms, proxy_id| {
+            let now = Now { monotonic: ms(2_000) + SHARDS_SERVE_WITHIN, unix_ms };
+            let request = v1::RegisterProxyRequest { proxy_id, ..Default::default() };
+            let Ok(Command::RegisterProxy(command)) = register(now, view, request) else {
+                panic!()
+            };
+            command.floor
+        };
+        topology_mut(&mut view).retired_workers = vec![v1::WorkerRange { first: 1, last: 70_000 }];
+        assert_eq!(floor_at(&view, 0, 0), 0, "all shards have told");
+        status_mut(&mut view, 1).serving = false;
+        for proxy in [0, 4] {
+            assert!(floor_at(&view, 0, proxy) >= 70_000 + IDS_AHEAD_MIN);
+            assert!(floor_at(&view, 5_000, proxy) > floor_at(&view, 0, proxy) + IDS_AHEAD_MIN);
+        }
+        assert_eq!(floor_at(&view, 2_000_000, 0), 0, "time has caught up");
     }
 
     #[test]

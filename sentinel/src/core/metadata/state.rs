@@ -399,8 +399,8 @@ impl Metadata {
         };
         self.last_worker_id = next_worker - 1;
         if command.floor > passed {
-            let text = "a shard knows of worker ids that these sentinels never gave, and they go on above them: \
-                        were their folders put back, or do others run on copies of them?";
+            let text = "worker ids go on above those that a shard knows, or may know while it does not serve: \
+                        were the sentinels' folders put back, do others run on copies of them, or were the clocks ahead?";
             self.event("worker-ids-skipped", 0, 0, text.to_owned());
         }
         Ok(Outcome::ProxyRegistered { id, workers })
