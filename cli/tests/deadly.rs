@@ -396,6 +396,13 @@ async fn own_record_is_deadly_once(cluster: &Cluster, words: &[&str]) {
     assert_eq!(cluster.pids("node"), pids);
 }
 
+/// Whether expiry and eviction pause, as the primary tells the sentinels.
+async fn pauses(cluster: &Cluster) -> (bool, bool) {
+    let status = cluster.status().await.unwrap();
+    let replicas = || status.nodes.iter().flat_map(|node| &node.replicas);
+    (replicas().any(|it| it.expiry_paused), replicas().any(|it| it.eviction_paused))
+}
+
 /// Only its expiry or eviction has the key's whole name.
 async fn set_poison(cluster: &Cluster, ttl_ms: &str) {
     let script = "redis.call('SET', 'poi' .. 'son', 1, 'PX', ARGV[1])";
@@ -418,6 +425,7 @@ async fn a_deadly_expiry_is_set_aside_and_not_begun_again_at_once() {
     let cluster = start_with_deadly(folder.path(), "abort:poison").await;
     set_poison(&cluster, "500").await;
     own_record_is_deadly_once(&cluster, &["INCR", "changed"]).await;
+    assert_eq!(pauses(&cluster).await, (true, false));
 }
 
 #[tokio::test]
@@ -430,6 +438,7 @@ async fn a_deadly_eviction_is_set_aside_and_other_keys_make_the_room() {
     let script =
         "redis.call('SET', 'k' .. redis.call('INCR', 'n'), ('v'):rep(1000000), 'EX', 5000)";
     own_record_is_deadly_once(&cluster, &["EVAL", script, "0"]).await;
+    assert_eq!(pauses(&cluster).await, (false, true));
 }
 
 #[tokio::test]

@@ -82,6 +82,11 @@ impl Pauses {
         }
     }
 
+    /// For some slots, or for all.
+    pub(crate) fn is_eviction_paused(&self, now_ms: u64) -> bool {
+        evictions().any(|at| self.holds(at, now_ms))
+    }
+
     pub(crate) fn spared(&self, now_ms: u64) -> Spared {
         let (mut slots, mut times) = (BTreeSet::new(), BTreeSet::new());
         for at in evictions().filter(|at| self.holds(*at, now_ms)) {

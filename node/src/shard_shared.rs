@@ -70,6 +70,9 @@ pub(crate) struct ShardShared {
     pub(crate) libraries_checksum: AtomicU64,
     pub(crate) code_bytes: AtomicU64,
     pub(crate) last_worker: AtomicU64,
+    /// Of [`crate::pauses`], as of when it last served.
+    pub(crate) expiry_paused: AtomicBool,
+    pub(crate) eviction_paused: AtomicBool,
     pub(crate) used_memory: AtomicU64,
     /// See [`Engine::uncounted_memory`].
     pub(crate) uncounted_memory: AtomicU64,
@@ -210,6 +213,8 @@ impl ShardShared {
             libraries_checksum: AtomicU64::new(u64::MAX),
             code_bytes: AtomicU64::new(0),
             last_worker: AtomicU64::new(0),
+            expiry_paused: AtomicBool::new(false),
+            eviction_paused: AtomicBool::new(false),
             used_memory: AtomicU64::new(0),
             uncounted_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
@@ -424,6 +429,9 @@ impl ShardShared {
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
         status.clogged = self.is_clogged.load(Ordering::Relaxed);
         status.refuses_writes = self.is_out_of_room();
+        status.out_of_memory = self.is_out_of_memory();
+        status.expiry_paused = self.expiry_paused.load(Ordering::Relaxed);
+        status.eviction_paused = self.eviction_paused.load(Ordering::Relaxed);
         status.last_worker = self.last_worker.load(Ordering::Relaxed);
         status.code_bytes = self.code_bytes.load(Ordering::Relaxed);
         status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);

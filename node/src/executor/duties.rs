@@ -12,6 +12,7 @@ use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::slot::Slot;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Waits ended by one proposal.
@@ -130,8 +131,11 @@ impl Executor {
         if may_propose(self.duties.unblock) {
             self.collect_unblocks(now_ms, &mut records);
         }
-        let is_paused =
-            self.node.links.subscribers.is_paused() || self.mark.pauses.is_expiry_paused(now_ms);
+        let (pauses, shared) = (&self.mark.pauses, &self.shared);
+        let is_expiry_paused = pauses.is_expiry_paused(now_ms);
+        shared.expiry_paused.store(is_expiry_paused, Ordering::Relaxed);
+        shared.eviction_paused.store(pauses.is_eviction_paused(now_ms), Ordering::Relaxed);
+        let is_paused = is_expiry_paused || self.node.links.subscribers.is_paused();
         if may_propose(self.duties.expire) && !is_paused {
             self.collect_expired(now_ms, &mut records);
         }

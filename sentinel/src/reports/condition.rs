@@ -193,6 +193,24 @@ fn examine_sentinels(status: &StatusReply, topology: &Topology, report: &mut Rep
     }
 }
 
+/// While clients notice nothing the cluster is healthy: the upgrade that removes the cause must not have to wait.
+fn examine_pauses(primary: &ReplicaStatus, report: &mut Report) {
+    let (what, cause) = match (primary.expiry_paused, primary.eviction_paused) {
+        (_, true) => ("evicts not all keys that it should", "eviction"),
+        (true, false) => ("frees no expired keys", "expiry"),
+        (false, false) => return,
+    };
+    let (condition, effect) = match primary.out_of_memory {
+        true => (Condition::Degraded, ", and is out of memory"),
+        false => (Condition::Healthy, ""),
+    };
+    let id = primary.shard;
+    let text = format!(
+        "shard {id} {what}{effect}: an {cause} was set aside in the last ten minutes, see `holdfast events`"
+    );
+    report.add(condition, text);
+}
+
 fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
     let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
     let replicas: Vec<&ReplicaStatus> =
@@ -223,6 +241,7 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         );
         report.add(Condition::Degraded, text);
     }
+    examine_pauses(primary, report);
     let is_copy = |replica: &&&ReplicaStatus| {
         let member = shard.replicas.iter().find(|member| member.raft_id == replica.raft_id);
         let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
@@ -424,6 +443,20 @@ mod tests {
         let mut report = Report::default();
         examine_proxies(&StatusReply::default(), &topology, &uris, &mut report);
         assert_eq!(report.findings, ["proxy b:6379 is not there"]);
+    }
+
+    #[test]
+    fn a_pause_of_eviction_is_named_and_degrades_once_writes_are_refused() {
+        let (mut status, topology) = cluster();
+        let mut examined = |eviction_paused, out_of_memory| {
+            let primary = &mut status.nodes[0].replicas[0];
+            (primary.eviction_paused, primary.out_of_memory) = (eviction_paused, out_of_memory);
+            let report = examine(&status, &topology, &[]);
+            (report.condition, report.findings.concat().contains("an eviction was set aside"))
+        };
+        assert_eq!(examined(false, true), (Condition::Healthy, false));
+        assert_eq!(examined(true, false), (Condition::Healthy, true));
+        assert_eq!(examined(true, true), (Condition::Degraded, true));
     }
 
     #[test]
