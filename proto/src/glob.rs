@@ -60,6 +60,9 @@ impl Default for Allowance {
 }
 
 impl Allowance {
+    /// For how long a thread that serves everybody may do nothing but match: some seconds.
+    pub const STEPS_AT_A_STRETCH: usize = 600_000_000;
+
     /// All steps so far, also the few that each pattern gets for nothing.
     pub fn taken(&self) -> usize {
         self.taken

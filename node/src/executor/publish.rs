@@ -14,13 +14,10 @@ use holdfast_proto::frame::push::{
     Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
 };
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, RecordHeader, flags};
-use holdfast_proto::glob;
+use holdfast_proto::glob::{self, Allowance};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
-
-/// Steps of matching for all messages of one record: some seconds. Its further messages reach no patterns.
-const MATCHING_STEPS_MAX: usize = 600_000_000;
 
 impl Executor {
     /// PUBLISH or SPUBLISH outside transactions.
@@ -95,7 +92,8 @@ impl Executor {
 
     fn deliver(&mut self, effects: &[Effect], mut source: impl FnMut() -> Source) {
         let mut channel = Vec::new();
-        let steps_max = self.matching.taken() + MATCHING_STEPS_MAX;
+        // Beyond that, further messages of this record reach no patterns.
+        let steps_max = self.matching.taken() + Allowance::STEPS_AT_A_STRETCH;
         for effect in effects {
             // How long this takes is up to the subscribers: the watchdog is not to take the record for one that never ends.
             if !bugs::active(Bug::RecordBlamedForSubscribers) {

@@ -411,7 +411,7 @@ fn the_matching_of_messages_between_two_ticks_is_bounded() {
     let (modest, channel) = (world.subscribed("PSUBSCRIBE a*"), "a".repeat(100));
     (1..=10).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(!world.is_closing(greedy));
-    (11..=150).for_each(|number| world.message(0, number, &channel, "hello"));
+    (11..=400).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(world.is_closing(greedy) && !world.is_closing(modest));
-    assert_eq!(world.told(modest).matches("hello").count(), 150);
+    assert_eq!(world.told(modest).matches("hello").count(), 400);
 }

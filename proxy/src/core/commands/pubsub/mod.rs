@@ -21,13 +21,11 @@ use holdfast_proto::acl::User;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::push::{Message, Registration, Source, Topic};
 use holdfast_proto::frame::{ReadOp, Request as Frame};
+use holdfast_proto::glob::Allowance;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
 use seen::Seen;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// Steps of matching messages against patterns between two ticks: some seconds, in which the worker serves nobody.
-const MATCHING_STEPS_MAX: usize = if cfg!(test) { 100_000_000 } else { 600_000_000 };
 
 /// A subscription is confirmed to its client after this long at the latest, even if a node has not
 /// taken note of it: one that cannot answer for a second is not going to publish either.
@@ -664,7 +662,9 @@ impl WorkerCore {
             self.stats.messages_repeated += 1;
             return;
         }
-        if self.matching.taken() > MATCHING_STEPS_MAX && !bugs::active(Bug::PatternsHoldWorker) {
+        if self.matching.taken() > Allowance::STEPS_AT_A_STRETCH
+            && !bugs::active(Bug::PatternsHoldWorker)
+        {
             self.shed_patterns();
         }
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
@@ -707,7 +707,7 @@ impl WorkerCore {
         self.dismiss_where(|_, client| 2 * count(client) * clients > patterns);
         // Only then are their patterns gone.
         self.register_changes();
-        self.matching = holdfast_proto::glob::Allowance::default();
+        self.matching = Allowance::default();
     }
 
     /// Gives clients a message; its publisher after the reply to PUBLISH.
