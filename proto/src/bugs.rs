@@ -390,11 +390,13 @@ pub enum Bug {
     IdsGoOnBlindly = 234,
     /// A new proxy gets ids that are ahead of time before the shards have started.
     ShardsNotAwaited = 235,
+    /// Any number of scripts that carry long rules are under way for one client.
+    LongRulesPileUp = 236,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 135] = [
+    const OF_TESTS: [Self; 136] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -530,6 +532,7 @@ impl Bug {
         Self::BackupOwedByDate,
         Self::IdsGoOnBlindly,
         Self::ShardsNotAwaited,
+        Self::LongRulesPileUp,
     ];
 
     /// All others.

@@ -139,7 +139,9 @@ impl WorkerCore {
             let is_heavy = match &client.transaction {
                 Some(transaction) => transaction.heavy,
                 None => {
-                    is_heavy_write(resolved.spec) || is_long_write(request.len(), request.raw.len())
+                    is_heavy_write(resolved.spec)
+                        || client.account.makes_heavy(resolved.handler)
+                        || is_long_write(request.len(), request.raw.len())
                 }
             };
             let mut awaited = client.read_before_write(slot);

@@ -252,6 +252,7 @@ impl WorkerCore {
         }
         transaction.db = queued.selected().or(transaction.db);
         transaction.heavy |= is_heavy_in_transaction(resolved.spec)
+            || client.account.makes_heavy(resolved.handler)
             || is_long_write(transaction.queue.len(), transaction.bytes);
         transaction.queue.push(queued);
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));

@@ -2,6 +2,7 @@
 //! check before each command, and the log of what was refused.
 
 use super::Resolved;
+use super::local::Handler;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
@@ -31,6 +32,9 @@ const CHECK_STEPS_PER_BYTE: usize = 4;
 const REFUSAL_STEPS: usize = 1000;
 /// A check that can take more waits for its turn while the worker's allowance is spent: a millisecond.
 const COSTLY_STEPS: usize = 200_000;
+
+/// A shard reads shorter rules in about the time that a short script takes.
+const LONG_RULES_BYTES: usize = 2048;
 
 /// Steps of matching.
 pub(super) struct Budget {
@@ -86,6 +90,13 @@ impl Account {
         let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
         // Without keys there may be channels.
         keys.is_empty() || is_slow(keys.iter().map(|key| 1 + args[key.index as usize].len()).sum())
+    }
+
+    /// Whether a command of this handler takes rules to its shard that are slow to read, however short it is itself.
+    pub(super) fn makes_heavy(&self, handler: Handler) -> bool {
+        matches!(handler, Handler::Script)
+            && self.permissions.len() >= LONG_RULES_BYTES
+            && !bugs::active(Bug::LongRulesPileUp)
     }
 
     /// Whether it may run a command, and the steps that this has taken. What takes too long to find out is denied.

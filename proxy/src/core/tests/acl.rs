@@ -5,7 +5,7 @@ use holdfast_proto::acl::User;
 use holdfast_proto::internal;
 
 /// A cluster of one shard with these users.
-fn with_users(users: &[(&str, &str)]) -> v1::Topology {
+pub(super) fn with_users(users: &[(&str, &str)]) -> v1::Topology {
     let mut topology = topology(1, "");
     let spec = topology.spec.as_mut().unwrap();
     spec.users = users.iter().map(|(n, r)| ((*n).to_owned(), (*r).to_owned())).collect();

@@ -188,6 +188,17 @@ fn rounds(world: &mut World, each_ms: u64, count: usize) -> Vec<usize> {
 }
 
 #[test]
+fn scripts_that_carry_long_rules_go_one_by_one() {
+    let rules = format!("on nopass ~{} +@all", "a".repeat(4000));
+    for script in ["FCALL f 0\n", "MULTI\nFCALL f 0\nEXEC\n"] {
+        let mut world = World::with(super::acl::with_users(&[("joe", &rules)]));
+        let client = world.client();
+        world.send(client, &format!("AUTH joe x\n{}", script.repeat(200)));
+        assert_eq!(rounds(&mut world, 500, 3), [8, 1, 1], "{script}");
+    }
+}
+
+#[test]
 fn slow_writes_go_one_by_one_and_end_with_their_client() {
     let wide = format!("XADD s *{}\n", " f v".repeat(600));
     for write in [
