@@ -5,7 +5,7 @@
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes,
-//! [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
+//! [`runtime`] runs its tasks, [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
 //! in tests.
 
 #![forbid(unsafe_code)]
@@ -18,6 +18,7 @@ pub mod door;
 pub mod durable;
 pub mod faults;
 pub mod http;
+mod key_updates;
 pub mod metrics;
 pub mod mounts;
 pub mod mtls;
@@ -25,6 +26,7 @@ pub mod names;
 pub mod power;
 pub mod random;
 pub mod room;
+pub mod runtime;
 pub mod socket;
 pub mod starts;
 pub mod systemd;

@@ -9,7 +9,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::Signal;
 use x509_cert::Certificate;
@@ -163,11 +163,14 @@ impl TlsFiles {
 /// The library's algorithms with AES-128 first. It is as strong as the keys of the handshake, has 10 rounds instead of
 /// 14, and comes with SHA-256, for which processors have instructions.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    Arc::new(provider)
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        let suites = &mut provider.cipher_suites;
+        suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        suites.iter_mut().for_each(|suite| *suite = crate::key_updates::bounded(*suite));
+        Arc::new(provider)
+    });
+    Arc::clone(&PROVIDER)
 }
 
 /// When a certificate ends, since the Unix epoch.
@@ -209,6 +212,62 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         std::fs::write(&files.cert, params.self_signed(&key).unwrap().pem()).unwrap();
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
+    }
+
+    /// Brings the server what the client has to say, and the other way round.
+    fn exchange(
+        client: &mut rustls::ClientConnection,
+        server: &mut rustls::ServerConnection,
+    ) -> Result<(), rustls::Error> {
+        let (mut there, mut back) = (Vec::new(), Vec::new());
+        client.write_tls(&mut there).unwrap();
+        server.read_tls(&mut &there[..]).unwrap();
+        server.process_new_packets()?;
+        if server.write_tls(&mut back).unwrap() > 0 {
+            client.read_tls(&mut &back[..]).unwrap();
+        }
+        client.process_new_packets().map(|_| ())
+    }
+
+    #[test]
+    fn a_client_may_change_its_keys_but_not_all_the_time() {
+        use std::io::{Read as _, Write as _};
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
+        write(&files, 3000);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(&files.cert).unwrap());
+        let unbounded = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = rustls::ClientConfig::builder_with_provider(unbounded)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let name = "localhost".try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
+        let mut server = rustls::ServerConnection::new(Arc::new(files.load().unwrap())).unwrap();
+        while server.is_handshaking() {
+            exchange(&mut client, &mut server).unwrap();
+        }
+        // However slow the machine is.
+        #[cfg(feature = "simulation")]
+        crate::clock::set_virtual(Duration::ZERO, 0);
+        let refusal = (0..100_000).find_map(|count| {
+            client.refresh_traffic_keys().unwrap();
+            // With this in between the library takes any number, on both sides.
+            client.writer().write_all(b"x").unwrap();
+            server.writer().write_all(b"y").unwrap();
+            let refusal = exchange(&mut client, &mut server).err().map(|error| (count, error));
+            if refusal.is_none() {
+                server.reader().read_exact(&mut [0]).unwrap();
+                client.reader().read_exact(&mut [0]).unwrap();
+            }
+            refusal
+        });
+        let (count, error) = refusal.expect("all were taken");
+        assert_eq!(error, rustls::PeerMisbehaved::TooManyKeyUpdateRequests.into());
+        assert!(count >= 1000, "{count}");
     }
 
     #[test]
