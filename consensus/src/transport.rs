@@ -203,7 +203,7 @@ impl Transport {
     ) -> io::Result<Self> {
         let listener: Listener = listener.into();
         let local_addr = listener.local_addr()?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = holdfast_platform::runtime::of_one_thread()?;
         let bulk = Builder::new_multi_thread()
             .worker_threads(cfg.bulk_threads)
             .thread_name("peer-bulk")

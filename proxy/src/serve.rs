@@ -30,10 +30,8 @@ const BACKLOG: i32 = 4096;
 /// Runs a proxy until SIGTERM or SIGINT, or until its cluster is founded anew.
 pub fn run(config: Config) -> anyhow::Result<()> {
     faults::start(None).map_err(anyhow::Error::msg)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting the control runtime")?;
+    let runtime =
+        holdfast_platform::runtime::of_one_thread().context("starting the control runtime")?;
     runtime.block_on(serve(config))
 }
 

@@ -148,14 +148,8 @@ pub(crate) struct Shell {
 
 /// Runs a worker until it is drained.
 pub(crate) fn run(start: WorkerStart) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .enable_time()
-        // Look at sockets after this many tasks: small, so that a burst of ready clients does not
-        // delay answers; large enough to gather a batch.
-        .event_interval(61)
-        .build()
-        .context("starting a worker's runtime")?;
+    let runtime =
+        holdfast_platform::runtime::of_one_thread().context("starting a worker's runtime")?;
     LocalSet::new().block_on(&runtime, serve(start))
 }
 

@@ -154,12 +154,11 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Counts a start of a process.
-    pub(crate) fn count_start(&mut self) -> anyhow::Result<Start> {
+    /// Counts a start of a process. A damaged counter is as good as none: log and snapshots have their own checks.
+    pub(crate) fn count_start(&self) -> anyhow::Result<Start> {
         match starts::count(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::error!(%error, "the folder is damaged");
-                self.take_place(Place::LOST)?;
+                tracing::warn!(%error, "starts are counted anew");
                 starts::restart(&self.dir)
             }
             counted => counted,

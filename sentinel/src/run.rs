@@ -60,13 +60,13 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let secret = Bytes::copy_from_slice(&config.load_secret()?);
     let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Sentinel)?;
-    let mut folder = Folder::open(&config)?;
+    let folder = Folder::open(&config)?;
     faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
     // Ahead of everything that writes: there may be no other room.
     room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
     let _room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
     let start = folder.count_start()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = holdfast_platform::runtime::of_one_thread()?;
     runtime.block_on(serve(config, secret, mtls, folder, start, stop))
 }
 
@@ -187,7 +187,7 @@ fn spawn_watcher(
         mtls: mtls.clone(),
     };
     let sight = Arc::clone(sight);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = holdfast_platform::runtime::of_one_thread()?;
     let beats = {
         let _entered = runtime.enter();
         Beats::new(HEARTBEAT_INTERVAL)?

@@ -501,6 +501,16 @@ mod folders {
     }
 
     #[test]
+    fn a_damaged_count_of_starts_does_not_cost_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = open(dir.path()).unwrap();
+        let (place, first) = (folder.place(), folder.count_start().unwrap());
+        fs::write(dir.path().join("starts"), "").unwrap();
+        assert_ne!(folder.count_start().unwrap().directory, first.directory);
+        assert_eq!(folder.place().standing, place.standing);
+    }
+
+    #[test]
     fn a_running_sentinel_puts_its_identity_back_beside_its_log() {
         let dir = tempfile::tempdir().unwrap();
         let (mut folder, identity) = (open(dir.path()).unwrap(), dir.path().join("identity.json"));

@@ -114,7 +114,7 @@ pub(crate) fn start(
         cookie: format!("holdfast-{}", &to_hex(&config.cluster_id.0)[..8]),
         tls: tls.is_some(),
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = holdfast_platform::runtime::of_one_thread()?;
     let serve = async move || {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         if let (Some(files), Some(tls)) = (files, tls.clone()) {
