@@ -392,11 +392,15 @@ pub enum Bug {
     ShardsNotAwaited = 235,
     /// Any number of scripts that carry long rules are under way for one client.
     LongRulesPileUp = 236,
+    /// A client that is cut off is looked up for every message until its task has run.
+    CutOffStayReceivers = 237,
+    /// Patterns that are being left do not count when a worker sheds patterns.
+    LeavingPatternsStay = 238,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 136] = [
+    const OF_TESTS: [Self; 138] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -533,6 +537,8 @@ impl Bug {
         Self::IdsGoOnBlindly,
         Self::ShardsNotAwaited,
         Self::LongRulesPileUp,
+        Self::CutOffStayReceivers,
+        Self::LeavingPatternsStay,
     ];
 
     /// All others.

@@ -22,6 +22,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(250);
 /// Reads in a row before other tasks get their turn.
 const READS_PER_TURN: usize = 16;
+/// They get it sooner if what is read takes so long, as messages for very many clients do. Those may have left meanwhile.
+const TURN_MAX: Duration = Duration::from_millis(20);
 
 /// Keeps one link connected for as long as the worker lives.
 pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
@@ -114,6 +116,7 @@ fn poll_read(
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,
 ) -> Poll<io::Error> {
+    let mut began = None;
     for _ in 0..READS_PER_TURN {
         holdfast_platform::tcp::make_room(buffer, READ_BYTES);
         let read = pin!(stream.read_buf(buffer));
@@ -122,12 +125,18 @@ fn poll_read(
             Ok(_) => {}
             Err(error) => return Poll::Ready(error),
         }
-        let result = shell.core.borrow_mut().link_data(link, buffer, clock::now());
+        let now = clock::now();
+        let is_last = now.monotonic > *began.get_or_insert(now.monotonic) + TURN_MAX;
+        let result = shell.core.borrow_mut().link_data(link, buffer, now);
         shell.settle(None);
         if let Err(error) = result {
             return Poll::Ready(io::Error::other(error));
         }
+        if is_last {
+            break;
+        }
     }
-    cx.waker().wake_by_ref();
+    // A task that wakes itself would run dozens of times before the runtime looks at other sockets.
+    let _ = std::future::Future::poll(pin!(tokio::task::yield_now()), cx);
     Poll::Pending
 }

@@ -499,6 +499,19 @@ impl WorkerCore {
         }
     }
 
+    /// The tasks of clients that were cut off run only after a link's turn. It may bring a hundred thousand more messages,
+    /// invalidations or lines for monitors, for each of which they would be looked up.
+    #[inline]
+    fn dismiss_cut(&mut self) {
+        while let Some((index, generation)) = self.clients.just_cut.pop() {
+            if self.clients.of_generation(index, generation).is_some()
+                && !bugs::active(Bug::CutOffStayReceivers)
+            {
+                self.dismiss(index);
+            }
+        }
+    }
+
     // ---- links -----------------------------------------------------------------------------------
 
     /// Where a link is to connect to; `None` while its node is not in the cluster.
@@ -577,6 +590,7 @@ impl WorkerCore {
         }
         self.take_events();
         self.finish_proposals();
+        self.dismiss_cut();
     }
 
     // ---- from one part to another ----------------------------------------------------------------
@@ -698,6 +712,7 @@ impl WorkerCore {
             self.resume_client(index, generation);
         }
         self.clients.shed();
+        self.dismiss_cut();
         self.register_changes();
     }
 

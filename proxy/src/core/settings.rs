@@ -58,7 +58,7 @@ impl WorkerCore {
         from.is_unspecified() || self.settings.allow_list.admits(from)
     }
 
-    pub(super) fn dismiss_where(&mut self, is_chosen: impl Fn(&Self, &Client) -> bool) {
+    fn dismiss_where(&mut self, is_chosen: impl Fn(&Self, &Client) -> bool) {
         let chosen = self.clients.iter().filter(|(_, client)| is_chosen(self, client));
         let chosen: Vec<_> = chosen.map(|(index, _)| index).collect();
         for index in chosen {

@@ -153,6 +153,8 @@ impl Clients {
         if let Some(client) = self.get_mut(index) {
             client.cut = true;
             client.drop_buffers();
+            let generation = client.generation;
+            self.just_cut.push((index, generation));
         }
         self.mark(index);
     }

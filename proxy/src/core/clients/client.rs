@@ -362,9 +362,14 @@ impl Client {
         }
     }
 
-    /// The oldest; `None` if it is cut off.
-    pub(crate) fn take_withheld(&mut self) -> Option<BytesMut> {
-        self.withheld.pop_front().inspect(|reply| self.withheld_bytes -= reply.len())
+    /// Counts messages that wait with such a reply.
+    pub(crate) fn withhold_beside(&mut self, len: usize) {
+        self.withheld_bytes += len;
+    }
+
+    /// The oldest, beside which so many bytes have waited; `None` if it is cut off.
+    pub(crate) fn take_withheld(&mut self, beside: usize) -> Option<BytesMut> {
+        self.withheld.pop_front().inspect(|reply| self.withheld_bytes -= reply.len() + beside)
     }
 
     /// Of a client that is cut off.

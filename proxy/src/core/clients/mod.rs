@@ -21,6 +21,7 @@ use super::ClientKey;
 use super::upstream::Asker;
 use bytes::BytesMut;
 use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
+use std::collections::BTreeMap;
 
 /// Of an unfinished request this long it is remembered how far it is understood; a shorter one is
 /// looked at afresh when more of it comes.
@@ -34,7 +35,8 @@ pub(crate) struct Clients {
     entries: IndexVec<ClientIndex, Option<Box<Client>>>,
     free: Vec<ClientIndex>,
     generation: u32,
-    len: usize,
+    /// Each invalidation that is redirected looks its receiver up.
+    by_id: BTreeMap<u64, ClientIndex>,
     /// Of authenticated clients' requests.
     pub(crate) limits: Limits,
     pub(crate) output_limits: OutputLimits,
@@ -47,6 +49,8 @@ pub(crate) struct Clients {
     dirty: Vec<ClientIndex>,
     /// Clients whose input can be processed further.
     resumable: Vec<(ClientIndex, u32)>,
+    /// Clients that were cut off, and may still be listed as receivers.
+    pub(crate) just_cut: Vec<(ClientIndex, u32)>,
 }
 
 /// What a client's input holds next.
@@ -64,7 +68,7 @@ impl Clients {
             entries: IndexVec::new(),
             free: Vec::new(),
             generation: 0,
-            len: 0,
+            by_id: BTreeMap::new(),
             limits: Limits::AUTHENTICATED,
             output_limits: OutputLimits::new(),
             budget: Budget::new(),
@@ -72,30 +76,29 @@ impl Clients {
             blanks: 0,
             dirty: Vec::new(),
             resumable: Vec::new(),
+            just_cut: Vec::new(),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.len
+        self.entries.len() - self.free.len()
     }
 
     /// Adds a client that `make` builds from its generation.
     pub(crate) fn insert(&mut self, make: impl FnOnce(u32) -> Client) -> ClientIndex {
         self.generation = self.generation.wrapping_add(1);
-        let client = Some(Box::new(make(self.generation)));
-        self.len += 1;
-        if let Some(index) = self.free.pop() {
-            self.entries[index] = client;
-            return index;
-        }
-        self.entries.push(client)
+        let client = Box::new(make(self.generation));
+        let index = self.free.pop().unwrap_or_else(|| self.entries.push(None));
+        self.by_id.insert(client.id, index);
+        self.entries[index] = Some(client);
+        index
     }
 
     pub(crate) fn remove(&mut self, index: ClientIndex) -> Option<Box<Client>> {
         let client = self.entries.get_mut(index)?.take()?;
         self.budget.forget(index, &client);
         self.free.push(index);
-        self.len -= 1;
+        self.by_id.remove(&client.id);
         Some(client)
     }
 
@@ -123,7 +126,7 @@ impl Clients {
     }
 
     pub(crate) fn by_id(&self, id: u64) -> Option<ClientIndex> {
-        self.iter().find(|(_, client)| client.id == id).map(|(index, _)| index)
+        self.by_id.get(&id).copied()
     }
 
     // ---- input -----------------------------------------------------------------------------------

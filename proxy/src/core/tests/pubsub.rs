@@ -372,6 +372,34 @@ fn a_slow_subscriber_is_cut_off() {
 }
 
 #[test]
+fn a_subscriber_that_is_cut_off_is_no_receiver_any_more() {
+    let mut world = World::new(1);
+    world.subscribed("SUBSCRIBE c d");
+    let payload = "x".repeat(1 << 20);
+    (1..=33).for_each(|number| world.message(0, number, "c", &payload));
+    let told = world.confirm().concat();
+    assert!(told.contains("channel c 0") && told.contains("channel d 0"), "{told}");
+}
+
+#[test]
+fn messages_that_wait_for_an_unsubscription_count_for_their_client() {
+    let mut world = World::new(1);
+    world.core.clients.budget.bytes_max = 2 << 20;
+    let (client, payload) = (world.subscribed("SUBSCRIBE c"), "x".repeat(1 << 20));
+    for round in 0..3 {
+        world.send(client, "UNSUBSCRIBE");
+        (1..=3).for_each(|number| world.message(0, 3 * round + number, "c", &payload));
+        world.confirm();
+        assert_eq!(world.told(client).matches("message").count(), 3);
+        world.send(client, "SUBSCRIBE c");
+        world.confirm();
+    }
+    world.send(client, "UNSUBSCRIBE");
+    (11..=15).for_each(|number| world.message(0, number, "c", &payload));
+    assert!(world.core.client_output(client).is_none());
+}
+
+#[test]
 fn subscriptions_inside_a_transaction_are_part_of_its_reply() {
     let mut world = World::new(1);
     let client = world.client();
@@ -405,12 +433,22 @@ fn a_killed_client_that_does_not_read_hears_and_takes_nothing_more() {
 
 #[test]
 fn the_matching_of_messages_between_two_ticks_is_bounded() {
+    greedy_patterns_are_shed(|_, _| {});
+}
+
+#[test]
+fn patterns_that_are_being_left_are_shed_like_any() {
+    greedy_patterns_are_shed(|world, greedy| world.send(greedy, "PUNSUBSCRIBE"));
+}
+
+fn greedy_patterns_are_shed(beforehand: impl Fn(&mut World, ClientKey)) {
     let mut world = World::new(1);
     let slow: Vec<_> = (0..2000).map(|at| format!("*{}b{at}", "a".repeat(15))).collect();
     let greedy = world.subscribed(&format!("PSUBSCRIBE {}", slow.join(" ")));
     let (modest, channel) = (world.subscribed("PSUBSCRIBE a*"), "a".repeat(100));
     (1..=10).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(!world.is_closing(greedy));
+    beforehand(&mut world, greedy);
     (11..=400).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(world.is_closing(greedy) && !world.is_closing(modest));
     assert_eq!(world.told(modest).matches("hello").count(), 400);

@@ -117,6 +117,8 @@ enum Place {
 #[derive(Default)]
 struct Subscribers {
     clients: BTreeMap<ClientIndex, Subscriber>,
+    /// How many of them leave.
+    leaving: usize,
     /// It stands in [`PubSub::changed`].
     changed: bool,
 }
@@ -141,7 +143,7 @@ struct Waiting {
     behind: Messages,
 }
 
-/// They are shared with the other receivers: no budget counts them until they are a client's.
+/// They are shared with the other receivers, and count for each client as the output that they will be.
 #[derive(Default)]
 struct Messages {
     list: Vec<Bytes>,
@@ -189,7 +191,7 @@ impl PubSub {
     pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: ClientIndex, generation: u32) {
         let number = self.number + 1;
         let subscriber = Subscriber { generation, number, leaves: false };
-        self.note_change(topic, name).clients.insert(client, subscriber);
+        self.note_change(topic, name).insert(client, subscriber);
     }
 
     /// Tells the nodes something about the worker that has no name, like a client of its own.
@@ -208,14 +210,34 @@ impl PubSub {
     /// Ends a subscription when the nodes know it.
     fn leave(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
         let number = self.number + 1;
-        if let Some(subscriber) = self.note_change(topic, name).clients.get_mut(&client) {
-            (subscriber.number, subscriber.leaves) = (number, true);
+        let subscribers = self.note_change(topic, name);
+        if let Some(&subscriber) = subscribers.clients.get(&client) {
+            subscribers.insert(client, Subscriber { number, leaves: true, ..subscriber });
             self.leaving.push_back((number, topic, name.clone(), client));
         }
     }
 
     pub(crate) fn remove(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
-        self.note_change(topic, name).clients.remove(&client);
+        self.note_change(topic, name).remove(client);
+    }
+
+    /// Removes the patterns of the clients that have most, at least half of all, and names those clients with their generations.
+    /// Patterns that are being left count: they are matched like any other, also when their client is gone.
+    fn remove_most_patterns(&mut self) -> BTreeSet<(ClientIndex, u32)> {
+        let mut by_client: BTreeMap<_, Vec<Bytes>> = BTreeMap::new();
+        for (name, subscribers) in &self.topics[Topic::Pattern as usize] {
+            let counts = |it: &Subscriber| !(it.leaves && bugs::active(Bug::LeavingPatternsStay));
+            for (&index, subscriber) in subscribers.clients.iter().filter(|(_, it)| counts(it)) {
+                by_client.entry((index, subscriber.generation)).or_default().push(name.clone());
+            }
+        }
+        let (clients, patterns) =
+            (by_client.len(), by_client.values().map(Vec::len).sum::<usize>());
+        by_client.retain(|_, names| 2 * names.len() * clients > patterns);
+        for (&(index, _), names) in &by_client {
+            names.iter().for_each(|name| self.remove(Topic::Pattern, name, index));
+        }
+        by_client.into_keys().collect()
     }
 
     /// Entries for some that changed; names without clients are forgotten.
@@ -245,7 +267,7 @@ impl PubSub {
             let Some(subscribers) = topics.get_mut(&name) else { continue };
             let left = |s: &Subscriber| s.leaves && s.number <= self.confirmed;
             if subscribers.clients.get(&client).is_some_and(left) {
-                subscribers.clients.remove(&client);
+                subscribers.remove(client);
             }
             if subscribers.clients.is_empty() && !subscribers.changed {
                 topics.remove(&name);
@@ -277,14 +299,17 @@ impl PubSub {
             Place::Behind(number) => (number, false),
             Place::Before(number) => (number, true),
         };
-        let mut own = self.waiting.iter_mut().filter(|waiting| waiting.client == client);
-        let first = own.find(|waiting| waiting.number >= number)?;
+        // Thousands may wait, and each gets each message.
+        let from = self.waiting.partition_point(|waiting| waiting.number < number);
+        let mut later = self.waiting.range_mut(from..);
+        let first = later.find(|waiting| waiting.client == client)?;
         if before {
             return Some(&mut first.before);
         }
         // What is announced together is answered together: behind the last of it.
         let number = first.number;
-        let last = own.take_while(|waiting| waiting.number == number).last();
+        let last =
+            later.take_while(|it| it.number == number).filter(|it| it.client == client).last();
         Some(&mut last.unwrap_or(first).behind)
     }
 
@@ -311,7 +336,17 @@ impl PubSub {
 
 impl Subscribers {
     fn staying(&self) -> u32 {
-        self.clients.values().filter(|subscriber| !subscriber.leaves).count() as u32
+        (self.clients.len() - self.leaving) as u32
+    }
+
+    fn insert(&mut self, client: ClientIndex, subscriber: Subscriber) {
+        self.leaving += usize::from(subscriber.leaves);
+        let former = self.clients.insert(client, subscriber);
+        self.leaving -= usize::from(former.is_some_and(|it| it.leaves));
+    }
+
+    fn remove(&mut self, client: ClientIndex) {
+        self.leaving -= usize::from(self.clients.remove(&client).is_some_and(|it| it.leaves));
     }
 }
 
@@ -583,7 +618,7 @@ impl WorkerCore {
         {
             let Waiting { client, generation, reply, before, behind, .. } = waiting;
             let own = self.clients.of_generation(client, generation);
-            if let Some(bytes) = own.and_then(Client::take_withheld) {
+            if let Some(bytes) = own.and_then(|own| own.take_withheld(before.len + behind.len)) {
                 let all = [before.list, vec![bytes.freeze()], behind.list].concat().concat();
                 self.clients.answer(client, reply, &all);
                 self.clients.pushed(client, before.len + behind.len);
@@ -670,17 +705,16 @@ impl WorkerCore {
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
         let registered = self.upstream.registered_at(link);
         let publisher = self.pubsub.publisher_of(message.source, &self.upstream);
-        let mut targets = std::mem::take(&mut self.pubsub.targets);
-        self.pubsub.collect(registered, topic, message.channel, &mut targets);
-        self.push_to(&targets, publisher, |out, resp3| encode_message(out, &message, resp3));
+        self.push_to(registered, (topic, message.channel), publisher, |out, resp3| {
+            encode_message(out, &message, resp3)
+        });
         if !message.sharded {
             let patterns = &self.pubsub.topics[Topic::Pattern as usize];
             let mut matches = self.matching.matcher(message.channel);
             let matching: Vec<Bytes> =
                 patterns.keys().filter(move |pattern| matches(pattern)).cloned().collect();
             for pattern in matching {
-                self.pubsub.collect(registered, Topic::Pattern, &pattern, &mut targets);
-                self.push_to(&targets, publisher, |out, resp3| {
+                self.push_to(registered, (Topic::Pattern, &pattern), publisher, |out, resp3| {
                     encode::push(out, 4, resp3);
                     encode::bulk(out, b"pmessage");
                     encode::bulk(out, &pattern);
@@ -689,40 +723,47 @@ impl WorkerCore {
                 });
             }
         }
-        self.pubsub.targets = targets;
     }
 
     /// Disconnects the clients with the most patterns, which together have at least half of all. So nobody misses a message unawares.
     #[cold]
     fn shed_patterns(&mut self) {
-        let count = |client: &Client| client.subscribed(Topic::Pattern);
-        let counts =
-            self.clients.iter().map(|(_, client)| count(client)).filter(|count| *count > 0);
-        let (clients, patterns) =
-            counts.fold((0, 0), |(clients, sum), count| (clients + 1, sum + count));
+        let shed = self.pubsub.remove_most_patterns();
         tracing::warn!(
-            patterns,
+            clients = shed.len(),
             "matching takes too long: the clients with most patterns are disconnected"
         );
-        self.dismiss_where(|_, client| 2 * count(client) * clients > patterns);
+        for (index, generation) in shed {
+            if self.clients.of_generation(index, generation).is_some() {
+                self.dismiss(index);
+                self.clients.mark(index);
+            }
+        }
         // Only then are their patterns gone.
         self.register_changes();
         self.matching = Allowance::default();
     }
 
-    /// Gives clients a message; its publisher after the reply to PUBLISH.
+    /// Gives a message to the clients of a name, as a node knows them by registration `registered`; to its publisher after the reply to PUBLISH.
     fn push_to(
         &mut self,
-        targets: &[Target],
+        registered: u64,
+        (topic, name): (Topic, &[u8]),
         publisher: Option<Asker>,
         write: impl Fn(&mut BytesMut, bool),
     ) {
         let mut encoded = [None, None];
-        for &Target { client: index, generation, place } in targets {
-            let Some(client) = self.clients.of_generation(index, generation) else { continue };
-            if client.cut {
+        let mut targets = std::mem::take(&mut self.pubsub.targets);
+        self.pubsub.collect(registered, topic, name, &mut targets);
+        for &Target { client: index, generation, place } in &targets {
+            let Some(client) = self.clients.of_generation(index, generation).filter(|it| !it.cut)
+            else {
+                // Or each of the messages that wait on the link would come here again.
+                if !bugs::active(Bug::CutOffStayReceivers) {
+                    self.pubsub.remove(topic, &Bytes::copy_from_slice(name), index);
+                }
                 continue;
-            }
+            };
             let resp3 = client.resp3;
             let bytes: &Bytes = encoded[usize::from(resp3)].get_or_insert_with(|| {
                 let mut out = BytesMut::new();
@@ -735,6 +776,7 @@ impl WorkerCore {
                 (None, Some(messages)) => {
                     messages.list.push(bytes.clone());
                     messages.len += bytes.len();
+                    client.withhold_beside(bytes.len());
                     messages.len
                 }
                 (None, None) => client.push(bytes),
@@ -742,6 +784,7 @@ impl WorkerCore {
             self.stats.messages_delivered += 1;
             self.clients.pushed(index, backlog);
         }
+        self.pubsub.targets = targets;
     }
 }
 
