@@ -171,6 +171,22 @@ fn transfer(from: &mut impl Target, to: &mut impl Target) {
     }
 }
 
+#[test]
+fn a_restored_entry_may_have_been_delivered_at_any_time() {
+    let (mut local, at_ms) = (Local::new(), 0x0102_0304_u64);
+    local.run("XADD s 1 f v");
+    local.run("XGROUP CREATE s g 0");
+    local.run(&format!("XCLAIM s g c 0 1 FORCE TIME {at_ms}"));
+    let dump = local.run("DUMP s").as_bytes().unwrap().to_vec();
+    let mut body = dump[..dump.len() - 10].to_vec();
+    let at = body.windows(8).position(|bytes| bytes == at_ms.to_le_bytes()).unwrap();
+    body[at..at + 8].copy_from_slice(&i64::MIN.to_le_bytes());
+    assert!(local.call(&[b"RESTORE", b"r", b"0", &signed(&body)]).is_ok());
+    for command in ["XPENDING r g - + 9", "XINFO STREAM r FULL", "XAUTOCLAIM r g d 0 0"] {
+        assert!(!local.run(command).is_error(), "{command}");
+    }
+}
+
 /// The errors of RESTORE, and in which order they are found.
 #[test]
 fn restore_fails_as_in_redis() {

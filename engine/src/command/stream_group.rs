@@ -237,7 +237,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         if pending.id > range.end || len >= range.count {
             return false;
         }
-        let idle = now_ms as i64 - pending.delivered_ms as i64;
+        let idle = since(pending.delivered_ms, now_ms);
         if range.min_idle == 0 || idle >= range.min_idle || pending.consumer.is_none() {
             len += 1;
             reply.array(4);
@@ -301,13 +301,18 @@ struct Claim {
     force: bool,
 }
 
+/// Milliseconds from one time to another. `RESTORE` takes any time, so they wrap.
+pub(super) fn since(at_ms: u64, now_ms: u64) -> i64 {
+    now_ms.wrapping_sub(at_ms) as i64
+}
+
 impl Claim {
     /// Gives an entry of the stream to the consumer, if it is pending long enough; whether it did.
     fn take(&self, group: &mut Group, consumer: u32, id: StreamId, level: u16) -> bool {
         let old = group.pending(id);
         let deliveries = match old {
             Some(old) => {
-                let idle = self.now_ms as i64 - old.delivered_ms as i64;
+                let idle = since(old.delivered_ms, self.now_ms);
                 if self.min_idle > 0 && idle < self.min_idle && old.consumer.is_some() {
                     return false;
                 }

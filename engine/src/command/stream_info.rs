@@ -59,7 +59,7 @@ fn label(reply: &mut Reply<'_>, name: &str) {
 }
 
 fn consumer_line(reply: &mut Reply<'_>, consumer: &Consumer, now_ms: u64) {
-    let since = |at: u64| (now_ms as i64 - at as i64).max(0);
+    let since = |at: u64| super::stream_group::since(at, now_ms).max(0);
     reply.map(4);
     label(reply, "name");
     reply.bulk(&consumer.name);
@@ -159,7 +159,7 @@ fn full(reply: &mut Reply<'_>, stream: &Stream, count: usize, clock_ahead_ms: i6
 }
 
 fn full_group(reply: &mut Reply<'_>, log: &Log, group: &Group, count: usize, clock_ahead_ms: i64) {
-    let shown = |at_ms: u64| at_ms as i64 + clock_ahead_ms;
+    let shown = |at_ms: u64| (at_ms as i64).wrapping_add(clock_ahead_ms);
     let released = group.released().len();
     reply.map(7 + usize::from(released > 0));
     label(reply, "name");
