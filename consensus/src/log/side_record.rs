@@ -355,14 +355,23 @@ pub fn boot_id() -> Result<String, LogError> {
     if let Some(stated) = power::boot_id() {
         return Ok(stated);
     }
-    match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
-        Ok(id) => Ok(id.trim().to_owned()),
-        // Without one (not Linux) every restart counts as one of the machine: never unsafe.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok(format!("unknown-{}", std::process::id()))
-        }
-        Err(error) => Err(error.into()),
+    if !cfg!(target_os = "linux") {
+        // Only for trying it out: every restart counts as one of the machine.
+        return Ok(format!("unknown-{}", std::process::id()));
     }
+    read_boot_id(Path::new("/proc/sys/kernel/random/boot_id"))
+}
+
+/// Without it a crash would pass for a loss of power, which empties a shard without persistence, or the other way round.
+fn read_boot_id(path: &Path) -> Result<String, LogError> {
+    let id = fs::read_to_string(path).ok().map(|id| id.trim().to_owned());
+    id.filter(|id| !id.is_empty()).ok_or_else(|| {
+        // Not of a kind that tells of a damaged log.
+        LogError::Io(std::io::Error::other(format!(
+            "{} cannot be read, which tells a loss of power from a crash: do not hide it (systemd's ProcSubset=pid does)",
+            path.display()
+        )))
+    })
 }
 
 #[cfg(test)]
@@ -372,6 +381,16 @@ mod tests {
     use crate::state::Recovery;
 
     const SHARD: ShardId = ShardId(1);
+
+    #[test]
+    fn a_boot_id_that_is_hidden_is_not_made_up() {
+        for hidden in ["/dev/null", "/proc/no/such/file"] {
+            let Err(LogError::Io(error)) = read_boot_id(Path::new(hidden)) else {
+                panic!("{hidden}")
+            };
+            assert_eq!(error.kind(), std::io::ErrorKind::Other);
+        }
+    }
 
     fn stored(index: u64, term: u64) -> StoredState {
         StoredState {
