@@ -248,6 +248,15 @@ impl IdentityKeeper {
     }
 
     pub(crate) fn look(&mut self, now: Instant) {
+        self.look_with(Self::PATIENCE, now);
+    }
+
+    /// The process ends.
+    pub(crate) fn look_last(mut self, now: Instant) {
+        self.look_with(Duration::ZERO, now);
+    }
+
+    fn look_with(&mut self, patience: Duration, now: Instant) {
         let file = self.folder.join(IDENTITY);
         let is_missing =
             fs::metadata(&file).map_or_else(
@@ -256,7 +265,7 @@ impl IdentityKeeper {
             ) && [LOG_OPENED, RECORD].iter().all(|other| self.folder.join(other).exists());
         let since = self.missing_since.unwrap_or(now);
         self.missing_since = is_missing.then_some(since);
-        if is_missing && now >= since + Self::PATIENCE {
+        if is_missing && now >= since + patience {
             self.missing_since = None;
             match durable::replace(&file, &self.text) {
                 Ok(()) => tracing::warn!("{IDENTITY} was deleted or emptied, and is put back"),
@@ -320,6 +329,9 @@ mod tests {
             file.exists()
         };
         assert!(is_put_back());
+        let last = IdentityKeeper::new(&dir).unwrap();
+        fs::write(dir.path.join(IDENTITY), "").unwrap();
+        last.look_last(clock::instant());
         assert_eq!(dir.identity(&[1; 16]).unwrap(), identity);
         fs::remove_dir_all(dir.raft_dir()).unwrap();
         assert!(!is_put_back());

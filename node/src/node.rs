@@ -536,6 +536,7 @@ impl Starter {
                 keeper.look(clock::instant());
                 std::thread::sleep(clock::until_next(node.room.look_period()));
             }
+            keeper.look_last(clock::instant());
         })?;
         let (kept, kept_topology) = watch::channel(Arc::default());
         let heard = topology_cache::load(&self.data.hearsay_file(), &self.shared.cluster_id);
