@@ -1,6 +1,7 @@
 //! TLS for clients and operators: 1.2 and 1.3, session tickets, and certificates that are read again when their
 //! files change.
 
+use crate::short_chains::ShortChains;
 use anyhow::{Context, bail};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -8,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
@@ -31,18 +33,21 @@ pub struct TlsFiles {
 pub struct TlsSettings {
     /// With the Unix time at which the certificate ends.
     current: Arc<RwLock<(Arc<ServerConfig>, Duration)>>,
+    /// Of the files before they were first read: it may be long until they are followed.
+    first_stamp: Arc<Stamp>,
 }
 
 impl TlsSettings {
     /// Fails if a file cannot be used; an expired certificate can.
     pub fn load(files: &TlsFiles) -> anyhow::Result<Self> {
+        let first_stamp = Arc::new(files.stamp());
         let config = Arc::new(files.load()?);
         let validity = files.validity()?;
         if !validity.contains(&now()) {
             // It starts all the same: clients that do not look at the date go on.
             tracing::error!(file = %files.cert.display(), "the certificate is not valid at this time");
         }
-        Ok(Self { current: Arc::new(RwLock::new((config, *validity.end()))) })
+        Ok(Self { current: Arc::new(RwLock::new((config, *validity.end()))), first_stamp })
     }
 
     /// What the next handshake goes by.
@@ -68,7 +73,7 @@ impl TlsSettings {
 
     /// Reads the certificate again whenever its files change, and when told to (SIGHUP).
     pub async fn follow(self, files: TlsFiles, mut told: Signal) {
-        let mut seen = Seen { stamp: files.stamp(), refused: false };
+        let mut seen = Seen { stamp: self.first_stamp.to_vec(), refused: false };
         loop {
             let asked = tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => false,
@@ -99,20 +104,24 @@ impl TlsSettings {
     }
 }
 
+/// Of each file its inode, and when that was changed. The time of modification is whatever a tool sets it to.
+type Stamp = Vec<Option<(u64, i64, i64)>>;
+
 /// The files at the last look.
 struct Seen {
-    stamp: Vec<Option<SystemTime>>,
+    stamp: Stamp,
     /// They may become good without a new stamp: when their time comes, or their permissions change.
     refused: bool,
 }
 
 impl TlsFiles {
     /// Changes when any of the files does.
-    pub fn stamp(&self) -> Vec<Option<SystemTime>> {
+    fn stamp(&self) -> Stamp {
         [Some(&self.cert), Some(&self.key), self.client_ca.as_ref()]
             .into_iter()
             .flatten()
-            .map(|path| std::fs::metadata(path).and_then(|meta| meta.modified()).ok())
+            .map(|path| std::fs::metadata(path).ok())
+            .map(|meta| meta.map(|it| (it.ino(), it.ctime(), it.ctime_nsec())))
             .collect()
     }
 
@@ -145,7 +154,7 @@ impl TlsFiles {
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
                     .build()
                     .context("building the verifier of client certificates")?;
-                builder.with_client_cert_verifier(verifier)
+                builder.with_client_cert_verifier(Arc::new(ShortChains(verifier)))
             }
         };
         let mut config = builder
@@ -286,6 +295,33 @@ mod tests {
         settings.reload(&files).unwrap();
         assert!(!Arc::ptr_eq(&settings.current(), &good));
         assert_eq!(settings.expiry(), files.validity().unwrap().end().to_owned());
+    }
+
+    #[tokio::test]
+    async fn a_certificate_is_taken_that_came_before_its_file_was_followed_and_has_the_same_date() {
+        use tokio::signal::unix::{SignalKind, signal};
+        let folder = tempfile::tempdir().unwrap();
+        let named = |name: &str| {
+            let at = |ending| folder.path().join(name).with_extension(ending);
+            TlsFiles { cert: at("crt"), key: at("key"), client_ca: None }
+        };
+        let (files, next) = (named("own"), named("next"));
+        write(&files, 3000);
+        write(&next, 3001);
+        let settings = TlsSettings::load(&files).unwrap();
+        let expiry = settings.expiry();
+        for (from, to) in [(&next.cert, &files.cert), (&next.key, &files.key)] {
+            let date = std::fs::metadata(to).unwrap().modified().unwrap();
+            std::fs::File::open(from).unwrap().set_modified(date).unwrap();
+            std::fs::rename(from, to).unwrap();
+        }
+        tokio::spawn(settings.clone().follow(files, signal(SignalKind::hangup()).unwrap()));
+        let is_taken = async {
+            while settings.expiry() == expiry {
+                tokio::time::sleep(LOOK_EVERY / 10).await;
+            }
+        };
+        tokio::time::timeout(10 * LOOK_EVERY, is_taken).await.unwrap();
     }
 
     #[test]

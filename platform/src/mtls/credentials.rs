@@ -1,6 +1,7 @@
 //! From the contents of the files to what handshakes go by.
 
 use super::{MtlsConfig, Role};
+use crate::short_chains::ShortChains;
 use anyhow::{Context as _, bail, ensure};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
@@ -62,6 +63,8 @@ impl Credentials {
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let of_servers =
             WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
+        let of_clients: Arc<dyn ClientCertVerifier> = Arc::new(ShortChains(of_clients));
+        let of_servers = Arc::new(ShortChains(of_servers));
 
         let (own, rest, now) = (&chain[0], &chain[1..], UnixTime::now());
         let named = role_of(own)?;
@@ -72,7 +75,8 @@ impl Credentials {
 
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_webpki_verifier(of_servers)
+            .dangerous()
+            .with_custom_certificate_verifier(of_servers)
             .with_client_auth_cert(chain.clone(), key.clone_key())?;
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
@@ -109,11 +113,12 @@ pub(super) fn role_of(certificate: &CertificateDer<'_>) -> anyhow::Result<Role> 
 
 /// The library's words are about a peer.
 fn explain(error: rustls::Error) -> anyhow::Error {
-    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    use rustls::CertificateError::{BadSignature, Other, UnknownIssuer};
     match error {
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             anyhow::anyhow!("no authority of ca-file has signed the certificate")
         }
+        rustls::Error::InvalidCertificate(Other(reason)) => anyhow::anyhow!("{reason}"),
         rustls::Error::InvalidCertificate(reason) => anyhow::anyhow!("{reason}"),
         other => other.into(),
     }

@@ -97,6 +97,20 @@ async fn both_ends_check_role_and_authority() {
     }
 }
 
+/// A process judges its own as it does its peers'.
+#[test]
+fn a_long_chain_of_certificates_is_not_searched() {
+    let authority = authority();
+    let own = certificate(&authority, &Role::Node.dns_name(), 3000);
+    let check = |more| {
+        let chain = (own.clone() + &authority.pem().repeat(more)).into_bytes();
+        Pem { key: chain.clone(), chain, authorities: authority.pem().into() }.check(Role::Node)
+    };
+    check(4).unwrap();
+    let error = check(5).unwrap_err().to_string();
+    assert!(error.starts_with("over 4 certificates"), "{error}");
+}
+
 #[test]
 fn a_bad_certificate_does_not_take_the_place_of_a_good_one() {
     let (ca, name) = (authority(), Role::Node.dns_name());
