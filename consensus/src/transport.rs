@@ -543,6 +543,7 @@ impl Dialer {
             cluster_id: cfg.cluster_id.clone(),
             secret: cfg.secret.clone(),
             from_node: cfg.own,
+            to_node: self.peer.node,
             directory: cfg.start.directory,
             incarnation: cfg.start.number,
             epoch: self.shared.epoch.fetch_add(1, Ordering::Relaxed) + 1,
@@ -663,6 +664,10 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     let cfg = &shared.cfg;
     if hello.cluster_id != cfg.cluster_id || !same_secret(&hello.secret, &cfg.secret) {
         return Err(invalid("wrong cluster or secret"));
+    }
+    // Its probes would be answered and its messages dropped, and the sender would never look the name up again.
+    if ![0, cfg.own].contains(&hello.to_node) && !bugs::active(Bug::AnyPeerAnswers) {
+        return Err(invalid("meant for another peer"));
     }
     if lock(&shared.last_starts).get(&hello.from_node).is_some_and(|last| hello.incarnation < *last)
     {

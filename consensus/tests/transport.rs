@@ -235,6 +235,7 @@ fn hello(epoch: u64) -> PeerHello {
         cluster_id: Bytes::from_static(CLUSTER),
         secret: Bytes::from_static(SECRET),
         from_node: 9,
+        to_node: 0,
         incarnation: 1,
         epoch,
         urgent: true,
@@ -258,6 +259,21 @@ fn strangers_are_refused() {
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     assert!(is_closed(&mut stream), "a length out of bounds");
     assert_eq!(seen.count(), 0);
+}
+
+#[test]
+fn a_connection_that_is_meant_for_another_peer_is_refused() {
+    let (a, seen) = start(1);
+    assert!(is_closed(&mut dial(a.local_addr(), &PeerHello { to_node: 2, ..hello(1) })));
+    let (b, _) = start(3);
+    b.handle().set_peers(&[1, 2].map(|peer| (peer, a.local_addr().to_string())).into());
+    wait("the one that is meant hears", || {
+        for to in [2, 1] {
+            b.handle().send(to, ShardId(1), RaftMessage { to, ..Default::default() });
+        }
+        seen.count() >= 20
+    });
+    assert!(seen.received.lock().unwrap().iter().all(|(_, _, message)| message.to == 1));
 }
 
 #[test]

@@ -396,11 +396,13 @@ pub enum Bug {
     CutOffStayReceivers = 237,
     /// Patterns that are being left do not count when a worker sheds patterns.
     LeavingPatternsStay = 238,
+    /// A connection for Raft messages is taken by whichever peer its name has led to.
+    AnyPeerAnswers = 239,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 138] = [
+    const OF_TESTS: [Self; 139] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -539,6 +541,7 @@ impl Bug {
         Self::LongRulesPileUp,
         Self::CutOffStayReceivers,
         Self::LeavingPatternsStay,
+        Self::AnyPeerAnswers,
     ];
 
     /// All others.

@@ -624,7 +624,7 @@ impl SentinelClient {
                     Ok(stub) => timeout(attempt, send(stub, request.clone())).await,
                     Err(error) => Ok(Err(error)),
                 };
-                if is_broken(&outcome) {
+                if is_broken(&outcome) || leads_elsewhere(&addr, &outcome) {
                     self.state().channels.remove(&addr);
                 }
                 match judge(&addr, outcome) {
@@ -723,6 +723,14 @@ fn is_broken<A>(outcome: &Attempt<A>) -> bool {
     }
 }
 
+/// Whether another process than the one at `addr` has answered, because its name was stale when the connection was made: one of another
+/// cluster, or one that says that the leader is at `addr`.
+fn leads_elsewhere<A>(addr: &str, outcome: &Attempt<A>) -> bool {
+    let Ok(Err(status)) = outcome else { return false };
+    status.code() == Code::Unauthenticated
+        || status.metadata().get(LEADER_HINT).is_some_and(|leader| leader == addr)
+}
+
 fn judge<A>(addr: &str, outcome: Attempt<A>) -> Result<A, Verdict> {
     let status = match outcome {
         Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -762,6 +770,13 @@ mod tests {
         assert!(matches!(follow, Err(Verdict::Follow(to)) if to == "b:2"));
         assert!(matches!(judge::<()>("a:1", Ok(Err(not_leader("a:1")))), Err(Verdict::Next(_))));
         assert!(matches!(judge::<()>("a:1", Ok(Err(not_leader("")))), Err(Verdict::Next(_))));
+    }
+
+    #[test]
+    fn a_connection_that_leads_to_another_sentinel_is_found_out() {
+        let is_found = |status| leads_elsewhere::<()>("a:1", &Ok(Err(status)));
+        assert!(is_found(not_leader("a:1")) && is_found(Status::unauthenticated("")));
+        assert!(!is_found(not_leader("b:2")) && !is_found(not_leader("")));
     }
 
     #[test]

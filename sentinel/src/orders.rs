@@ -2,7 +2,8 @@
 //!
 //! A connection that broke or did not answer in time is not used again: a machine that lost power, or
 //! a container that came back with another address, never says that it is gone, and TCP alone would
-//! wait for it for a quarter of an hour.
+//! wait for it for a quarter of an hour. Nor is one that may lead to another process than is meant: a name can
+//! be stale for a while after addresses have changed hands.
 
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_proto::ids::ShardId;
@@ -244,7 +245,15 @@ impl Orders {
         }
     }
 
-    fn forget(&self, role: Role, addr: &str) {
+    /// Sentinel `id` has answered what was sent to `member`.
+    pub(crate) fn check_answerer(&self, member: &Member, id: u64) {
+        if id != member.id {
+            self.forget(Role::Sentinel, &member.api_addr);
+        }
+    }
+
+    /// The next request to this address makes a new connection.
+    pub(crate) fn forget(&self, role: Role, addr: &str) {
         self.channels
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -80,11 +80,15 @@ impl Peers {
     pub(crate) fn introduce(&self, introduction: &v1::SentinelIntroduction) {
         for other in &self.others {
             let (orders, inputs) = (Arc::clone(&self.orders), self.inputs.clone());
-            let (addr, cluster_id) = (other.api_addr.clone(), self.cluster_id.clone());
+            let (other, cluster_id) = (other.clone(), self.cluster_id.clone());
             let introduction = v1::SentinelIntroduction { cluster_id, ..introduction.clone() };
             self.runtime.spawn(async move {
-                match orders.introduce(&addr, introduction).await {
-                    Ok(answer) => drop(inputs.try_send(Input::Answered(answer))),
+                let addr = &other.api_addr;
+                match orders.introduce(addr, introduction).await {
+                    Ok(answer) => {
+                        orders.check_answerer(&other, answer.sentinel);
+                        let _ = inputs.try_send(Input::Answered(answer));
+                    }
                     Err(error) => tracing::debug!(addr, %error, "a sentinel does not answer"),
                 }
             });

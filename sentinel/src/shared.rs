@@ -159,13 +159,14 @@ impl Sentinel {
 
     fn share(self: &Arc<Self>, opinion: &v1::SentinelOpinion, with: &[SentinelId]) {
         for member in self.config.members.iter().filter(|m| with.contains(&SentinelId(m.id))) {
-            let (sentinel, addr) = (Arc::clone(self), member.api_addr.clone());
+            let (sentinel, member) = (Arc::clone(self), member.clone());
             let (secret, unix_us) = (self.secret.clone(), clock::wall_us());
             let tls = certificates::own(&self.orders.mtls);
             let opinion = v1::SentinelOpinion { secret, tls, unix_us, ..opinion.clone() };
             self.counters().opinions_sent += 1;
             tokio::spawn(async move {
-                if let Ok(theirs) = sentinel.orders.share_opinion(&addr, opinion).await {
+                if let Ok(theirs) = sentinel.orders.share_opinion(&member.api_addr, opinion).await {
+                    sentinel.orders.check_answerer(&member, theirs.sentinel);
                     sentinel.sight.heard_sentinel(&theirs);
                     sentinel.step(Input::Opinion(theirs));
                 }
