@@ -398,11 +398,15 @@ pub enum Bug {
     LeavingPatternsStay = 238,
     /// A connection for Raft messages is taken by whichever peer its name has led to.
     AnyPeerAnswers = 239,
+    /// A client that subscribes again before its end is confirmed misses what is on its way.
+    ResubscriberMisses = 240,
+    /// All messages that one read of a link brings are handed out at a stretch.
+    FanOutHoldsWorker = 241,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 139] = [
+    const OF_TESTS: [Self; 141] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -542,6 +546,8 @@ impl Bug {
         Self::CutOffStayReceivers,
         Self::LeavingPatternsStay,
         Self::AnyPeerAnswers,
+        Self::ResubscriberMisses,
+        Self::FanOutHoldsWorker,
     ];
 
     /// All others.

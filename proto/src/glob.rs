@@ -63,6 +63,11 @@ impl Allowance {
     /// For how long a thread that serves everybody may do nothing but match: some seconds.
     pub const STEPS_AT_A_STRETCH: usize = 600_000_000;
 
+    /// One that has counted so many steps already.
+    pub fn after(taken: usize) -> Self {
+        Self { taken, ..Self::default() }
+    }
+
     /// All steps so far, also the few that each pattern gets for nothing.
     pub fn taken(&self) -> usize {
         self.taken

@@ -1,6 +1,7 @@
 //! The connection of a link: keeps it up, moves bytes, decides nothing.
 
 use crate::clock;
+use crate::core::LinkInput;
 use crate::core::index::LinkIndex;
 use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
@@ -22,7 +23,7 @@ const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(250);
 /// Reads in a row before other tasks get their turn.
 const READS_PER_TURN: usize = 16;
-/// They get it sooner if what is read takes so long, as messages for very many clients do. Those may have left meanwhile.
+/// They get it sooner if what is read takes so long, as the matching of patterns can. Their clients may have left meanwhile.
 const TURN_MAX: Duration = Duration::from_millis(20);
 
 /// Keeps one link connected for as long as the worker lives.
@@ -67,7 +68,7 @@ async fn connect(mtls: &Mtls, addr: &str) -> io::Result<Stream> {
 /// Moves bytes until the connection ends; says why it did.
 async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: Stream) -> io::Error {
     shell.core.borrow_mut().link_up(link, clock::now());
-    let mut buffer = BytesMut::new();
+    let (mut buffer, mut input) = (BytesMut::new(), LinkInput::Done);
     let end = poll_fn(|cx| {
         shell.set_link_waker(link, Some(cx.waker()));
         if shell.take_link_close(link) {
@@ -76,7 +77,7 @@ async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: Stream) -> io::Er
         if let Poll::Ready(Err(error)) = poll_write(shell, link, &mut stream, cx) {
             return Poll::Ready(error);
         }
-        match poll_read(shell, link, &mut stream, &mut buffer, cx) {
+        match poll_read(shell, link, &mut stream, &mut buffer, &mut input, cx) {
             Poll::Ready(error) => Poll::Ready(error),
             Poll::Pending => Poll::Pending,
         }
@@ -114,25 +115,29 @@ fn poll_read(
     link: LinkIndex,
     stream: &mut Stream,
     buffer: &mut BytesMut,
+    input: &mut LinkInput,
     cx: &mut Context<'_>,
 ) -> Poll<io::Error> {
     let mut began = None;
     for _ in 0..READS_PER_TURN {
-        holdfast_platform::tcp::make_room(buffer, READ_BYTES);
-        let read = pin!(stream.read_buf(buffer));
-        match ready!(std::future::Future::poll(read, cx)) {
-            Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) => {}
-            Err(error) => return Poll::Ready(error),
+        if *input == LinkInput::Done {
+            holdfast_platform::tcp::make_room(buffer, READ_BYTES);
+            let read = pin!(stream.read_buf(buffer));
+            match ready!(std::future::Future::poll(read, cx)) {
+                Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
+                Ok(_) => {}
+                Err(error) => return Poll::Ready(error),
+            }
         }
         let now = clock::now();
         let is_last = now.monotonic > *began.get_or_insert(now.monotonic) + TURN_MAX;
         let result = shell.core.borrow_mut().link_data(link, buffer, now);
         shell.settle(None);
-        if let Err(error) = result {
-            return Poll::Ready(io::Error::other(error));
+        match result {
+            Ok(left) => *input = left,
+            Err(error) => return Poll::Ready(io::Error::other(error)),
         }
-        if is_last {
+        if is_last || *input == LinkInput::MoreToDo {
             break;
         }
     }

@@ -69,6 +69,18 @@ pub struct Now {
     pub unix_us: u64,
 }
 
+/// How far [`WorkerCore::link_data`] has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LinkInput {
+    /// What is left is the beginning of a frame.
+    Done,
+    /// It is to be called again when clients have had their turn: to read what they were given, or to be seen to have left.
+    MoreToDo,
+}
+
+/// Messages, invalidations and the like that clients get between two such turns: some tens of milliseconds.
+const PUSHES_PER_TURN: u64 = 100_000;
+
 /// What a worker needs to know from its configuration.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
@@ -531,8 +543,9 @@ impl WorkerCore {
         link: LinkIndex,
         buffer: &mut BytesMut,
         now: Now,
-    ) -> Result<(), FrameError> {
+    ) -> Result<LinkInput, FrameError> {
         self.set_now(now);
+        let pushes_max = self.clients.pushes + PUSHES_PER_TURN;
         loop {
             // Answers are borrowed from the buffer: counting references would cost more than
             // copying most of them.
@@ -546,13 +559,17 @@ impl WorkerCore {
                 Some(frame) => self.take_frame(link, frame),
                 None => break,
             }
+            if self.clients.pushes > pushes_max && !bugs::active(Bug::FanOutHoldsWorker) {
+                self.settle();
+                return Ok(LinkInput::MoreToDo);
+            }
         }
         if !buffer.is_empty() && !bugs::active(Bug::SlowFrameGivenUp) {
             // The node's pongs are behind this frame.
             self.upstream.heard(link);
         }
         self.settle();
-        Ok(())
+        Ok(LinkInput::Done)
     }
 
     /// The bytes to write to a node.

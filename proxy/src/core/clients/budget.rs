@@ -112,6 +112,7 @@ impl Clients {
 
     /// A client was given what it has not asked for, as thousands of others may be within the same turn.
     pub(crate) fn pushed(&mut self, index: ClientIndex, backlog: usize) {
+        self.pushes += 1;
         self.heed_backlog(index, backlog);
         self.mark(index);
         if self.budget.is_scarce() {

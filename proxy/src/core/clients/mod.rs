@@ -49,6 +49,8 @@ pub(crate) struct Clients {
     dirty: Vec<ClientIndex>,
     /// Clients whose input can be processed further.
     resumable: Vec<(ClientIndex, u32)>,
+    /// How often clients were given what they had not asked for.
+    pub(crate) pushes: u64,
     /// Clients that were cut off, and may still be listed as receivers.
     pub(crate) just_cut: Vec<(ClientIndex, u32)>,
 }
@@ -76,6 +78,7 @@ impl Clients {
             blanks: 0,
             dirty: Vec::new(),
             resumable: Vec::new(),
+            pushes: 0,
             just_cut: Vec::new(),
         }
     }

@@ -1,8 +1,10 @@
 //! Subscriptions and messages against scripted nodes.
 
 use super::*;
+use crate::core::LinkInput;
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::frame::push::{Message, Source};
+use holdfast_proto::glob::Allowance;
 
 impl World {
     /// The nodes take note of everything registered so far; what they were told, by node.
@@ -115,6 +117,42 @@ fn whoever_is_counted_gets_the_message() {
     );
     world.message(0, 4, "c", "too late");
     assert_eq!(line(&world.told(client)), "*4 $8 pmessage $2 c* $1 c $8 too late ");
+}
+
+#[test]
+fn a_client_that_subscribes_again_at_once_gets_what_was_on_its_way() {
+    for writes in [&["UNSUBSCRIBE c\nSUBSCRIBE c"][..], &["UNSUBSCRIBE c", "SUBSCRIBE c"]] {
+        let mut world = World::new(1);
+        let client = world.subscribed("SUBSCRIBE c");
+        writes.iter().for_each(|commands| world.send(client, commands));
+        world.message(0, 1, "c", "old");
+        world.confirm();
+        world.message(0, 2, "c", "new");
+        assert_eq!(
+            line(&world.told(client)),
+            "*3 $7 message $1 c $3 old *3 $11 unsubscribe $1 c :0 \
+             *3 $9 subscribe $1 c :1 *3 $7 message $1 c $3 new "
+        );
+    }
+}
+
+#[test]
+fn a_link_with_messages_for_very_many_is_read_in_turns() {
+    let mut world = World::new(1);
+    let clients: Vec<_> = (0..60).map(|_| world.subscribed("SUBSCRIBE c")).collect();
+    let mut input = BytesMut::new();
+    for number in 1..=3000 {
+        let (source, mut message) =
+            (Source::Worker { worker: 77, client: 0, number, oldest: 1 }, BytesMut::new());
+        Message { source, sharded: false, resent: false, channel: b"c", payload: b"" }
+            .encode(&mut message);
+        Response::Message { message: message.freeze() }.encode(&mut input);
+    }
+    let now = world.now();
+    assert_eq!(world.core.link_data(0.into(), &mut input, now), Ok(LinkInput::MoreToDo));
+    clients[1..].iter().for_each(|client| world.core.client_gone(*client, now));
+    assert_eq!(world.core.link_data(0.into(), &mut input, now), Ok(LinkInput::Done));
+    assert_eq!(world.told(clients[0]).matches("message").count(), 3000);
 }
 
 #[test]
@@ -446,10 +484,12 @@ fn greedy_patterns_are_shed(beforehand: impl Fn(&mut World, ClientKey)) {
     let slow: Vec<_> = (0..2000).map(|at| format!("*{}b{at}", "a".repeat(15))).collect();
     let greedy = world.subscribed(&format!("PSUBSCRIBE {}", slow.join(" ")));
     let (modest, channel) = (world.subscribed("PSUBSCRIBE a*"), "a".repeat(100));
+    // All of them would take half a minute here.
+    world.core.matching = Allowance::after(Allowance::STEPS_AT_A_STRETCH - 50_000_000);
     (1..=10).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(!world.is_closing(greedy));
     beforehand(&mut world, greedy);
-    (11..=400).for_each(|number| world.message(0, number, &channel, "hello"));
+    (11..=40).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(world.is_closing(greedy) && !world.is_closing(modest));
-    assert_eq!(world.told(modest).matches("hello").count(), 400);
+    assert_eq!(world.told(modest).matches("hello").count(), 40);
 }

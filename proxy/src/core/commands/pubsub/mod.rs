@@ -129,6 +129,8 @@ struct Subscriber {
     /// The registration that announces it, or its end.
     number: u64,
     leaves: bool,
+    /// The registration that announces the last end that it had; 0: none.
+    last_end: u64,
 }
 
 struct Waiting {
@@ -190,8 +192,11 @@ impl PubSub {
 
     pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: ClientIndex, generation: u32) {
         let number = self.number + 1;
-        let subscriber = Subscriber { generation, number, leaves: false };
-        self.note_change(topic, name).insert(client, subscriber);
+        let subscribers = self.note_change(topic, name);
+        let former = subscribers.clients.get(&client).filter(|it| it.generation == generation);
+        let last_end =
+            former.filter(|_| !bugs::active(Bug::ResubscriberMisses)).map_or(0, |it| it.last_end);
+        subscribers.insert(client, Subscriber { generation, number, leaves: false, last_end });
     }
 
     /// Tells the nodes something about the worker that has no name, like a client of its own.
@@ -212,7 +217,10 @@ impl PubSub {
         let number = self.number + 1;
         let subscribers = self.note_change(topic, name);
         if let Some(&subscriber) = subscribers.clients.get(&client) {
-            subscribers.insert(client, Subscriber { number, leaves: true, ..subscriber });
+            subscribers.insert(
+                client,
+                Subscriber { number, leaves: true, last_end: number, ..subscriber },
+            );
             self.leaving.push_back((number, topic, name.clone(), client));
         }
     }
@@ -280,15 +288,16 @@ impl PubSub {
         out.clear();
         let Some(subscribers) = self.topics[topic as usize].get(name) else { return };
         let known = registered.max(self.confirmed);
-        let counted = subscribers.clients.iter().filter(|(_, s)| s.leaves || s.number <= known);
-        out.extend(counted.map(|(&client, subscriber)| {
-            let Subscriber { generation, number, leaves } = *subscriber;
+        out.extend(subscribers.clients.iter().filter_map(|(&client, subscriber)| {
+            let Subscriber { generation, number, leaves, last_end } = *subscriber;
             let place = match leaves {
                 _ if number <= self.confirmed => Place::Next,
-                true => Place::Before(number),
-                false => Place::Behind(number),
+                false if number <= known => Place::Behind(number),
+                // Also if it has subscribed again since: what the node has counted it for is still on its way.
+                _ if last_end > self.confirmed => Place::Before(last_end),
+                _ => return None,
             };
-            Target { client, generation, place }
+            Some(Target { client, generation, place })
         }));
     }
 
