@@ -123,6 +123,11 @@ fn patience(
 
 /// Watches until the process ends.
 pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
+    if cfg!(target_os = "linux") && processor_time(this_thread()).is_none() {
+        tracing::warn!(
+            "/proc/self/task cannot be read: a record that never ends will hold its shard for good"
+        );
+    }
     let mut watchdog = Watchdog::default();
     loop {
         beats.next().await;
@@ -193,8 +198,22 @@ pub(crate) fn this_thread() -> u32 {
 }
 
 fn processor_time(thread: u32) -> Option<Duration> {
-    let text = std::fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?;
-    text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+    let exact = || of_thread(thread, "schedstat")?.split(' ').next()?.parse().ok();
+    // A kernel that keeps no such statistics has no such file, or zeros in it.
+    exact().filter(|ns| *ns > 0).map(Duration::from_nanos).or_else(|| coarse_time(thread))
+}
+
+fn coarse_time(thread: u32) -> Option<Duration> {
+    /// `USER_HZ` is 100.
+    const TICK_MS: u64 = 10;
+    let text = of_thread(thread, "stat")?;
+    // utime and stime, the fields 14 and 15; the second one is a name in brackets.
+    let ticks = text.rsplit_once(") ")?.1.split(' ').skip(11).take(2).map(str::parse::<u64>);
+    Some(Duration::from_millis(ticks.sum::<Result<u64, _>>().ok()? * TICK_MS))
+}
+
+fn of_thread(thread: u32, file: &str) -> Option<String> {
+    std::fs::read_to_string(format!("/proc/self/task/{thread}/{file}")).ok()
 }
 
 #[cfg(test)]
@@ -279,5 +298,9 @@ mod tests {
         while processor_time(thread).expect("still") < before + Duration::from_millis(5) {
             number = std::hint::black_box(number.wrapping_mul(3));
         }
+        while coarse_time(thread).unwrap() < before + Duration::from_millis(50) {
+            assert!(processor_time(thread).unwrap() < before + Duration::from_secs(1));
+        }
+        assert!(processor_time(thread).unwrap() >= before + Duration::from_millis(30));
     }
 }
