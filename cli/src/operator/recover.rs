@@ -286,7 +286,14 @@ type Asked = Vec<(String, Option<SentinelIntroduction>)>;
 async fn recover_sentinels(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, mut asked) = (cluster.access()?, Asked::new());
     for addr in cluster.file()?.sentinels {
-        let said = access.client().introduction(&addr).await.ok();
+        // Silence leads to the advice to give a sentinel up. On a busy machine the first attempt may be too short, and the
+        // second one then gets the first one's error.
+        let mut said = None;
+        for _ in 0..3 {
+            if said.is_none() {
+                said = access.client().introduction(&addr).await.ok();
+            }
+        }
         asked.push((addr, said));
     }
     let order = order_for_sentinels(&asked, &args.lost);
