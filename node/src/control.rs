@@ -264,6 +264,8 @@ impl CheckpointSource for Handlers {
 pub(crate) struct Services {
     control: NodeControlServer<Handlers>,
     source: CheckpointSourceServer<Handlers>,
+    /// This node's id.
+    own: u64,
     topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 
@@ -271,10 +273,17 @@ impl Services {
     pub(crate) fn new(control: Handlers) -> Self {
         let control = Arc::new(control);
         Self {
+            own: control.node.node.0,
             topology: control.topology.clone(),
             control: NodeControlServer::from_arc(Arc::clone(&control)),
             source: CheckpointSourceServer::from_arc(control),
         }
+    }
+
+    /// A name may have led here that was stale. Nodes and earlier builds do not say whom they mean.
+    fn is_for_other_node(&self, request: &http::Request<Body>) -> bool {
+        let meant = request.headers().get(grpc::NODE_HEADER);
+        meant.is_some_and(|meant| *meant != http::HeaderValue::from(self.own))
     }
 
     /// Whether it comes from a sentinel that the topology does not have at that address. Copies of the sentinels' folders, such as
@@ -310,7 +319,12 @@ impl Service<http::Request<Body>> for Services {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if self.is_of_other_sentinels(&request) {
+        if self.is_for_other_node(&request) {
+            let mut refusal =
+                Status::unavailable(format!("its address leads to node {}", self.own));
+            refusal.metadata_mut().insert(grpc::NODE_HEADER, self.own.into());
+            Box::pin(std::future::ready(Ok(refusal.into_http())))
+        } else if self.is_of_other_sentinels(&request) {
             static COUNT: AtomicU64 = AtomicU64::new(0);
             let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
             if count.is_power_of_two() {

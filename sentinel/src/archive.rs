@@ -64,7 +64,7 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
 async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogReply, Status> {
     let address = |node| {
         let unknown = || Status::not_found(format!("the address of node {node:#} is not known"));
-        sentinel.control_addr(node).ok_or_else(unknown)
+        sentinel.addressee(node).ok_or_else(unknown)
     };
     let (primary, shard) = (address(order.primary)?, order.shard);
     let served = sentinel.orders.served_index(&primary, shard).await?;

@@ -13,6 +13,7 @@ use crate::core::backups::{Answer, Order, Task};
 use crate::core::group::Published;
 use crate::core::metadata::Command;
 use crate::core::metadata::backups::{BackupChange, BackupStep, VerifiedBackup};
+use crate::orders::Addressee;
 use crate::shared::Sentinel;
 
 /// Between two looks at a backup under way.
@@ -110,14 +111,14 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBoo
 }
 
 /// The control address of a live node with a store: one without a primary, if there is one.
-fn reader(sentinel: &Sentinel, topology: &v1::Topology) -> Option<String> {
+fn reader(sentinel: &Sentinel, topology: &v1::Topology) -> Option<Addressee> {
     let observer = sentinel.observer();
     let view = observer.view();
     let nodes = topology.nodes.iter().filter(|node| node.stores_backups && view.is_live(node.id()));
     let leads = |node: &v1::NodeInfo| {
         topology.shards.iter().filter(|shard| shard.primary_node == node.id).count()
     };
-    nodes.min_by_key(|node| (leads(node), node.id)).map(|node| node.control_addr.clone())
+    nodes.min_by_key(|node| (leads(node), node.id)).map(Addressee::of)
 }
 
 /// `None`: there is nowhere to store any.
@@ -160,7 +161,7 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
 async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status> {
     let address = |node| {
         let unknown = || Status::not_found(format!("the address of node {node:#} is not known"));
-        sentinel.control_addr(node).ok_or_else(unknown)
+        sentinel.addressee(node).ok_or_else(unknown)
     };
     match &order.task {
         Task::Shard { backup, shard, primary, min_index } => {

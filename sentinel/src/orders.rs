@@ -6,7 +6,7 @@
 //! be stale for a while after addresses have changed hands.
 
 use holdfast_platform::mtls::{Mtls, Role, grpc};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
@@ -49,6 +49,37 @@ fn node(channel: Channel) -> NodeControlClient<Channel> {
     NodeControlClient::new(channel).max_decoding_message_size(MESSAGE_LEN_BYTES_MAX)
 }
 
+/// A node, and where it takes orders.
+#[derive(Clone, Debug)]
+pub(crate) struct Addressee {
+    node: NodeId,
+    addr: String,
+}
+
+impl Addressee {
+    pub(crate) fn of(node: &v1::NodeInfo) -> Self {
+        Self { node: node.id(), addr: node.control_addr.clone() }
+    }
+
+    fn callee(&self) -> Callee<'_> {
+        Callee { role: Role::Node, addr: &self.addr, node: Some(self.node) }
+    }
+}
+
+/// Where a request goes.
+struct Callee<'a> {
+    role: Role,
+    addr: &'a str,
+    /// No other one is to take it.
+    node: Option<NodeId>,
+}
+
+impl<'a> Callee<'a> {
+    fn any(role: Role, addr: &'a str) -> Self {
+        Self { role, addr, node: None }
+    }
+}
+
 /// Connections by address; they are made on first use and stay.
 pub(crate) struct Orders {
     secret: Bytes,
@@ -72,12 +103,12 @@ impl Orders {
 
     pub(crate) async fn order(
         &self,
-        addr: &str,
+        to: &Addressee,
         order: &NodeOrder,
     ) -> Result<v1::OrderReply, Status> {
         let (secret, order_, shard) = (self.secret.clone(), order.order.clone(), order.shard);
         let request = v1::OrderRequest { secret, shard: shard.0, order: Some(order_) };
-        self.ask(Role::Node, addr, order.patience(), request, |channel, request| async move {
+        self.ask(to.callee(), order.patience(), request, |channel, request| async move {
             node(channel).order(request).await
         })
         .await
@@ -85,11 +116,11 @@ impl Orders {
 
     pub(crate) async fn restart_replica(
         &self,
-        addr: &str,
+        to: &Addressee,
         shard: ShardId,
     ) -> Result<v1::NodeRestartReplicaReply, Status> {
         let request = v1::NodeRestartReplicaRequest { secret: self.secret.clone(), shard: shard.0 };
-        self.ask(Role::Node, addr, RESTART, request, |channel, request| async move {
+        self.ask(to.callee(), RESTART, request, |channel, request| async move {
             node(channel).restart_replica(request).await
         })
         .await
@@ -98,7 +129,7 @@ impl Orders {
     /// The newest topology that a node has heard.
     pub(crate) async fn known_topology(&self, addr: &str) -> Result<v1::Topology, Status> {
         let request = v1::KnownTopologyRequest { secret: self.secret.clone(), also_hearsay: false };
-        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
+        self.ask(Callee::any(Role::Node, addr), QUESTION, request, |channel, request| async move {
             node(channel).known_topology(request).await
         })
         .await
@@ -107,11 +138,11 @@ impl Orders {
     /// What the primary of a shard has applied.
     pub(crate) async fn served_index(
         &self,
-        addr: &str,
+        to: &Addressee,
         shard: ShardId,
     ) -> Result<v1::ServedIndexReply, Status> {
         let request = v1::ServedIndexRequest { secret: self.secret.clone(), shard: shard.0 };
-        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
+        self.ask(to.callee(), QUESTION, request, |channel, request| async move {
             node(channel).served_index(request).await
         })
         .await
@@ -119,7 +150,7 @@ impl Orders {
 
     pub(crate) async fn store_shard(
         &self,
-        addr: &str,
+        to: &Addressee,
         backup: &str,
         shard: ShardId,
         min_index: u64,
@@ -128,7 +159,7 @@ impl Orders {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
         let request =
             v1::StoreShardRequest { secret, backup, shard: shard.0, min_index, slots_epoch };
-        self.ask(Role::Node, addr, QUESTION, request, |channel, request| async move {
+        self.ask(to.callee(), QUESTION, request, |channel, request| async move {
             node(channel).store_shard(request).await
         })
         .await
@@ -136,11 +167,11 @@ impl Orders {
 
     pub(crate) async fn archive_log(
         &self,
-        addr: &str,
+        to: &Addressee,
         request: v1::ArchiveLogRequest,
     ) -> Result<v1::ArchiveLogReply, Status> {
         let request = v1::ArchiveLogRequest { secret: self.secret.clone(), ..request };
-        self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
+        self.ask(to.callee(), STORE, request, |channel, request| async move {
             node(channel).archive_log(request).await
         })
         .await
@@ -148,14 +179,14 @@ impl Orders {
 
     pub(crate) async fn store_manifest(
         &self,
-        addr: &str,
+        to: &Addressee,
         backup: v1::Backup,
         databases: u32,
         keep: v1::KeepBackups,
     ) -> Result<v1::StoreManifestReply, Status> {
         let (secret, backup) = (self.secret.clone(), Some(backup));
         let request = v1::StoreManifestRequest { secret, backup, databases, keep: Some(keep) };
-        self.ask(Role::Node, addr, STORE, request, |channel, request| async move {
+        self.ask(to.callee(), STORE, request, |channel, request| async move {
             node(channel).store_manifest(request).await
         })
         .await
@@ -163,12 +194,12 @@ impl Orders {
 
     pub(crate) async fn verify_backup(
         &self,
-        addr: &str,
+        to: &Addressee,
         backup: &str,
     ) -> Result<v1::VerifyBackupReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
         let request = v1::VerifyBackupRequest { secret, backup };
-        self.ask(Role::Node, addr, VERIFY, request, |channel, request| async move {
+        self.ask(to.callee(), VERIFY, request, |channel, request| async move {
             node(channel).verify_backup(request).await
         })
         .await
@@ -179,7 +210,7 @@ impl Orders {
         addr: &str,
         opinion: v1::SentinelOpinion,
     ) -> Result<v1::SentinelOpinion, Status> {
-        self.ask(Role::Sentinel, addr, FAST, opinion, |channel, opinion| async move {
+        self.ask(Callee::any(Role::Sentinel, addr), FAST, opinion, |channel, opinion| async move {
             SentinelClient::new(channel).share_opinion(opinion).await
         })
         .await
@@ -192,8 +223,7 @@ impl Orders {
     ) -> Result<v1::SentinelIntroduction, Status> {
         let introduction = v1::SentinelIntroduction { secret: self.secret.clone(), ..introduction };
         self.ask(
-            Role::Sentinel,
-            addr,
+            Callee::any(Role::Sentinel, addr),
             INTRODUCTION,
             introduction,
             |channel, introduction| async move {
@@ -203,13 +233,12 @@ impl Orders {
         .await
     }
 
-    /// Sends a request; once more over a new connection if the old one turns out to be broken. All that
+    /// Sends a request; once more over a new connection if the old one is broken or leads to another node. All that
     /// is asked here bears that: the second time it is refused or changes nothing, and a replica that
     /// starts twice is only slower.
     async fn ask<Q, A, F>(
         &self,
-        role: Role,
-        addr: &str,
+        Callee { role, addr, node }: Callee<'_>,
         limit: Duration,
         request: Q,
         send: impl Fn(Channel, tonic::Request<Q>) -> F,
@@ -227,6 +256,9 @@ impl Orders {
             if let Some(sender) = &self.sender {
                 request.metadata_mut().insert(grpc::SENTINEL_HEADER, sender.clone());
             }
+            if let Some(node) = node {
+                request.metadata_mut().insert(grpc::NODE_HEADER, node.0.into());
+            }
             let call = send(channel, request);
             let Ok(result) = timeout_at(deadline.max(begun + FIRST_ANSWER), call).await else {
                 self.forget(role, addr);
@@ -234,7 +266,10 @@ impl Orders {
             };
             match result {
                 // What the other side says has no source; what happens to the connection has.
-                Err(status) if status.source().is_some() => {
+                Err(status)
+                    if status.source().is_some()
+                        || status.metadata().contains_key(grpc::NODE_HEADER) =>
+                {
                     self.forget(role, addr);
                     if attempts == 0 {
                         return Err(status);
@@ -252,8 +287,7 @@ impl Orders {
         }
     }
 
-    /// The next request to this address makes a new connection.
-    pub(crate) fn forget(&self, role: Role, addr: &str) {
+    fn forget(&self, role: Role, addr: &str) {
         self.channels
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -279,7 +313,6 @@ impl Orders {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::ids::NodeId;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
@@ -292,11 +325,56 @@ mod tests {
         NodeOrder { node: NodeId(1), shard: ShardId(1), order }
     }
 
+    fn node_at(listener: &TcpListener) -> Addressee {
+        Addressee { node: NodeId(1), addr: listener.local_addr().unwrap().to_string() }
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_leads_to_another_node_is_not_used_again() {
+        use tonic::body::Body;
+        use tonic::codegen::{BoxFuture, Service, http};
+        #[derive(Clone)]
+        struct OtherNode;
+        impl Service<http::Request<Body>> for OtherNode {
+            type Response = http::Response<Body>;
+            type Error = std::convert::Infallible;
+            type Future = BoxFuture<Self::Response, Self::Error>;
+
+            fn poll_ready(
+                &mut self,
+                _: &mut std::task::Context<'_>,
+            ) -> std::task::Poll<Result<(), Self::Error>> {
+                Ok(()).into()
+            }
+
+            fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+                let mut refusal =
+                    Status::unavailable(request.headers()[grpc::NODE_HEADER].to_str().unwrap());
+                refusal.metadata_mut().insert(grpc::NODE_HEADER, 2.into());
+                Box::pin(std::future::ready(Ok(refusal.into_http())))
+            }
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (to, limits) =
+            (node_at(&listener), grpc::Limits { connections: 8, message_bytes: 1024 });
+        tokio::spawn(grpc::serve(
+            listener,
+            Mtls::default(),
+            limits,
+            [0; 32],
+            |_| &Role::ALL,
+            OtherNode,
+        ));
+        let orders = Orders::new(Bytes::new(), Mtls::default());
+        assert_eq!(orders.restart_replica(&to, ShardId(1)).await.unwrap_err().message(), "1");
+        assert!(orders.channels.lock().unwrap().is_empty());
+    }
+
     /// As a machine that lost power: the connection stands, nobody answers.
     #[tokio::test]
     async fn a_connection_that_does_not_answer_is_not_used_again() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
+        let addr = node_at(&listener);
         let orders = Orders::new(Bytes::new(), Mtls::default());
         const LIMIT: Duration = Duration::from_secs(10);
         let mut silent = Vec::new();
@@ -313,7 +391,7 @@ mod tests {
     #[tokio::test]
     async fn a_broken_connection_is_made_anew_at_once() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
+        let addr = node_at(&listener);
         let orders = Orders::new(Bytes::new(), Mtls::default());
         let accept = async {
             drop(listener.accept().await.unwrap());

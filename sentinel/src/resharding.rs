@@ -92,7 +92,7 @@ async fn measure(
 async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result<Weights, ShardId> {
     let mut weights = Weights::default();
     for question in Weights::questions(view, measure)? {
-        let addr = sentinel.control_addr(question.node).unwrap_or_default();
+        let addr = sentinel.addressee(question.node).ok_or(question.shard)?;
         let reply = sentinel.orders.order(&addr, &question).await.ok().filter(|reply| reply.done);
         weights.hear(&question, &reply.ok_or(question.shard)?);
     }

@@ -116,7 +116,7 @@ async fn serve(
         driver.run(&inputs_received, &beating);
     })?;
 
-    let watcher = spawn_watcher(&config, &secret, &orders, &sight, published_receiver.clone())?;
+    let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
     let group = MetadataGroup::new(inputs.clone(), published_receiver);
     if let Some(dashboard) = &config.dashboard {
         web::start(&config, &secret, &mtls, dashboard, group.clone())?;
@@ -175,7 +175,7 @@ const API_CONNECTIONS_MAX: usize = 1024;
 fn spawn_watcher(
     config: &Config,
     secret: &Bytes,
-    orders: &Arc<Orders>,
+    mtls: &Mtls,
     sight: &Arc<Sight>,
     published: watch::Receiver<Published>,
 ) -> anyhow::Result<thread::JoinHandle<()>> {
@@ -184,7 +184,7 @@ fn spawn_watcher(
         api_addr: config.own().map(|own| own.api_addr.clone()).unwrap_or_default(),
         cluster_id: Bytes::copy_from_slice(&config.cluster_id.0),
         secret: secret.clone(),
-        orders: Arc::clone(orders),
+        mtls: mtls.clone(),
     };
     let sight = Arc::clone(sight);
     let runtime = holdfast_platform::runtime::of_one_thread()?;

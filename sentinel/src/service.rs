@@ -247,7 +247,7 @@ impl Service {
             Status::failed_precondition(text)
         })?;
         let node = order.node;
-        let addr = self.sentinel.control_addr(node);
+        let addr = self.sentinel.addressee(node);
         let addr = addr.ok_or_else(|| Status::not_found(format!("node {node} is gone")))?;
         let reply = self.sentinel.orders.order(&addr, &order).await;
         let reply = reply.map_err(|status| Status::unavailable(status.message()))?;
@@ -513,7 +513,7 @@ impl Api for Service {
             let text = format!("node {node} has no replica of shard {shard}");
             return Err(Status::not_found(text));
         }
-        let addr = self.sentinel.control_addr(NodeId(node));
+        let addr = self.sentinel.addressee(NodeId(node));
         let addr = addr.ok_or_else(|| Status::not_found(format!("node {node} is gone")))?;
         let restarted = self.sentinel.orders.restart_replica(&addr, ShardId(shard)).await;
         restarted.map_err(|status| {

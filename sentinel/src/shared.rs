@@ -19,7 +19,7 @@ use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
 use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
-use crate::orders::Orders;
+use crate::orders::{Addressee, Orders};
 use crate::recall::Reminder;
 use crate::sight::Sight;
 use crate::{certificates, now};
@@ -177,7 +177,7 @@ impl Sentinel {
     fn order(self: &Arc<Self>, order: NodeOrder) {
         let sentinel = Arc::clone(self);
         tokio::spawn(async move {
-            let reply = match sentinel.control_addr(order.node) {
+            let reply = match sentinel.addressee(order.node) {
                 Some(addr) => sentinel.orders.order(&addr, &order).await,
                 None => Err(tonic::Status::not_found("its address is not known")),
             };
@@ -219,10 +219,10 @@ impl Sentinel {
     }
 
     /// Where a node takes orders.
-    pub(crate) fn control_addr(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn addressee(&self, node: NodeId) -> Option<Addressee> {
         let topology = self.group.published().topology;
         let info = topology.nodes.iter().find(|n| n.id() == node)?;
-        (!info.control_addr.is_empty()).then(|| info.control_addr.clone())
+        (!info.control_addr.is_empty()).then(|| Addressee::of(info))
     }
 
     /// The api address of the leader of the sentinels, if it is known.

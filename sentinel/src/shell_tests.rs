@@ -75,10 +75,9 @@ fn group_of_one() -> MetadataGroup {
 fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     let config = config();
     let secret = bytes::Bytes::copy_from_slice(&config.load_secret().unwrap());
-    let orders = Arc::new(Orders::new(secret.clone(), Mtls::default()));
     let identity = Identity {
         api_addr: String::new(),
-        orders: Arc::clone(&orders),
+        mtls: Mtls::default(),
         sentinel: SentinelId(1),
         cluster_id: config.cluster_id.0.to_vec().into(),
         secret: secret.clone(),
@@ -87,7 +86,13 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
     let sight = Arc::new(Sight::new(crate::ages::Ages::default()));
     let beats = Beats::new(HEARTBEAT_INTERVAL).unwrap();
     tokio::spawn(watch_nodes(Arc::clone(&sight), identity, group.watch(), beats));
-    let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
+    let sentinel = Arc::new(Sentinel::new(
+        config,
+        secret.clone(),
+        group,
+        Arc::new(Orders::new(secret, Mtls::default())),
+        sight,
+    ));
     tokio::spawn(control::run(Arc::clone(&sentinel)));
     let service = Arc::new(Service::new(Arc::clone(&sentinel)));
     (sentinel, service)

@@ -25,10 +25,9 @@ use crate::core::Now;
 use crate::core::detector::{HEARTBEAT_INTERVAL, Input, REFUSAL_SPACING};
 use crate::core::group::Published;
 use crate::core::heard::{Heard, Seen};
-use crate::orders::Orders;
 use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
-use holdfast_platform::mtls::{Role, Stream};
+use holdfast_platform::mtls::{Mtls, Role, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Between attempts at a node that is known to be away.
@@ -48,16 +47,7 @@ pub(crate) struct Identity {
     pub(crate) api_addr: String,
     pub(crate) cluster_id: bytes::Bytes,
     pub(crate) secret: bytes::Bytes,
-    pub(crate) orders: Arc<Orders>,
-}
-
-/// A node and where it listens.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Watched {
-    node: NodeId,
-    /// For heartbeats.
-    addr: String,
-    control_addr: String,
+    pub(crate) mtls: Mtls,
 }
 
 /// Shared between the heartbeat thread and the control task.
@@ -136,20 +126,15 @@ pub(crate) async fn watch_nodes(
     mut published: watch::Receiver<Published>,
     mut beats: Beats,
 ) {
-    let mut watchers: BTreeMap<Watched, JoinHandle<()>> = BTreeMap::new();
+    let mut watchers: BTreeMap<(NodeId, String), JoinHandle<()>> = BTreeMap::new();
     loop {
-        let nodes: Vec<Watched> = {
+        let nodes: Vec<(NodeId, String)> = {
             let published = published.borrow_and_update();
             sight.founding.store(published.topology.founding().0, Ordering::Relaxed);
             sight.version.store(published.topology.version, Ordering::Relaxed);
             let reachable =
                 published.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
-            let watched = |node: &v1::NodeInfo| Watched {
-                node: node.id(),
-                addr: node.heartbeat_addr.clone(),
-                control_addr: node.control_addr.clone(),
-            };
-            reachable.map(watched).collect()
+            reachable.map(|n| (n.id(), n.heartbeat_addr.clone())).collect()
         };
         watchers.retain(|node, task| {
             let keep = nodes.contains(node);
@@ -159,11 +144,13 @@ pub(crate) async fn watch_nodes(
             keep
         });
         let sentinels = published.borrow().topology.sentinels.len();
-        sight.lock().watch(clock::monotonic(), nodes.iter().map(|it| it.node), sentinels);
+        sight.lock().watch(clock::monotonic(), nodes.iter().map(|(id, _)| *id), sentinels);
         for node in nodes {
             let (sight, identity) = (Arc::clone(&sight), identity.clone());
-            let watch = |node: &Watched| tokio::spawn(watch_node(sight, identity, node.clone()));
-            watchers.entry(node).or_insert_with_key(watch);
+            let (id, addr) = node.clone();
+            watchers
+                .entry(node)
+                .or_insert_with(|| tokio::spawn(watch_node(sight, identity, id, addr)));
         }
         loop {
             tokio::select! {
@@ -182,14 +169,13 @@ pub(crate) async fn watch_nodes(
     }
 }
 
-async fn watch_node(sight: Arc<Sight>, identity: Identity, watched: Watched) {
-    let (node, addr) = (watched.node, &watched.addr);
+async fn watch_node(sight: Arc<Sight>, identity: Identity, node: NodeId, addr: String) {
     let mut pause = RECONNECT_PAUSE_MIN;
     loop {
         let began = Instant::now();
-        match identity.orders.mtls.connect(addr, Role::Node, CONNECT_TIMEOUT).await {
+        match identity.mtls.connect(&addr, Role::Node, CONNECT_TIMEOUT).await {
             Ok(stream) => {
-                if let Err(error) = converse(&sight, &identity, &watched, stream).await {
+                if let Err(error) = converse(&sight, &identity, node, stream).await {
                     tracing::debug!(%node, %error, "heartbeat connection ended");
                     if error.kind() != io::ErrorKind::TimedOut {
                         sight.input(node, Input::Reset);
@@ -216,10 +202,9 @@ async fn watch_node(sight: Arc<Sight>, identity: Identity, watched: Watched) {
 async fn converse(
     sight: &Sight,
     identity: &Identity,
-    watched: &Watched,
+    node: NodeId,
     mut stream: Stream,
 ) -> io::Result<()> {
-    let (node, mut is_first) = (watched.node, true);
     let mut request = v1::HeartbeatRequest {
         cluster_id: identity.cluster_id.clone(),
         secret: identity.secret.clone(),
@@ -257,10 +242,6 @@ async fn converse(
                     if reply.node != node.0 {
                         let text = format!("node {} answers for node {node:#}", reply.node);
                         return Err(io::Error::new(io::ErrorKind::TimedOut, text));
-                    }
-                    if std::mem::take(&mut is_first) {
-                        // Now its name leads to it. Answers to orders do not tell whose they are.
-                        identity.orders.forget(Role::Node, &watched.control_addr);
                     }
                     heard = Instant::now();
                     sight.certificates.note(Role::Node, node.0, reply.tls);

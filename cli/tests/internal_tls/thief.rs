@@ -30,7 +30,7 @@ async fn a_stolen_proxy_certificate_cannot_vote_order_or_make_other_roles_calls(
 }
 
 #[tokio::test]
-async fn a_node_obeys_no_sentinel_at_another_address() {
+async fn a_node_obeys_no_sentinel_at_another_address_and_no_order_for_another_node() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
     let topology = cluster.access().topology().await.unwrap();
@@ -43,6 +43,14 @@ async fn a_node_obeys_no_sentinel_at_another_address() {
         let (mut order, sender) = (tonic::Request::new(order), grpc::sentinel_header(own.id, addr));
         order.metadata_mut().insert(grpc::SENTINEL_HEADER, sender.parse().unwrap());
         assert_eq!(node.checkpoint(order).await.unwrap_err().code(), code);
+    }
+    let id = topology.nodes[0].id;
+    for (meant, is_refused) in [(id, false), (id + 1, true)] {
+        let order = v1::CheckpointRequest { secret: secret(&cluster).into(), shard: 99 };
+        let mut order = tonic::Request::new(order);
+        order.metadata_mut().insert(grpc::NODE_HEADER, meant.into());
+        let answer = node.checkpoint(order).await.unwrap_err();
+        assert_eq!(answer.metadata().contains_key(grpc::NODE_HEADER), is_refused, "{answer}");
     }
 }
 

@@ -38,6 +38,9 @@ pub type Policy = fn(&str) -> &'static [Role];
 /// The header in which a sentinel tells a node which one it is.
 pub const SENTINEL_HEADER: &str = "holdfast-sentinel";
 
+/// The header in which a sentinel tells which node it means, by its id. Another one refuses, with its own id in the same header.
+pub const NODE_HEADER: &str = "holdfast-node";
+
 /// The value of [`SENTINEL_HEADER`]. An address may have any characters, a header may not.
 pub fn sentinel_header(id: u64, api_addr: &str) -> String {
     format!("{id} {}", api_addr.as_bytes().escape_ascii())
