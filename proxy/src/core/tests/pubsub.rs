@@ -137,6 +137,20 @@ fn a_client_that_subscribes_again_at_once_gets_what_was_on_its_way() {
 }
 
 #[test]
+fn an_unsubscription_waits_for_as_long_as_earlier_messages_come() {
+    let mut world = World::new(1);
+    let client = world.subscribed("SUBSCRIBE c");
+    world.send(client, "UNSUBSCRIBE");
+    for number in 1..=6 {
+        world.pass(500, &[0, 1, 2]);
+        world.message(0, number, "c", "old");
+    }
+    world.confirm();
+    let told = line(&world.told(client));
+    assert!(told.matches("old").count() == 6 && told.ends_with("unsubscribe $1 c :0 "), "{told}");
+}
+
+#[test]
 fn a_link_with_messages_for_very_many_is_read_in_turns() {
     let mut world = World::new(1);
     let clients: Vec<_> = (0..60).map(|_| world.subscribed("SUBSCRIBE c")).collect();

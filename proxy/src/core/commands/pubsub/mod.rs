@@ -27,7 +27,7 @@ use holdfast_proto::slot::Slot;
 use seen::Seen;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A subscription is confirmed to its client after this long at the latest, even if a node has not
+/// A subscription is confirmed to its client after this long without progress, even if a node has not
 /// taken note of it: one that cannot answer for a second is not going to publish either.
 const CONFIRM_AFTER_US: u64 = 1_000_000;
 /// Registrations are sent in frames of about this size.
@@ -79,7 +79,7 @@ pub(crate) struct PubSub {
     number: u64,
     /// Up to here all nodes have taken note; at most `number`.
     confirmed: u64,
-    /// Since when `confirmed` is behind `number`.
+    /// Since when `confirmed` is behind `number`, and nothing has come that brings it closer.
     unconfirmed_since_us: Option<u64>,
     /// Replies that wait for a confirmation, in the order of their numbers.
     waiting: VecDeque<Waiting>,
@@ -173,6 +173,10 @@ impl PubSub {
 
     pub(crate) fn changes(&self) -> u64 {
         self.changes
+    }
+
+    fn note_progress(&mut self, now_us: u64) {
+        self.unconfirmed_since_us = self.unconfirmed_since_us.map(|_| now_us);
     }
 
     /// The number of the registration that will announce what changed so far.
@@ -614,7 +618,9 @@ impl WorkerCore {
     pub(crate) fn confirm_subscriptions(&mut self) {
         let Some(since_us) = self.pubsub.unconfirmed_since_us else { return };
         let mut confirmed = self.upstream.registered().unwrap_or(self.pubsub.confirmed);
-        if self.now_us >= since_us + CONFIRM_AFTER_US {
+        if confirmed > self.pubsub.confirmed {
+            self.pubsub.note_progress(self.now_us);
+        } else if self.now_us >= since_us + CONFIRM_AFTER_US {
             confirmed = self.pubsub.number;
         }
         self.pubsub.confirmed = confirmed.max(self.pubsub.confirmed);
@@ -713,6 +719,10 @@ impl WorkerCore {
         }
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
         let registered = self.upstream.registered_at(link);
+        if registered <= self.pubsub.confirmed {
+            // The node's confirmation is behind this message, and behind others that a leaving client is still to get.
+            self.pubsub.note_progress(self.now_us);
+        }
         let publisher = self.pubsub.publisher_of(message.source, &self.upstream);
         self.push_to(registered, (topic, message.channel), publisher, |out, resp3| {
             encode_message(out, &message, resp3)
