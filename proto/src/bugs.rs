@@ -402,11 +402,13 @@ pub enum Bug {
     ResubscriberMisses = 240,
     /// All messages that one read of a link brings are handed out at a stretch.
     FanOutHoldsWorker = 241,
+    /// Records of TLS that bring no request cost their senders nothing.
+    TinyRecordsFree = 242,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 141] = [
+    const OF_TESTS: [Self; 142] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -548,6 +550,7 @@ impl Bug {
         Self::AnyPeerAnswers,
         Self::ResubscriberMisses,
         Self::FanOutHoldsWorker,
+        Self::TinyRecordsFree,
     ];
 
     /// All others.

@@ -96,7 +96,7 @@ async fn greet(
             let _ = stream.write_all(b"-ERR TLS is required: connect with rediss://\r\n").await;
             let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
         }
-        None => serve(shell, ClientSocket(stream), addr).await,
+        None => serve(shell, ClientSocket::plain(stream), addr).await,
         Some(acceptor) => handshake(shell, stream, addr, acceptor).await,
     }
 }
@@ -185,7 +185,7 @@ async fn secure(
         return Err(io::ErrorKind::InvalidInput.into());
     }
     drop(stranger);
-    let mut accept = pin!(acceptor.accept(ClientSocket(stream)));
+    let mut accept = pin!(acceptor.accept(ClientSocket::for_tls(stream)));
     let waits = Waits::new(&handshakes.waiting);
     let turn = handshakes.turn.acquire().await;
     drop(waits);
@@ -203,17 +203,26 @@ async fn secure(
 /// Streams over a socket.
 pub(crate) trait OverTcp {
     fn tcp(&self) -> Option<&TcpStream>;
+
+    /// See [`ClientSocket::take_records`].
+    fn take_records(&mut self) -> usize {
+        0
+    }
 }
 
 impl OverTcp for ClientSocket {
     fn tcp(&self) -> Option<&TcpStream> {
-        Some(&self.0)
+        Some(&self.tcp)
     }
 }
 
 impl OverTcp for Box<TlsStream<ClientSocket>> {
     fn tcp(&self) -> Option<&TcpStream> {
         self.get_ref().0.tcp()
+    }
+
+    fn take_records(&mut self) -> usize {
+        self.get_mut().0.take_records()
     }
 }
 
@@ -343,11 +352,24 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
         }
         let read = poll_read(shell, stream, cx);
         connection.is_reading.set(read.is_pending());
-        let Some(chunk) = ready!(read)? else {
-            return Poll::Ready(Ok(()));
+        let has_read = match read? {
+            Poll::Ready(None) => return Poll::Ready(Ok(())),
+            Poll::Ready(Some(chunk)) => {
+                shell.core.borrow_mut().client_data(key, chunk, clock::now());
+                shell.settle(Some(key.index));
+                true
+            }
+            Poll::Pending => false,
         };
-        shell.core.borrow_mut().client_data(key, chunk, clock::now());
-        shell.settle(Some(key.index));
+        // After their requests, which pay for them. The socket has woken the task for its next turn.
+        if let records @ 1.. = stream.take_records() {
+            shell.core.borrow_mut().client_records(key, records);
+            connection.is_reading.set(false);
+            return Poll::Pending;
+        }
+        if !has_read {
+            return Poll::Pending;
+        }
     }
     cx.waker().wake_by_ref();
     Poll::Pending

@@ -104,6 +104,13 @@ async fn commands_over_tls_and_plain() {
     ask(&mut tls, &set, "+OK\r\n").await;
     let reply = format!("${}\r\n{value}\r\n", value.len());
     ask(&mut tls, "GET b\r\n", &reply).await;
+    // A record for each byte, for many turns.
+    let value = "y".repeat(5000);
+    for byte in format!("ECHO {value}\r\n").bytes() {
+        tls.write_all(&[byte]).await.unwrap();
+    }
+    tls.flush().await.unwrap();
+    expect(&mut tls, &format!("$5000\r\n{value}\r\n")).await;
     // A long pipeline.
     let pipeline = "INCR c\r\n".repeat(20_000);
     let replies: String = (1..=20_000).map(|n| format!(":{n}\r\n")).collect();

@@ -1,9 +1,9 @@
 //! What the worker answers itself has an allowance, for all clients together. While that is spent, whoever has had a part
 //! in it, or asks for something costly, waits in a queue, where it is let go if it hangs up.
 
-use super::WorkerCore;
 use super::clients::{Client, Clients, Stall};
 use super::index::ClientIndex;
+use super::{ClientKey, WorkerCore};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
 use std::collections::VecDeque;
@@ -15,6 +15,8 @@ pub(super) const STEPS_PER_REPLY_BYTE: usize = 4;
 /// Steps for a command whose reply is dropped. Others are held back by the reading of theirs.
 pub(super) const STEPS_PER_DROPPED_REPLY: usize = 200;
 const STEPS_PER_BLANK: usize = 20;
+/// For a record of TLS that no request pays for.
+const STEPS_PER_RECORD: usize = 200;
 /// Steps for going on with a client that has waited, so that a tick ends whatever those do.
 const STEPS_PER_TURN: usize = 10_000;
 /// The allowance of so long may be used at once.
@@ -117,15 +119,33 @@ impl WorkerCore {
         self.book_local_work(index, steps);
     }
 
-    /// The client has sent blank lines, which get no answer. If it has sent too many, it is not read from until its turn.
+    /// The client has sent blank lines, which get no answer.
     #[cold]
     pub(super) fn book_blanks(&mut self, index: ClientIndex) {
         let blanks = std::mem::take(&mut self.clients.blanks);
-        if bugs::active(Bug::BlankLinesFree) {
-            return;
+        if !bugs::active(Bug::BlankLinesFree) {
+            self.book_idle_input(index, blanks * STEPS_PER_BLANK);
         }
+    }
+
+    /// What the client has sent lately has come in so many records of TLS.
+    pub fn client_records(&mut self, key: ClientKey, records: usize) {
+        let Some(client) = self.clients.of_generation(key.index, key.generation) else { return };
+        client.spare_records =
+            client.spare_records.saturating_sub(records.try_into().unwrap_or(i32::MAX));
+        // Of one that waits, the requests are yet to be looked at.
+        if client.spare_records < 0 && client.stall == Stall::None {
+            let unpaid = std::mem::take(&mut client.spare_records).unsigned_abs() as usize;
+            if !bugs::active(Bug::TinyRecordsFree) {
+                self.book_idle_input(key.index, unpaid * STEPS_PER_RECORD);
+            }
+        }
+    }
+
+    /// Counts input that leads to nothing. Who has sent too much of it is not read from until its turn.
+    fn book_idle_input(&mut self, index: ClientIndex, steps: usize) {
         let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
-        let steps = blanks * STEPS_PER_BLANK * if is_known { 1 } else { 10 };
+        let steps = steps * if is_known { 1 } else { 10 };
         self.book_local_work(index, steps);
         if let Some(client) = self.clients.get_mut(index)
             && client.stall == Stall::None

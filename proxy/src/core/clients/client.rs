@@ -166,6 +166,8 @@ pub(crate) struct Client {
     /// Until then it counts as having writes in a shard's backlog.
     pub(crate) backlog_until_us: u64,
     pub(super) pace: Pace,
+    /// Records of TLS that its requests have paid for, less those that have come.
+    pub(crate) spare_records: i32,
     pub(crate) last_command: Option<&'static CommandSpec>,
     /// Where the answer to the next change of the metadata goes, if it has a place already.
     pub(crate) change_place: Option<ChangePlace>,
@@ -237,6 +239,7 @@ impl Client {
             slow_since_us: None,
             backlog_until_us: 0,
             pace: Pace::default(),
+            spare_records: 0,
             last_command: None,
             change_place: None,
         }

@@ -30,6 +30,11 @@ const KEPT_DECODER_BYTES: usize = 4 * 1024;
 /// connections. A guess; libraries authenticate at once.
 const UNAUTHENTICATED_TIMEOUT_US: u64 = 30_000_000;
 
+/// Records of TLS that a request pays for. Libraries write it in one, or a long value by itself.
+const RECORDS_PER_REQUEST: i32 = 4;
+/// So many can be saved up, and so many are read on credit from a client that waits.
+const SPARE_RECORDS_MAX: i32 = 4096;
+
 /// The clients of a worker.
 pub(crate) struct Clients {
     entries: IndexVec<ClientIndex, Option<Box<Client>>>,
@@ -166,7 +171,11 @@ impl Clients {
                 }
                 Next::Nothing
             }
-            Ok(Decoded::Request(request)) => Next::Request(request),
+            Ok(Decoded::Request(request)) => {
+                client.spare_records =
+                    (client.spare_records + RECORDS_PER_REQUEST).min(SPARE_RECORDS_MAX);
+                Next::Request(request)
+            }
             Err(error) => {
                 tracing::debug!(client = %client.addr, %error, "closing client");
                 // What came before is answered first.
@@ -189,7 +198,9 @@ impl Clients {
                 // may last until somebody gets its place and ends it.
                 && (client.parked.is_none() || client.stall == Stall::Paused)
                 && client.stall != Stall::Throttled
-                && (client.stall == Stall::None || client.input.len() < UNPROCESSED_BYTES_MAX)
+                && (client.stall == Stall::None
+                    || client.input.len() < UNPROCESSED_BYTES_MAX
+                        && client.spare_records > -SPARE_RECORDS_MAX)
         })
     }
 

@@ -427,6 +427,28 @@ fn blank_lines_and_commands_without_replies_take_turns_and_end_with_their_client
 }
 
 #[test]
+fn records_that_bring_no_requests_take_turns() {
+    let mut world = World::new(1);
+    let (tiny, honest, blocked) = (world.client(), world.client(), world.client());
+    world.send(blocked, "BLPOP nothing 0");
+    world.core.client_data(blocked, "PING\r\n".into(), world.now());
+    for _ in 0..1000 {
+        world.core.client_data(honest, "PING\r\n".repeat(256).as_bytes().into(), world.now());
+        world.told(honest);
+        for client in [tiny, honest, blocked] {
+            if world.core.wants_input(client) {
+                world.core.client_records(client, 256);
+            }
+        }
+    }
+    assert!(!world.core.wants_input(tiny) && world.core.ends_with_hang_up(tiny));
+    assert!(!world.core.wants_input(blocked));
+    assert!(world.core.wants_input(honest));
+    world.pass(1000, &[0, 1, 2]);
+    assert!(world.core.wants_input(tiny), "who stays goes on");
+}
+
+#[test]
 fn who_never_waits_for_the_allowance_does_not_keep_the_queue_from_it() {
     let mut world = World::new(1);
     let (others, client) = (world.client(), world.client());
