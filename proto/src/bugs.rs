@@ -404,11 +404,13 @@ pub enum Bug {
     FanOutHoldsWorker = 241,
     /// Records of TLS that bring no request cost their senders nothing.
     TinyRecordsFree = 242,
+    /// A backup that ends the nodes which make it is begun again for ever.
+    DeadlyBackupRepeated = 243,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 142] = [
+    const OF_TESTS: [Self; 143] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -551,6 +553,7 @@ impl Bug {
         Self::ResubscriberMisses,
         Self::FanOutHoldsWorker,
         Self::TinyRecordsFree,
+        Self::DeadlyBackupRepeated,
     ];
 
     /// All others.

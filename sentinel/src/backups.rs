@@ -137,7 +137,12 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
     let now = clock::monotonic();
     let orders = {
         let observer = sentinel.observer();
-        sentinel.conductor().step(now, group.metadata.backups(), observer.view())
+        let mut conductor = sentinel.conductor();
+        if let Some(end) = conductor.heed_restarts(observer.view()) {
+            tokio::spawn(record(Arc::clone(sentinel), end));
+            return;
+        }
+        conductor.step(now, group.metadata.backups(), observer.view())
     };
     for order in orders {
         let sentinel = Arc::clone(sentinel);
@@ -148,13 +153,17 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
                     reason: status.message().to_owned(),
                 });
             let command = sentinel.conductor().answered(clock::monotonic(), &order, answer);
-            if let Some(command) = command
-                && let Err(error) = sentinel.group.propose(command).await
-            {
-                // The next step asks again.
-                tracing::info!(%error, "the state of a backup is not recorded");
+            if let Some(command) = command {
+                record(sentinel, command).await;
             }
         });
+    }
+}
+
+async fn record(sentinel: Arc<Sentinel>, command: Command) {
+    if let Err(error) = sentinel.group.propose(command).await {
+        // The next step asks again.
+        tracing::info!(%error, "the state of a backup is not recorded");
     }
 }
 

@@ -3,6 +3,7 @@
 //! What is done is in the metadata, so whichever sentinel leads goes on; what is only under way is asked for
 //! again. Nodes answer at once and store in the background.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,6 +82,8 @@ struct Attempt {
     next: Duration,
     min_index: Option<u64>,
     failures: u32,
+    /// The processes that have begun it and told of no failure: their nodes and incarnations.
+    begun: BTreeMap<NodeId, u64>,
     /// Nodes that cannot do it, and how many there are.
     unfit: usize,
     candidates: usize,
@@ -137,7 +140,7 @@ impl Conductor {
         // Followers first, and not all shards from the same node.
         nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id()), *node));
         let attempt = self.attempts.entry(shard.id()).or_default();
-        let node = attempt.choose(&nodes)?;
+        let node = attempt.choose(&nodes, view)?;
         let (backup, min_index) = (backup.id.clone(), attempt.min_index);
         let task = Task::Shard { backup, shard: shard.id(), primary, min_index };
         Some(Order { number: self.number, node, task })
@@ -155,10 +158,32 @@ impl Conductor {
         }
         let nodes: Vec<NodeId> =
             view.nodes.keys().copied().filter(|node| view.is_live(*node)).collect();
-        let node = attempt.choose(&nodes)?;
+        let node = attempt.choose(&nodes, view)?;
         let databases = view.topology.spec.as_ref().map_or(0, |spec| spec.databases);
         let task = Task::Manifest { backup: backup.clone(), databases };
         Some(Order { number: self.number, node, task })
+    }
+
+    /// Counts it as a failure if a node has restarted at its work: the backup may be what ends it, and then would end one after
+    /// the other for ever. Returns what is to be recorded.
+    pub fn heed_restarts(&mut self, view: &ClusterView) -> Option<Command> {
+        if bugs::active(Bug::DeadlyBackupRepeated) {
+            return None;
+        }
+        for (shard, attempt) in &mut self.attempts {
+            let has_restarted = |(node, begun_in): &(&NodeId, &u64)| {
+                view.nodes.get(node).is_some_and(|now| now.incarnation > **begun_in)
+            };
+            let Some((&node, _)) = attempt.begun.iter().find(has_restarted) else { continue };
+            attempt.begun.remove(&node);
+            attempt.failures += 1;
+            attempt.trouble = trouble(*shard, node, "it has restarted meanwhile");
+            if attempt.failures >= ATTEMPTS {
+                let end = EndBackup { number: self.number, error: attempt.trouble.clone() };
+                return Some(Command::Backup(BackupChange { step: Some(BackupStep::End(end)) }));
+            }
+        }
+        None
     }
 
     /// How many other shards a node stores.
@@ -185,11 +210,7 @@ impl Conductor {
             Answer::Stored(part) => BackupStep::Store(StorePart { number, part: Some(*part) }),
             Answer::ManifestStored => BackupStep::End(EndBackup { number, error: String::new() }),
             Answer::Failed { reason, lasting } => {
-                let what = match order.task.key() {
-                    ShardId(MANIFEST) => "the manifest".to_owned(),
-                    shard => format!("shard {shard:#}"),
-                };
-                let error = format!("{what}, node {:#}: {reason}", order.node);
+                let error = trouble(order.task.key(), order.node, &reason);
                 if !attempt.fail(now, &error, lasting) {
                     return None;
                 }
@@ -213,19 +234,27 @@ impl Conductor {
     }
 }
 
+fn trouble(shard: ShardId, node: NodeId, reason: &str) -> String {
+    match shard {
+        ShardId(MANIFEST) => format!("the manifest, node {node:#}: {reason}"),
+        shard => format!("shard {shard:#}, node {node:#}: {reason}"),
+    }
+}
+
 impl Attempt {
     fn is_due(&self, now: Duration) -> bool {
         !self.asked && now >= self.next
     }
 
     /// The node that has it already, or the next one.
-    fn choose(&mut self, nodes: &[NodeId]) -> Option<NodeId> {
+    fn choose(&mut self, nodes: &[NodeId], view: &ClusterView) -> Option<NodeId> {
         if nodes.is_empty() {
             return None;
         }
         if self.node == NodeId(0) || !nodes.contains(&self.node) {
             self.node = nodes[self.failures as usize % nodes.len()];
         }
+        self.begun.entry(self.node).or_insert(view.nodes.get(&self.node)?.incarnation);
         self.candidates = nodes.len();
         self.asked = true;
         Some(self.node)
@@ -234,6 +263,7 @@ impl Attempt {
     /// True if nothing more is to be tried.
     fn fail(&mut self, now: Duration, error: &str, lasting: bool) -> bool {
         self.failures += 1;
+        self.begun.remove(&self.node);
         self.unfit += usize::from(lasting);
         error.clone_into(&mut self.trouble);
         (self.node, self.done_bytes, self.total_bytes) = (NodeId(0), 0, 0);
@@ -254,6 +284,7 @@ mod tests {
     use super::*;
     use crate::core::metadata::backups::BeginBackup;
     use crate::core::metadata::command::Found;
+    use crate::core::quorum::Verdict;
 
     /// Metadata with a backup under way, and what the leader sees of the same cluster.
     fn begun() -> (Metadata, ClusterView) {
@@ -342,6 +373,24 @@ mod tests {
         }
         let again = conductor.step(ms(9000), metadata.backups(), &view);
         assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
+    }
+
+    #[test]
+    fn a_backup_that_ends_its_nodes_is_given_up() {
+        let (metadata, mut view) = begun();
+        let mut conductor = Conductor::default();
+        for second in 1..=u64::from(ATTEMPTS) {
+            let now = Duration::from_secs(second);
+            let orders = conductor.step(now, metadata.backups(), &view);
+            let under_way = Answer::UnderWay { min_index: 50, done_bytes: 0, total_bytes: 0 };
+            conductor.answered(now, &orders[0], under_way);
+            assert_eq!(conductor.heed_restarts(&view), None);
+            let again = v1::HeartbeatReply { incarnation: 100 + second, ..reply(orders[0].node.0) };
+            view.heartbeat(now, again);
+            verdict(&mut view, orders[0].node.0, Verdict::Up);
+            assert_eq!(conductor.heed_restarts(&view).is_some(), second == u64::from(ATTEMPTS));
+        }
+        assert_eq!(conductor.progress()[0].trouble, "shard 1, node 2: it has restarted meanwhile");
     }
 
     #[test]
