@@ -1,4 +1,4 @@
-//! Looking up the names of the cluster's processes.
+//! Reaching the cluster's processes by their names.
 //!
 //! Who dials gives up after half a second and tries again. A resolver whose first server is dead answers after five, each time: so
 //! an answer that comes late is kept for the next attempts.
@@ -9,11 +9,16 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 /// Quicker answers are not kept: addresses change.
 const LATE: Duration = Duration::from_millis(200);
 /// Longer than any pause between two attempts.
 const KEPT_FOR: Duration = Duration::from_secs(3);
+
+/// Of each address before the next one of its name, as in RFC 8305. One that drops packets must not use up the attempt.
+const HEAD_START: Duration = Duration::from_millis(100);
 
 /// By name: until when an answer holds, and the answer.
 type Answers = BTreeMap<String, (Duration, Vec<SocketAddr>)>;
@@ -25,9 +30,30 @@ fn late_answers() -> MutexGuard<'static, Answers> {
     answers
 }
 
-/// The addresses of `host:port`.
-pub(crate) async fn addresses(name: &str) -> io::Result<Vec<SocketAddr>> {
-    ask(name, |name| Ok(name.to_socket_addrs()?.collect())).await
+/// Connects to `host:port`.
+pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
+    connect_to_any(&ask(name, |name| Ok(name.to_socket_addrs()?.collect())).await?).await
+}
+
+async fn connect_to_any(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
+    if let [only] = addrs {
+        return TcpStream::connect(only).await;
+    }
+    let (mut untried, mut attempts) = (addrs.iter(), JoinSet::new());
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    loop {
+        if let Some(addr) = untried.next() {
+            attempts.spawn(TcpStream::connect(*addr));
+        }
+        let Ok(ended) = tokio::time::timeout(HEAD_START, attempts.join_next()).await else {
+            continue;
+        };
+        let Some(ended) = ended else { return Err(failure) };
+        match ended? {
+            Ok(tcp) => return Ok(tcp),
+            Err(error) => failure = error,
+        }
+    }
 }
 
 async fn ask(
@@ -54,6 +80,24 @@ async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_drops_packets_does_not_hide_the_next_one() {
+        let bind = || {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            (socket.local_addr().unwrap(), socket)
+        };
+        let ((silent, full), (refusing, _closed), (good, open)) = (bind(), bind(), bind());
+        let _listeners = (full.listen(0).unwrap(), open.listen(1).unwrap());
+        // With this one in its queue a listener drops what comes.
+        let _first = TcpStream::connect(silent).await.unwrap();
+        let addrs = [silent, refusing, good];
+        let reached = tokio::time::timeout(Duration::from_secs(20), connect_to_any(&addrs)).await;
+        assert_eq!(reached.unwrap().unwrap().peer_addr().unwrap(), good);
+        let refusal = connect_to_any(&[refusing, refusing]).await.unwrap_err();
+        assert_eq!(refusal.kind(), io::ErrorKind::ConnectionRefused);
+    }
 
     #[tokio::test]
     async fn an_answer_that_comes_too_late_serves_a_later_attempt() {

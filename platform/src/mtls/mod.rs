@@ -133,8 +133,7 @@ impl Mtls {
 }
 
 async fn dial(addr: &str, limit: Duration) -> io::Result<TcpStream> {
-    let connect = async { TcpStream::connect(&crate::lookup::addresses(addr).await?[..]).await };
-    let tcp = timeout(limit, connect).await??;
+    let tcp = timeout(limit, crate::lookup::connect(addr)).await??;
     tcp.set_nodelay(true)?;
     // The system may have given it the port of a process that is just restarting, which could not listen for as long as this lasts.
     rustix::net::sockopt::set_socket_reuseaddr(&tcp, true)?;
