@@ -364,14 +364,16 @@ pub fn boot_id() -> Result<String, LogError> {
 
 /// Without it a crash would pass for a loss of power, which empties a shard without persistence, or the other way round.
 fn read_boot_id(path: &Path) -> Result<String, LogError> {
-    let id = fs::read_to_string(path).ok().map(|id| id.trim().to_owned());
-    id.filter(|id| !id.is_empty()).ok_or_else(|| {
-        // Not of a kind that tells of a damaged log.
-        LogError::Io(std::io::Error::other(format!(
-            "{} cannot be read, which tells a loss of power from a crash: do not hide it (systemd's ProcSubset=pid does)",
-            path.display()
-        )))
-    })
+    let reason = match fs::read_to_string(path) {
+        Ok(id) if !id.trim().is_empty() => return Ok(id.trim().to_owned()),
+        Ok(_) => "it is empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    // Not of a kind that tells of a damaged log.
+    Err(LogError::Io(std::io::Error::other(format!(
+        "{} cannot be read, which tells a loss of power from a crash: do not hide it (systemd's ProcSubset=pid does): {reason}",
+        path.display()
+    ))))
 }
 
 #[cfg(test)]
