@@ -150,6 +150,7 @@ pub enum Ability {
     /// All links of a process, no fewer.
     Isolate,
     SlowLinks,
+    Mislead,
     Inject,
     CutPower,
     HandOver,

@@ -386,6 +386,7 @@ impl Target for LocalCluster {
     fn can(&self, ability: Ability) -> bool {
         match ability {
             Ability::CutLinks | Ability::SlowLinks => self.network.cuts(),
+            Ability::Mislead => self.network.misleads(),
             Ability::Inject | Ability::CutPower | Ability::HandOver | Ability::Reshard => true,
             Ability::LoseMachine => self.shape.nodes > self.shape.replicas as usize,
             Ability::LoseCopy => self.shape.replicas == 3,

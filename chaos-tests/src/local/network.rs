@@ -70,6 +70,8 @@ pub enum LinkFault {
     Drop { from: String, to: String },
     /// So many in a hundred packets get lost.
     Lose { from: String, to: String, percent: u8 },
+    /// Connections that `from` opens to `meant` lead to `reached`, as by a stale name. Those that were made so stay as they are.
+    Mislead { from: String, meant: String, reached: String },
     /// All that the process sends goes through a line of so many kbit/s.
     Slow { process: String, kbit: u32 },
 }
@@ -78,8 +80,15 @@ pub enum LinkFault {
 pub struct Network {
     spaces: BTreeMap<String, Space>,
     /// Rules in force, per process.
-    applied: Mutex<BTreeMap<String, (String, Option<u32>)>>,
+    applied: Mutex<BTreeMap<String, Rules>>,
     cuts: bool,
+}
+
+#[derive(Clone, Default)]
+struct Rules {
+    arriving: String,
+    leaving: String,
+    kbit: Option<u32>,
 }
 
 struct Space {
@@ -112,6 +121,12 @@ impl Network {
         Ok(Self { spaces, applied: Mutex::default(), cuts })
     }
 
+    /// Whether the kernel can do [`LinkFault::Mislead`].
+    pub fn misleads(&self) -> bool {
+        const PROBE: &str = "table ip probe { chain leaving { type nat hook output priority 0; dnat to 192.0.2.2; }; }";
+        self.cuts && run("nft", &["--check", PROBE]).is_ok()
+    }
+
     /// Whether links can be cut.
     pub fn cuts(&self) -> bool {
         self.cuts
@@ -140,45 +155,55 @@ impl Network {
         }
         let mut applied = self.applied.lock().expect("no thread panics with the lock");
         for name in self.spaces.keys() {
-            let wanted = (self.rules(name, faults), rate(name, faults));
+            let wanted = self.rules(name, faults);
             let known = applied.get(name).cloned().unwrap_or_default();
-            if wanted.0 != known.0 {
-                self.apply_rules(name, &wanted.0)?;
+            if wanted.arriving != known.arriving {
+                self.apply_chain(name, "arriving", "filter hook input", &wanted.arriving)?;
             }
-            if wanted.1 != known.1 {
-                self.apply_rate(name, wanted.1)?;
+            if wanted.leaving != known.leaving {
+                // Connections are followed only for as long as some rule translates addresses.
+                let rules = format!("{}  ip daddr 192.0.2.1 dnat to 192.0.2.2\n", wanted.leaving);
+                self.apply_chain(name, "leaving", "nat hook output", &rules)?;
+            }
+            if wanted.kbit != known.kbit {
+                self.apply_rate(name, wanted.kbit)?;
             }
             applied.insert(name.clone(), wanted);
         }
         Ok(())
     }
 
-    fn rules(&self, name: &str, faults: &BTreeSet<LinkFault>) -> String {
-        let mut rules = String::new();
+    fn rules(&self, name: &str, faults: &BTreeSet<LinkFault>) -> Rules {
+        let mut rules = Rules::default();
         for fault in faults {
             match fault {
                 LinkFault::Drop { from, to } if to == name => {
-                    let _ = writeln!(rules, "  ip saddr {} drop", self.addr(from));
+                    let _ = writeln!(rules.arriving, "  ip saddr {} drop", self.addr(from));
                 }
                 LinkFault::Lose { from, to, percent } if to == name => {
                     let from = self.addr(from);
-                    let _ =
-                        writeln!(rules, "  ip saddr {from} numgen random mod 100 < {percent} drop");
+                    let chance = format!("numgen random mod 100 < {percent}");
+                    let _ = writeln!(rules.arriving, "  ip saddr {from} {chance} drop");
                 }
+                LinkFault::Mislead { from, meant, reached } if from == name => {
+                    let (meant, reached) = (self.addr(meant), self.addr(reached));
+                    let _ = writeln!(rules.leaving, "  ip daddr {meant} dnat to {reached}");
+                }
+                LinkFault::Slow { process, kbit } if process == name => rules.kbit = Some(*kbit),
                 _ => {}
             }
         }
         rules
     }
 
-    fn apply_rules(&self, name: &str, rules: &str) -> anyhow::Result<()> {
-        let mut script = "flush ruleset\n".to_owned();
-        if !rules.is_empty() {
-            let _ = writeln!(
-                script,
-                "table inet chaos {{\n chain arriving {{\n  type filter hook input priority 0\n{rules} }}\n}}"
-            );
-        }
+    /// Replaces the rules of a chain at one stroke.
+    fn apply_chain(&self, name: &str, chain: &str, kind: &str, rules: &str) -> anyhow::Result<()> {
+        let table = |rules| {
+            format!(
+                "table ip chaos {{\n chain {chain} {{\n  type {kind} priority 0\n{rules} }}\n}}\n"
+            )
+        };
+        let script = format!("{}flush chain ip chaos {chain}\n{}", table(""), table(rules));
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(file.path(), &script)?;
         let path = file.path().to_str().context("a plain path")?;
@@ -205,13 +230,6 @@ impl Network {
         all.extend(words);
         run(all[0], &all[1..])
     }
-}
-
-fn rate(name: &str, faults: &BTreeSet<LinkFault>) -> Option<u32> {
-    faults.iter().find_map(|fault| match fault {
-        LinkFault::Slow { process, kbit } if process == name => Some(*kbit),
-        _ => None,
-    })
 }
 
 /// A namespace with an interface on the bridge.

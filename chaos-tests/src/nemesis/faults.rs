@@ -31,6 +31,8 @@ pub enum FaultKind {
     OneWay,
     /// A node dies and comes back while it is cut off: its old connections stay half open.
     HalfOpen,
+    /// A node restarts while its name leads others to another node, or while it has the other nodes' addresses mixed up.
+    StaleName,
     /// Two nodes do not hear each other, all others do.
     Bridge,
     /// What a node sends goes through a thin line.
@@ -77,6 +79,7 @@ pub enum FaultKind {
     SentinelPause,
     SentinelCut,
     SentinelIsolate,
+    SentinelStaleName,
     /// Breaks the connections of the clients that use this proxy.
     ProxyKill,
     ProxyPause,
@@ -95,7 +98,7 @@ const CLOCK_RATE_PPM_MAX: u64 = 20_000;
 
 impl FaultKind {
     /// All that a run may do without taking more than a minority.
-    pub const MIX: [Self; 33] = [
+    pub const MIX: [Self; 35] = [
         Self::Kill,
         Self::PowerCut,
         Self::MachineLost,
@@ -129,6 +132,8 @@ impl FaultKind {
         Self::Replan,
         Self::Drain,
         Self::DiskFrozen,
+        Self::StaleName,
+        Self::SentinelStaleName,
     ];
 
     pub(super) fn lane(self) -> &'static str {
@@ -136,6 +141,7 @@ impl FaultKind {
             Self::SentinelKill
             | Self::SentinelPause
             | Self::SentinelCut
+            | Self::SentinelStaleName
             | Self::SentinelIsolate => "sentinels",
             Self::ProxyKill | Self::ProxyPause | Self::ProxyCut => "proxies",
             Self::Starve => "machine",
@@ -151,6 +157,7 @@ impl FaultKind {
             }
             Self::SentinelCut | Self::ProxyCut => target.can(Ability::CutLinks),
             Self::Isolate | Self::SentinelIsolate => target.can(Ability::Isolate),
+            Self::StaleName | Self::SentinelStaleName => target.can(Ability::Mislead),
             Self::Reshard => target.can(Ability::Reshard),
             Self::Backlog => target.can(Ability::Inject),
             Self::PowerCut => target.can(Ability::CutPower),
@@ -282,6 +289,9 @@ impl Lane {
                 self.shared.wait(lasts / 2);
                 target.start(&name)?;
                 self.shared.wait(lasts / 2);
+            }
+            FaultKind::StaleName | FaultKind::SentinelStaleName => {
+                self.mislead(kind, episode, lasts)?;
             }
             FaultKind::Slow => {
                 let name = self.pick_node()?;
@@ -434,6 +444,39 @@ impl Lane {
             LinkFault::Drop { from: from.clone(), to: to.clone() }
         };
         Ok(others.iter().map(link).collect())
+    }
+
+    fn mislead(
+        &mut self,
+        kind: FaultKind,
+        episode: &mut Episode,
+        lasts: Duration,
+    ) -> anyhow::Result<()> {
+        let name = self.victim(kind)?;
+        let role = if kind == FaultKind::StaleName { Role::Node } else { Role::Sentinel };
+        let mut peers = self.names(role);
+        peers.retain(|peer| *peer != name);
+        let Some(reached) = self.random.pick(&peers) else { return Ok(()) };
+        let link = |from: &String, meant: &String, reached: &String| LinkFault::Mislead {
+            from: from.clone(),
+            meant: meant.clone(),
+            reached: reached.clone(),
+        };
+        let links = if self.random.chance(1, 2) {
+            episode.detail = format!("its name leads to {reached}");
+            self.others(&name).iter().map(|from| link(from, &name, reached)).collect()
+        } else {
+            episode.detail = "it takes each of its peers for the next one".to_owned();
+            let next = peers.iter().cycle().skip(1);
+            peers.iter().zip(next).map(|(meant, reached)| link(&name, meant, reached)).collect()
+        };
+        episode.targets.push(name.clone());
+        self.shared.set_links(self.name, links)?;
+        // So that all connect anew.
+        self.shared.target.kill(&name)?;
+        self.shared.target.start(&name)?;
+        self.shared.wait(lasts);
+        Ok(())
     }
 
     fn inject(
