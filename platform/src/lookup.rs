@@ -7,12 +7,12 @@ use crate::clock;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// Quicker answers are not kept: addresses change.
+/// Quicker answers serve only those who have waited for them: addresses change.
 const LATE: Duration = Duration::from_millis(200);
 /// Longer than any pause between two attempts.
 const KEPT_FOR: Duration = Duration::from_secs(3);
@@ -20,14 +20,25 @@ const KEPT_FOR: Duration = Duration::from_secs(3);
 /// Of each address before the next one of its name, as in RFC 8305. One that drops packets must not use up the attempt.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// By name: until when an answer holds, and the answer.
-type Answers = BTreeMap<String, (Duration, Vec<SocketAddr>)>;
+/// The last one for a name.
+#[derive(Default)]
+struct Answer {
+    addrs: Vec<SocketAddr>,
+    /// It serves those who have asked before this time.
+    until: Duration,
+}
 
-fn late_answers() -> MutexGuard<'static, Answers> {
-    static ANSWERS: Mutex<Answers> = Mutex::new(BTreeMap::new());
-    let mut answers = ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
-    answers.retain(|_, (until, _)| clock::monotonic() < *until);
-    answers
+/// One look-up of a name is under way at a time. It cannot be called off, and keeps a thread for as long as name servers are silent.
+async fn turn_of(name: &str) -> tokio::sync::OwnedMutexGuard<Answer> {
+    type Names = BTreeMap<String, Arc<tokio::sync::Mutex<Answer>>>;
+    static NAMES: Mutex<Names> = Mutex::new(BTreeMap::new());
+    let turn = {
+        let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+        let holds = |answer: &Answer| clock::monotonic() < answer.until;
+        names.retain(|_, it| Arc::strong_count(it) > 1 || it.try_lock().is_ok_and(|it| holds(&it)));
+        Arc::clone(names.entry(name.to_owned()).or_default())
+    };
+    turn.lock_owned().await
 }
 
 /// Connects to `host:port`.
@@ -63,16 +74,17 @@ async fn ask(
     if let Ok(literal) = name.parse() {
         return Ok(vec![literal]);
     }
-    if let Some((_, found)) = late_answers().get(name) {
-        return Ok(found.clone());
+    let asked = clock::monotonic();
+    let mut answer = turn_of(name).await;
+    if asked < answer.until {
+        return Ok(answer.addrs.clone());
     }
     let (name, began) = (name.to_owned(), clock::monotonic());
     let look_up = move || {
-        let (found, now) = (resolver(&name)?, clock::monotonic());
-        if now > began + LATE {
-            late_answers().insert(name, (now + KEPT_FOR, found.clone()));
-        }
-        Ok(found)
+        let (addrs, now) = (resolver(&name)?, clock::monotonic());
+        let until = if now > began + LATE { now + KEPT_FOR } else { now };
+        *answer = Answer { addrs: addrs.clone(), until };
+        Ok(addrs)
     };
     tokio::task::spawn_blocking(look_up).await?
 }
@@ -97,6 +109,26 @@ mod tests {
         assert_eq!(reached.unwrap().unwrap().peer_addr().unwrap(), good);
         let refusal = connect_to_any(&[refusing, refusing]).await.unwrap_err();
         assert_eq!(refusal.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn attempts_that_are_given_up_leave_one_thread_waiting() {
+        let (answer, silence) = std::sync::mpsc::channel::<()>();
+        let silent = move |_: &str| silence.recv().map(|()| Vec::new()).map_err(io::Error::other);
+        assert!(tokio::time::timeout(LATE, ask("silent:1", silent)).await.is_err());
+        let quick = |_: &str| Ok(Vec::new());
+        assert!(tokio::time::timeout(LATE, ask("silent:1", quick)).await.is_err());
+        drop(answer);
+        ask("silent:1", quick).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn those_who_wait_share_an_answer() {
+        let (answer, asked) = std::sync::mpsc::channel::<()>();
+        let first = move |_: &str| asked.recv().map(|()| Vec::new()).map_err(io::Error::other);
+        let second = |_: &str| Err(io::Error::other("it was looked up again"));
+        let all = tokio::join!(biased; ask("shared:1", first), ask("shared:1", second), async { answer.send(()) });
+        assert!(matches!(all, (Ok(_), Ok(_), Ok(()))), "{all:?}");
     }
 
     #[tokio::test]
