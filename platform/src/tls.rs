@@ -3,11 +3,11 @@
 
 use crate::short_chains::ShortChains;
 use anyhow::{Context, bail};
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{CipherSuite, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, RootCertStore, ServerConfig, SupportedCipherSuite, Tls12CipherSuite};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -176,10 +176,20 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
         let mut provider = rustls::crypto::aws_lc_rs::default_provider();
         let suites = &mut provider.cipher_suites;
         suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        suites.iter_mut().for_each(|suite| *suite = crate::key_updates::bounded(*suite));
+        for suite in suites {
+            *suite = lasting(crate::key_updates::bounded(*suite));
+        }
         Arc::new(provider)
     });
     Arc::clone(&PROVIDER)
+}
+
+/// TLS 1.2 cannot change keys, so the library ends a connection after 2^24 replies with AES, in the middle of a command and as if in
+/// order. OpenSSL, and so Redis, has no such limit. What this takes is never freed.
+fn lasting(suite: SupportedCipherSuite) -> SupportedCipherSuite {
+    let SupportedCipherSuite::Tls12(inner) = suite else { return suite };
+    let common = CipherSuiteCommon { confidentiality_limit: u64::MAX, ..inner.common };
+    SupportedCipherSuite::Tls12(Box::leak(Box::new(Tls12CipherSuite { common, ..*inner })))
 }
 
 /// When a certificate ends, since the Unix epoch.
@@ -223,6 +233,22 @@ mod tests {
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
     }
 
+    fn written(folder: &Path, name: &str, last_year: i32) -> TlsFiles {
+        let at = |ending| folder.join(name).with_extension(ending);
+        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
+        write(&files, last_year);
+        files
+    }
+
+    #[test]
+    fn only_keys_that_can_be_changed_wear_out() {
+        for suite in &provider().cipher_suites {
+            if let SupportedCipherSuite::Tls12(old) = suite {
+                assert_eq!(old.common.confidentiality_limit, u64::MAX, "{suite:?}");
+            }
+        }
+    }
+
     /// Brings the server what the client has to say, and the other way round.
     fn exchange(
         client: &mut rustls::ClientConnection,
@@ -242,9 +268,7 @@ mod tests {
     fn a_client_may_change_its_keys_but_not_all_the_time() {
         use std::io::{Read as _, Write as _};
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
-        write(&files, 3000);
+        let files = written(folder.path(), "own", 3000);
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&files.cert).unwrap());
         let unbounded = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -282,9 +306,7 @@ mod tests {
     #[test]
     fn an_expired_certificate_does_not_take_the_place_of_a_good_one() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
-        write(&files, 3000);
+        let files = written(folder.path(), "own", 3000);
         let settings = TlsSettings::load(&files).unwrap();
         let good = settings.current();
         write(&files, 2021);
@@ -301,13 +323,8 @@ mod tests {
     async fn a_certificate_is_taken_that_came_before_its_file_was_followed_and_has_the_same_date() {
         use tokio::signal::unix::{SignalKind, signal};
         let folder = tempfile::tempdir().unwrap();
-        let named = |name: &str| {
-            let at = |ending| folder.path().join(name).with_extension(ending);
-            TlsFiles { cert: at("crt"), key: at("key"), client_ca: None }
-        };
-        let (files, next) = (named("own"), named("next"));
-        write(&files, 3000);
-        write(&next, 3001);
+        let (files, next) =
+            (written(folder.path(), "own", 3000), written(folder.path(), "next", 3001));
         let settings = TlsSettings::load(&files).unwrap();
         let expiry = settings.expiry();
         for (from, to) in [(&next.cert, &files.cert), (&next.key, &files.key)] {
@@ -327,9 +344,7 @@ mod tests {
     #[test]
     fn a_certificate_that_was_refused_is_tried_again() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
-        write(&files, 3000);
+        let files = written(folder.path(), "own", 3000);
         let settings = TlsSettings::load(&files).unwrap();
         let (expiry, mut seen) = (settings.expiry(), Seen { stamp: Vec::new(), refused: false });
         write(&files, 2021);
