@@ -2,7 +2,8 @@
 //! connection; and that for operators and their browsers ([`serve_operators`]).
 
 use crate::door::{Strangers, internal_strangers_max};
-use crate::mtls::{Mtls, Stream};
+use crate::intake::{Intake, Paced};
+use crate::mtls::{Caller, Mtls, Stream};
 use crate::tls::TlsSettings;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
@@ -14,7 +15,7 @@ use hyper_util::service::TowerToHyperService;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -56,15 +57,21 @@ where
         .fallback((StatusCode::NOT_FOUND, "see /metrics, /live, /ready\n"))
 }
 
-/// Answers requests until the process ends.
+/// Answers requests without bodies until the process ends.
 pub async fn serve(listener: TcpListener, pages: Router) {
-    serve_members(listener, pages, Mtls::default()).await;
+    serve_requests(listener, pages, None).await;
 }
 
 /// The same for a port with pages that only processes of the cluster may use. Those pages check the
-/// [`Caller`](crate::mtls::Caller) among the extensions of the request; the others need no certificate.
+/// [`Caller`] among the extensions of the request; the others need no certificate.
 pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
-    let strangers = Strangers::new(internal_strangers_max());
+    serve_requests(listener, pages, Some(mtls)).await;
+}
+
+/// Only members may send more than a head.
+async fn serve_requests(listener: TcpListener, pages: Router, members: Option<Mtls>) {
+    let (has_members, mtls) = (members.is_some(), members.unwrap_or_default());
+    let (strangers, intake) = (Strangers::new(internal_strangers_max()), Intake::new());
     let mut http = server::conn::http1::Builder::new();
     http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
     loop {
@@ -72,16 +79,27 @@ pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
             sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let (http, pages, mtls) = (http.clone(), pages.clone(), mtls.clone());
-        let answered = async move {
-            let stream = mtls.identify(stream).await?;
-            let pages = TowerToHyperService::new(pages.layer(Extension(stream.caller())));
-            http.serve_connection(TokioIo::new(stream), pages).await.map_err(io::Error::other)
-        };
+        let (http, pages, mtls, intake) =
+            (http.clone(), pages.clone(), mtls.clone(), intake.clone());
         let stranger = strangers.enter();
+        let answered = async move {
+            let stream = stranger.during(mtls.identify(stream)).await?.ok()?;
+            let caller = stream.caller();
+            let pages = TowerToHyperService::new(pages.layer(Extension(caller)));
+            let may_be_member = has_members && caller != Caller::Stranger;
+            let (read, write) = tokio::io::split(intake.pace(stream));
+            // With room to spare: the end of the input would end the answer too.
+            let read = read.take(if may_be_member { u64::MAX } else { HEAD_BYTES_MAX as u64 + 1 });
+            let served = http.serve_connection(TokioIo::new(tokio::io::join(read, write)), pages);
+            if matches!(caller, Caller::Certified(_)) {
+                drop(stranger);
+                return Some(served.await);
+            }
+            stranger.during(served).await
+        };
         tokio::spawn(async move {
             // Who goes away before the answer is none of our business.
-            let _ = timeout(REQUEST_TIMEOUT, stranger.during(answered)).await;
+            let _ = timeout(REQUEST_TIMEOUT, answered).await;
         });
     }
 }
@@ -89,7 +107,7 @@ pub async fn serve_members(listener: TcpListener, pages: Router, mtls: Mtls) {
 /// Answers operators, their programs and browsers until the process ends: with TLS if there are settings for it,
 /// and on connections that stay open for a while. The peer's `SocketAddr` is among the extensions of each request.
 pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<TlsSettings>) {
-    let strangers = Strangers::new(internal_strangers_max());
+    let (strangers, intake) = (Strangers::new(internal_strangers_max()), Intake::new());
     let mut http = server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     loop {
@@ -102,13 +120,15 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
         let (http, pages) =
             (http.clone(), TowerToHyperService::new(pages.clone().layer(Extension(peer))));
         let (tls, stranger) = (tls.as_ref().map(TlsSettings::current), strangers.enter());
+        let intake = intake.clone();
         tokio::spawn(async move {
             let answered = async {
                 let Some(tls) = tls else {
-                    let _ = http.serve_connection(TokioIo::new(stream), pages).await;
+                    let _ = http.serve_connection(TokioIo::new(intake.pace(stream)), pages).await;
                     return;
                 };
-                if let Ok(Ok(stream)) = timeout(REQUEST_TIMEOUT, secure(stream, tls)).await {
+                if let Ok(Ok(stream)) = timeout(REQUEST_TIMEOUT, secure(stream, tls, intake)).await
+                {
                     let _ = http.serve_connection(TokioIo::new(stream), pages).await;
                 }
             };
@@ -123,7 +143,8 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
 async fn secure(
     mut stream: TcpStream,
     tls: Arc<rustls::ServerConfig>,
-) -> io::Result<TlsStream<TcpStream>> {
+    intake: Intake,
+) -> io::Result<TlsStream<Paced<TcpStream>>> {
     const HANDSHAKE_RECORD: u8 = 0x16;
     let mut first = [0];
     if stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE_RECORD {
@@ -132,7 +153,7 @@ async fn secure(
         stream.write_all(text.as_bytes()).await?;
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    TlsAcceptor::from(tls).accept(stream).await
+    TlsAcceptor::from(tls).accept(intake.pace(stream)).await
 }
 
 /// Asks `addr` for a page of at most `len_max` bytes; the caller sets a time limit.
@@ -141,7 +162,7 @@ async fn secure(
 /// As [`ask`].
 pub async fn read(addr: &str, path: &str, len_max: usize) -> io::Result<Response<Bytes>> {
     let request = Request::get(path).body(Body::empty()).map_err(io::Error::other)?;
-    ask(TcpStream::connect(addr).await?.into(), request, len_max).await
+    ask(crate::lookup::connect(addr).await?.into(), request, len_max).await
 }
 
 /// Sends a request and reads an answer of at most `len_max` bytes; the caller sets a time limit.
@@ -168,7 +189,6 @@ pub async fn ask(
 mod tests {
     use super::*;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use tokio::io::AsyncReadExt as _;
 
     async fn start(ready: &Arc<AtomicBool>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -193,6 +213,19 @@ mod tests {
         ready.store(true, Ordering::Relaxed);
         assert_eq!(get("/ready").await.0, 200);
         assert_eq!(get("/").await.0, 404);
+    }
+
+    #[tokio::test]
+    async fn only_a_port_for_members_takes_long_bodies() {
+        for has_members in [false, true] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let echo = Router::new().fallback(async |body: Bytes| body);
+            tokio::spawn(serve_requests(listener, echo, has_members.then(Mtls::default)));
+            let request = Request::post("/").body(vec![0; 100_000].into()).unwrap();
+            let answer = ask(stream.into(), request, usize::MAX).await;
+            assert_eq!(answer.is_ok_and(|it| it.body().len() == 100_000), has_members);
+        }
     }
 
     #[tokio::test]

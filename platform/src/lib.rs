@@ -18,6 +18,7 @@ pub mod door;
 pub mod durable;
 pub mod faults;
 pub mod http;
+mod intake;
 mod key_updates;
 mod lookup;
 pub mod metrics;

@@ -230,7 +230,7 @@ mod tests {
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        tokio::spawn(http::serve(listener, admin.pages()));
+        tokio::spawn(http::serve_members(listener, admin.pages(), Mtls::default()));
         addr
     }
 
@@ -241,7 +241,11 @@ mod tests {
         let topology = v1::Topology { proxies: vec![proxy], ..Default::default() };
         let ask = async |token: &str, request: &Bytes| {
             let proof = siblings::Proof { token: token.to_owned(), mtls: Mtls::default() };
-            siblings::ask(COMMAND, &topology, "here", &proof, request.clone()).await
+            let mut answers =
+                siblings::ask(COMMAND, &topology, "here", &proof, request.clone()).await;
+            // A refusal may be lost with the connection, since its request is not read to the end.
+            answers.retain(|answer| *answer != crate::core::SILENCE);
+            answers
         };
         let request = Bytes::from(vec![b'x'; 100_000]);
         assert_eq!(ask("right", &request).await, std::slice::from_ref(&request));
