@@ -406,11 +406,13 @@ pub enum Bug {
     TinyRecordsFree = 242,
     /// A backup that ends the nodes which make it is begun again for ever.
     DeadlyBackupRepeated = 243,
+    /// A proxy that drops the connection of another one is taken for gone.
+    DroppedSiblingIsGone = 248,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 143] = [
+    const OF_TESTS: [Self; 144] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -554,6 +556,7 @@ impl Bug {
         Self::FanOutHoldsWorker,
         Self::TinyRecordsFree,
         Self::DeadlyBackupRepeated,
+        Self::DroppedSiblingIsGone,
     ];
 
     /// All others.

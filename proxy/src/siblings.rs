@@ -14,6 +14,7 @@ use axum::http::{Request, StatusCode, header::AUTHORIZATION};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::http;
 use holdfast_platform::mtls::{Mtls, Role};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(crate) async fn ask(
     while let Some(done) = calls.join_next().await {
         match done {
             Ok(Ok(Ok(body))) => answers.extend(split(body)),
-            Ok(Ok(Err(error))) if error.kind() != std::io::ErrorKind::TimedOut => {
+            Ok(Ok(Err(error))) if !may_live(&error) => {
                 tracing::debug!(%error, "another proxy does not answer")
             }
             _ => answers.push(SILENCE),
@@ -68,13 +69,25 @@ pub(crate) async fn ask(
     answers
 }
 
+/// Whether a proxy may be there in spite of this: strangers can make it drop connections.
+fn may_live(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{
+        BrokenPipe, ConnectionAborted, ConnectionReset, TimedOut, UnexpectedEof,
+    };
+    let is_dropped =
+        matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof);
+    error.kind() == TimedOut || is_dropped && !bugs::active(Bug::DroppedSiblingIsGone)
+}
+
 async fn call(path: &str, addr: &str, proof: &Proof, request: Bytes) -> std::io::Result<Bytes> {
     let request = Request::post(path)
         .header(AUTHORIZATION, format!("Bearer {}", proof.token))
         .body(request.into())
         .map_err(std::io::Error::other)?;
     let stream = proof.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
-    let answer = http::ask(stream, request, ANSWER_BYTES_MAX).await?;
+    let answer = http::ask(stream, request, ANSWER_BYTES_MAX).await;
+    let answer = answer
+        .map_err(|error| std::io::Error::new(std::io::ErrorKind::ConnectionAborted, error))?;
     match answer.status() {
         StatusCode::OK => Ok(answer.into_body()),
         status => Err(std::io::Error::other(status.to_string())),
@@ -106,6 +119,20 @@ fn split(mut body: Bytes) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_proxy_that_drops_a_connection_is_not_taken_for_gone() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin_addr = listener.local_addr().unwrap().to_string();
+        let proxies = vec![v1::ProxyInfo { admin_addr, ..Default::default() }];
+        let topology = v1::Topology { proxies, ..Default::default() };
+        let proof = Proof { token: String::new(), mtls: Mtls::default() };
+        let asked = || ask(COMMAND, &topology, "here", &proof, Bytes::new());
+        let (answers, ()) = tokio::join!(asked(), async { drop(listener.accept().await) });
+        assert_eq!(answers, [SILENCE]);
+        drop(listener);
+        assert!(asked().await.is_empty());
+    }
 
     #[test]
     fn answers_survive_the_way() {
