@@ -21,7 +21,7 @@ use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Socket};
-use holdfast_platform::tcp::make_room;
+use holdfast_platform::tcp::{Patience, make_room};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, OUT_OF_ROOM, RECORD_FLAGS_AT,
@@ -143,12 +143,13 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
     let (mut read, write) = stream.move_to_current_runtime()?.into_split();
     let link = welcome(node, hello);
     tracing::debug!(%worker, "link opened");
-    let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), write));
+    let write = Arc::new(write);
+    let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), Arc::clone(&write)));
     let mut reader = Reader::new(node, &link, worker);
     let result = tokio::select! {
         result = reader.run(&mut read, buffer, hello.founding) => result,
         _ = writer => Ok(()),
-        () = silence(&link) => {
+        () = silence(&link, &write) => {
             tracing::warn!(%worker, "a link on which nothing comes any more is given up");
             Ok(())
         }
@@ -158,12 +159,23 @@ async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
 }
 
 /// Returns when a link has long brought nothing. Its worker may not notice: to that, messages on the way back are signs of life.
-async fn silence(link: &Link) {
+/// Until then a worker that is heard may take its time to read: messages are lost with the link.
+async fn silence(link: &Link, write: &WriteHalf) {
     // Counted, not timed, so that a pause of this process is one look.
-    let mut looks = 0;
+    let (mut looks, mut patience) = (0, Patience::default());
     while looks < SILENT_LOOKS_MAX || bugs::active(Bug::DeafLinkKept) {
         tokio::time::sleep(clock::until_next(Duration::from_secs(1))).await;
-        looks = if link.has_fallen_silent(clock::monotonic()) { looks + 1 } else { 0 };
+        let now = clock::monotonic();
+        looks = if link.has_fallen_silent(now) { looks + 1 } else { 0 };
+        let wanted = if !link.is_alive(now) || bugs::active(Bug::SlowReaderReset) {
+            Patience::Short
+        } else if link.backlog() > QUEUED_BYTES_MAX {
+            // It is not read from, and only counts as heard.
+            Patience::Long
+        } else {
+            Patience::Endless
+        };
+        patience.change(wanted, write.tcp());
     }
 }
 
@@ -241,9 +253,8 @@ fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn write_link(link: Arc<Link>, write: WriteHalf) {
+async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
     let mut spare = Vec::new();
-    let write = Arc::new(write);
     let writing = async {
         while let Some((frames, unasked_bytes)) = link.take(spare, &write).await {
             let sending = write.send(&frames);

@@ -26,6 +26,8 @@ const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
 
 /// Workers ping four times a second.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
+/// Short enough for a machine that has died to be given up nearly as soon as if nobody had been patient with it.
+const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// What waits to be written.
 #[derive(Default)]
@@ -174,6 +176,11 @@ impl Link {
     /// Whether its pings have stopped coming.
     pub(crate) fn has_fallen_silent(&self, now: Duration) -> bool {
         self.has_pinged.load(Ordering::Relaxed) && !self.is_heard(now)
+    }
+
+    /// Whether its worker is at work, however slowly it reads.
+    pub(crate) fn is_alive(&self, now: Duration) -> bool {
+        self.is_heard(now + HEARD_WITHIN.saturating_sub(ALIVE_WITHIN))
     }
 
     fn is_heard(&self, now: Duration) -> bool {

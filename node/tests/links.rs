@@ -245,16 +245,43 @@ fn a_write_that_is_slow_to_come_keeps_its_link() {
     assert_eq!(signs.take(3).count(), 3);
 }
 
+/// Of a second worker, which listens to `c`.
+fn registered_link(cluster: &Cluster, topic: Topic) -> Link {
+    let (mut link, mut entries) =
+        (Link::connect(cluster.link_addr(1), 1, 2).unwrap(), BytesMut::new());
+    Registration { topic, name: b"c", clients: 1 }.encode(&mut entries);
+    link.send(&Request::Register { number: 1, entries: entries.freeze() }).unwrap();
+    while link.receive(PATIENCE).unwrap() != (Response::Registered { number: 1 }) {}
+    link
+}
+
+#[test]
+fn a_worker_that_pings_loses_no_message_by_reading_late() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    let mut other = Client::new(&cluster.topology, 1, 1);
+    other.write(&[b"INCR", b"n"]);
+    let mut late = registered_link(&cluster, Topic::Channel);
+    let script = "for i = 1, 200 do redis.call('publish', 'c', string.rep('c', 1e5)) end";
+    std::thread::scope(|scope| {
+        let publisher = scope.spawn(|| other.write(&[b"EVAL", script.as_bytes(), b"0"]));
+        // The time is what is tested: over twice what the kernel otherwise allows.
+        for nonce in 0..50 {
+            late.send(&Request::Ping { nonce }).unwrap();
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        publisher.join().unwrap();
+    });
+    for _ in 0..200 {
+        while !matches!(late.receive(PATIENCE).unwrap(), Response::Message { .. }) {}
+    }
+}
+
 /// A worker registers and then reads slowly, while another one's script makes 90 MB for it.
 fn slow_link_is_given_up(topic: Topic, script: &str) {
     let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
     let mut other = Client::new(&cluster.topology, 1, 1);
     other.write(&[b"INCR", b"n"]);
-    let (mut slow, mut entries) =
-        (Link::connect(cluster.link_addr(1), 1, 2).unwrap(), BytesMut::new());
-    Registration { topic, name: b"c", clients: 1 }.encode(&mut entries);
-    slow.send(&Request::Register { number: 1, entries: entries.freeze() }).unwrap();
-    while slow.receive(PATIENCE).unwrap() != (Response::Registered { number: 1 }) {}
+    let mut slow = registered_link(&cluster, topic);
     let script = format!("local long = string.rep('c', 1e6) for i = 1, 90 do {script} end");
     assert_eq!(other.write(&[b"EVAL", script.as_bytes(), b"0"]), "$-1\r\n");
     // It reads 64 KiB each time, or its kernel's silence would end the connection.

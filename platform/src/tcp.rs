@@ -10,12 +10,14 @@ use tokio::net::TcpStream;
 /// A connection whose peer acknowledges nothing for this long is given up. Without it TCP sends again
 /// after ever longer pauses, and a path that heals stays silent for up to as long as it was cut.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
+/// For a peer for which nobody waits.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// A silent connection is probed this often: who waits for an answer has nothing to send that would
 /// tell it of a peer that gave the connection up. The kernel's smallest interval.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 
 /// Prepares a connection between two processes of a cluster. A process that is only slow or stopped
-/// keeps it: its kernel acknowledges.
+/// keeps it, since its kernel acknowledges; but not if that has had no room for as long ([`Patience`]).
 ///
 /// # Errors
 /// The kernel's, which on Linux only a closed connection gives.
@@ -28,7 +30,35 @@ pub fn prepare_internal(stream: &Stream) -> io::Result<()> {
 /// # Errors
 /// As [`prepare_internal`].
 pub fn prepare_accepted(stream: &TcpStream) -> io::Result<()> {
-    give_up_after(stream, Duration::from_secs(30), Duration::from_secs(10))
+    give_up_after(stream, SILENCE_MAX, Duration::from_secs(10))
+}
+
+/// With the peer of an [internal](prepare_internal) connection. Linux counts the time in which that has no room for more as time
+/// without acknowledgement, and makes room only when a sixteenth of its buffer was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Patience {
+    /// It may be dead. So a connection begins.
+    #[default]
+    Short,
+    /// Nobody listens whether it lives.
+    Long,
+    /// It is heard.
+    Endless,
+}
+
+impl Patience {
+    /// Makes this, which `tcp` has had so far, `wanted`.
+    pub fn change(&mut self, wanted: Self, tcp: Option<&TcpStream>) {
+        let Some(tcp) = tcp.filter(|_| std::mem::replace(self, wanted) != wanted) else { return };
+        let silence = match wanted {
+            Self::Short => UNACKNOWLEDGED_MAX,
+            Self::Long => SILENCE_MAX,
+            // The kernel's word for no limit of ours.
+            Self::Endless => Duration::ZERO,
+        };
+        // It fails only if the connection is closed, of which its reader hears.
+        let _ = give_up_after(tcp, silence, PROBE_EVERY);
+    }
 }
 
 fn give_up_after(stream: &TcpStream, silence: Duration, probe_every: Duration) -> io::Result<()> {

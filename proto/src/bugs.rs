@@ -406,13 +406,15 @@ pub enum Bug {
     TinyRecordsFree = 242,
     /// A backup that ends the nodes which make it is begun again for ever.
     DeadlyBackupRepeated = 243,
+    /// The kernel ends the link of a worker that is heard, and has had no room for two seconds.
+    SlowReaderReset = 245,
     /// A proxy that drops the connection of another one is taken for gone.
     DroppedSiblingIsGone = 248,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 144] = [
+    const OF_TESTS: [Self; 145] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -556,6 +558,7 @@ impl Bug {
         Self::FanOutHoldsWorker,
         Self::TinyRecordsFree,
         Self::DeadlyBackupRepeated,
+        Self::SlowReaderReset,
         Self::DroppedSiblingIsGone,
     ];
 

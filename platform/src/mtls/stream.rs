@@ -103,6 +103,14 @@ impl From<TcpStream> for Stream {
 }
 
 impl WriteHalf {
+    /// As [`Stream::tcp`].
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match &self.socket {
+            Writer::Tcp(tcp) => Some(tcp.as_ref()),
+            Writer::Local(_) => None,
+        }
+    }
+
     /// Writes without waiting; says how many bytes have left.
     ///
     /// The others must be the beginning of the next write, as with `SSL_write`: some may be encrypted already.
