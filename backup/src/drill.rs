@@ -3,14 +3,19 @@
 //! The two states come from different objects, and mostly from different replicas. Equal digests prove both backups,
 //! the log between them, and the code that restores.
 
-use crate::rebuild::{ShardArchive, Vault};
+use crate::rebuild::{Objects, ShardArchive, Vault};
 use crate::{Manifest, ShardPart};
 use anyhow::ensure;
 use holdfast_engine::replay::ReplayError;
+use holdfast_proto::bugs::{self, Bug};
+use std::cell::Cell;
+use std::io::{self, Read};
 
 /// How far a drill could go with a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proof {
+    /// It was given up for want of memory.
+    TooLarge,
     /// An engine loads it. No archived log leads there.
     Loaded,
     /// The log leads to a state with the same digest.
@@ -18,9 +23,22 @@ pub enum Proof {
 }
 
 /// Drills one shard of a backup, with one engine in memory at a time. Blocks.
-pub fn run(vault: &Vault, backup: &Manifest, part: &ShardPart) -> anyhow::Result<Proof> {
-    let (cluster_id, shard) = (backup.cluster_id.as_str(), part.shard);
-    let archive = ShardArchive { objects: vault, cluster_id, shard };
+///
+/// `has_room` is asked at each read and each record: the shard may have been much larger before the backup than in it.
+pub fn run(
+    vault: &Vault,
+    backup: &Manifest,
+    part: &ShardPart,
+    has_room: &dyn Fn() -> bool,
+) -> anyhow::Result<Proof> {
+    let watched = Watched { vault, has_room, is_given_up: Cell::new(false) };
+    let proof = prove(&watched, backup, part);
+    if watched.is_given_up.get() { Ok(Proof::TooLarge) } else { proof }
+}
+
+fn prove(watched: &Watched<'_>, backup: &Manifest, part: &ShardPart) -> anyhow::Result<Proof> {
+    let (vault, cluster_id, shard) = (watched.vault, backup.cluster_id.as_str(), part.shard);
+    let archive = ShardArchive { objects: watched, cluster_id, shard };
     let digest = archive.load(backup)?.digest();
     let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
     let mut log = vault.runtime.block_on(vault.store.log(cluster_id, shard))?;
@@ -32,7 +50,9 @@ pub fn run(vault: &Vault, backup: &Manifest, part: &ShardPart) -> anyhow::Result
     if chain.last().is_none_or(|last| last.last < part.index) {
         return Ok(Proof::Loaded);
     }
-    let replay = match archive.rebuild(before, &chain, |index, _, _| index > part.index) {
+    let replay =
+        archive.rebuild(before, &chain, |index, _, _| index > part.index || !watched.goes_on());
+    let replay = match replay {
         Err(error) if error.downcast_ref().is_some_and(is_refusal) => return Ok(Proof::Loaded),
         replay => replay?,
     };
@@ -47,4 +67,40 @@ pub fn run(vault: &Vault, backup: &Manifest, part: &ShardPart) -> anyhow::Result
 /// A log that is whole, and that no restore would go through, is no damage.
 fn is_refusal(error: &ReplayError) -> bool {
     !matches!(error, ReplayError::Unreadable { .. })
+}
+
+/// A store whose objects break off once there is no room.
+struct Watched<'a> {
+    vault: &'a Vault,
+    has_room: &'a dyn Fn() -> bool,
+    is_given_up: Cell<bool>,
+}
+
+impl Watched<'_> {
+    fn goes_on(&self) -> bool {
+        if !(self.has_room)() && !bugs::active(Bug::DrillTakesAllMemory) {
+            self.is_given_up.set(true);
+        }
+        !self.is_given_up.get()
+    }
+}
+
+impl Objects for Watched<'_> {
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(WatchedObject { object: self.vault.open(name)?, watched: self }))
+    }
+}
+
+struct WatchedObject<'a> {
+    object: Box<dyn Read + 'a>,
+    watched: &'a Watched<'a>,
+}
+
+impl Read for WatchedObject<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if !self.watched.goes_on() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        self.object.read(out)
+    }
 }

@@ -4,9 +4,13 @@
 
 use crate::clusters::{json, options, ports, refused, run};
 use crate::content::{Redis, call, content, populate, texts};
+use holdfast_backup::StoreConfig;
+use holdfast_backup::drill::{self, Proof};
+use holdfast_backup::rebuild::Vault;
 use holdfast_chaos_tests::harness::Cluster;
 use rustix::process::Signal;
 use serde_json::Value;
+use std::cell::Cell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -523,6 +527,32 @@ async fn a_node_drills_a_backup_unasked() {
         }
         assert!(Instant::now() < deadline, "{events:?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_gives_up_wherever_memory_runs_short() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
+    archived(&cluster, "before").await;
+    let backup = json(&cluster.folder, &["backup", "create"]).await;
+    archived(&cluster, "behind").await;
+    let store = format!("file://{}", cluster.folder.join("backups").display());
+    let vault = Vault::new(&StoreConfig::new(store, cluster.folder.join("backup.key"))).unwrap();
+    let id = hex::encode(cluster.access().topology().await.unwrap().cluster_id);
+    let backup = vault.store.manifest(&id, backup["id"].as_str().unwrap()).await.unwrap();
+    let looks = Cell::new(0);
+    let drill = |short_at| {
+        looks.set(0);
+        let has_room = || looks.replace(looks.get() + 1) != short_at;
+        tokio::task::block_in_place(|| drill::run(&vault, &backup, &backup.shards[0], &has_room))
+            .unwrap()
+    };
+    assert_eq!(drill(usize::MAX), Proof::Compared);
+    let all = looks.get();
+    for short_at in [0, all / 4, all / 2, all - 1] {
+        assert_eq!(drill(short_at), Proof::TooLarge, "at {short_at} of {all}");
     }
 }
 

@@ -121,6 +121,17 @@ impl ReplicaConfig {
         }
     }
 
+    /// Lowers the limits of entries that are under way, so that none is much more than `bytes`.
+    pub fn limit_queues(&mut self, bytes: u64) {
+        /// Fewer would show in the throughput of short entries between zones.
+        const INFLIGHT_MIN: usize = 8;
+        let messages = usize::try_from(bytes / self.max_size_per_msg).unwrap_or(usize::MAX);
+        self.max_inflight_msgs = self.max_inflight_msgs.min(messages.max(INFLIGHT_MIN));
+        self.max_uncommitted_size = self.max_uncommitted_size.min(bytes);
+        self.max_committed_size_per_ready = self.max_committed_size_per_ready.min(bytes / 4);
+        self.cache_bytes = self.cache_bytes.min(usize::try_from(bytes / 2).unwrap_or(usize::MAX));
+    }
+
     /// How long a voter refuses votes after it heard a leader, or started.
     pub fn vote_refusal(&self) -> Duration {
         self.lease + self.drift_margin

@@ -3,7 +3,6 @@
 use crate::checkpoint_files::{self, CheckedReader, CheckpointFile, Writer};
 use crate::loads::Loads;
 use crate::lock::lock;
-use crate::machine_memory;
 use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::ToExecutor;
@@ -155,7 +154,7 @@ fn try_write(target: &Target, slices: &Receiver<Slice>) -> Result<CheckpointFile
     let verdict = if bugs::active(Bug::CheckpointNotTried) {
         Verdict::Loads
     } else {
-        trial_load::run(&mut passing, target.contents, machine_memory::unused)
+        trial_load::run(&mut passing, target.contents, holdfast_platform::memory::unused)
     };
     target.mark.try_load(false);
     match verdict {

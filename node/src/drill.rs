@@ -1,18 +1,26 @@
 //! The weekly proof of a backup, on an order of the sentinels.
 
 use crate::backups::{Backups, Failure};
-use crate::machine_memory;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
+use holdfast_backup::drill::{self, Proof};
 use holdfast_backup::rebuild::{Objects as _, Vault};
-use holdfast_backup::{BackupError, ShardPart, drill};
+use holdfast_backup::{BackupError, ShardPart};
 use holdfast_engine::rdb;
 use holdfast_platform::config_file::to_hex;
+use holdfast_platform::{clock, memory};
+use std::cell::Cell;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 /// Ten steps behind everything else.
 const VERIFY_NICE: i32 = 10;
+/// Between two looks at the memory, in which a drill takes some megabytes.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// A drill leaves an eighth of the node's memory unused, or so much.
+const RESERVE_BYTES_MAX: u64 = 512 << 20;
+
 impl Backups {
     /// Drills a backup. Returns what is wrong with it; an error is about the store.
     pub(crate) async fn verify(&self, node: &NodeShared, backup: &str) -> Result<String, Status> {
@@ -49,8 +57,14 @@ fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
         let name = manifest.object_name(part);
         let keys = rdb::count_keys(vault.open(&name)?).with_context(|| name.clone())?;
         ensure!(keys == part.keys, "{name} has {keys} keys, not {}", part.keys);
-        if fits(part) {
-            let proof = drill::run(vault, &manifest, part)?;
+        let proof = if fits(part) {
+            drill::run(vault, &manifest, part, &has_room())?
+        } else {
+            Proof::TooLarge
+        };
+        // What this thread has freed serves no other.
+        crate::allocator::trim();
+        if proof != Proof::TooLarge {
             tracing::info!(backup, shard = part.shard, ?proof, "drilled");
         } else {
             tracing::warn!(
@@ -66,5 +80,18 @@ fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
 /// Generously: values may be compressed in a checkpoint, and this node's replicas must not run short.
 fn fits(part: &ShardPart) -> bool {
     let needed = part.bytes.saturating_mul(8).saturating_add(part.keys.saturating_mul(200));
-    machine_memory::unused().is_some_and(|unused| needed < unused)
+    memory::unused().is_some_and(|unused| needed < unused)
+}
+
+fn has_room() -> impl Fn() -> bool {
+    let reserve = (memory::limit().bytes / 8).min(RESERVE_BYTES_MAX);
+    let next_look = Cell::new(Duration::ZERO);
+    move || {
+        let now = clock::monotonic();
+        if now < next_look.get() {
+            return true;
+        }
+        next_look.set(now + LOOK_EVERY);
+        memory::unused().is_some_and(|unused| unused > reserve)
+    }
 }

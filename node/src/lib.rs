@@ -59,7 +59,6 @@ mod links;
 mod loads;
 mod lock;
 mod loops;
-mod machine_memory;
 mod mailbox;
 mod mark;
 mod messages;

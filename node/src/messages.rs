@@ -83,6 +83,8 @@ pub(crate) struct GroupParts {
     /// The shard's last one.
     pub(crate) recovery: v1::ShardRecovery,
     pub(crate) trail: crate::consensus_loop::Trail,
+    /// See [`crate::core::hosting::Opening::queue_bytes`].
+    pub(crate) queue_bytes: u64,
 }
 
 /// Where the outcome of an order goes; the asker may have given up. `None`: no such replica here.

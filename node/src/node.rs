@@ -16,9 +16,7 @@ use crate::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::old_checkpoints::OldCheckpoints;
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::{
-    hearsay, heartbeat, link_server, machine_memory, mark, metrics, topology_cache, watchdog,
-};
+use crate::{hearsay, heartbeat, link_server, mark, metrics, topology_cache, watchdog};
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
@@ -27,6 +25,7 @@ use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::beats::Beats;
 use holdfast_platform::door::internal_strangers_max;
+use holdfast_platform::memory;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::socket::Listener;
@@ -100,10 +99,12 @@ impl Bound {
     pub fn info(&self, config: &Config) -> anyhow::Result<v1::NodeInfo> {
         let address =
             |listener: &TcpListener| listener.local_addr().map(|bound| config.advertised(bound));
-        let memory = machine_memory::available();
+        let memory = memory::limit();
+        let machine = crc32fast::hash(boot_id()?.as_bytes());
         Ok(v1::NodeInfo {
-            memory_bytes: memory.map_or(0, |memory| memory.bytes),
-            memory_pool: memory.map_or(0, |memory| memory.pool),
+            memory_bytes: memory.bytes,
+            // Equal for processes that share it: of one container, or of one machine.
+            memory_pool: u64::from(machine) << 32 | u64::from(memory.group),
             link_addr: config.advertised(self.link.local_addr()?),
             peer_addr: config.advertised(self.peer.local_addr()?),
             heartbeat_addr: address(&self.heartbeat)?,
@@ -204,6 +205,7 @@ impl Node {
             node: cluster.node,
             incarnation: start.number,
             level: holdfast_engine::LEVEL,
+            memory_bytes: memory::limit().bytes,
             folder_age: Mutex::default(),
             misses_topology: tokio::sync::Notify::new(),
             put_back_up_to: age.put_back_up_to(),

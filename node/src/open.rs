@@ -444,6 +444,8 @@ pub(crate) fn open(
     }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
+    let queue_bytes = what.queue_bytes(node.memory_bytes);
+    config.limit_queues(queue_bytes);
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let trail = found
@@ -480,7 +482,15 @@ pub(crate) fn open(
     });
     let persistence = what.spec.persistence();
     let recovery = what.info.recovery.clone().unwrap_or_default();
-    let parts = GroupParts { replica, handle: handle.clone(), seed, persistence, recovery, trail };
+    let parts = GroupParts {
+        replica,
+        handle: handle.clone(),
+        seed,
+        persistence,
+        recovery,
+        trail,
+        queue_bytes,
+    };
     Ok(Opened { handle, executor, parts })
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct NodeShared {
     pub(crate) incarnation: u64,
     /// The highest behaviour level that this build knows; the simulation plays earlier ones too.
     pub(crate) level: u16,
+    /// What the process may use.
+    pub(crate) memory_bytes: u64,
     /// For the sentinels to remember; see [`crate::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
     /// Has [`crate::hearsay`] ask the other nodes.

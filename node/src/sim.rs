@@ -432,6 +432,7 @@ impl SimNode {
             node: NodeId(start.node),
             incarnation: start.incarnation,
             level: start.level,
+            memory_bytes: u64::MAX,
             folder_age: Mutex::default(),
             misses_topology: tokio::sync::Notify::new(),
             put_back_up_to: start.put_back_up_to,

@@ -408,13 +408,17 @@ pub enum Bug {
     DeadlyBackupRepeated = 243,
     /// The kernel ends the link of a worker that is heard, and has had no room for two seconds.
     SlowReaderReset = 245,
+    /// A drill goes on when its node runs short of memory.
+    DrillTakesAllMemory = 246,
+    /// A follower's executor is given 256 MiB of entries, however little memory its node has.
+    ArrearsOfAnyMachine = 247,
     /// A proxy that drops the connection of another one is taken for gone.
     DroppedSiblingIsGone = 248,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 145] = [
+    const OF_TESTS: [Self; 147] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -559,6 +563,8 @@ impl Bug {
         Self::TinyRecordsFree,
         Self::DeadlyBackupRepeated,
         Self::SlowReaderReset,
+        Self::DrillTakesAllMemory,
+        Self::ArrearsOfAnyMachine,
         Self::DroppedSiblingIsGone,
     ];
 

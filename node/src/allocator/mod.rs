@@ -2,11 +2,15 @@
 //! burst took, which can be more than the data.
 
 mod blocks;
+mod pressure;
 
 pub use blocks::Allocator;
 
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Alarm;
+use holdfast_platform::clock;
+use holdfast_platform::usage::Usage;
+use pressure::Pressure;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -40,7 +44,7 @@ pub(crate) async fn run(node: Arc<NodeShared>) {
         let was_burst = freed.max(written.abs_diff(trimmed_at)) >= BURST_BYTES;
         // Short commands may need much for a moment.
         let is_bloated = || {
-            let resident = holdfast_platform::usage::Usage::now().resident_bytes;
+            let resident = Usage::now().resident_bytes;
             resident > 2 * used + BLOAT_BYTES
         };
         if is_quiet && (was_burst || round.is_multiple_of(BLOAT_ROUNDS) && is_bloated()) {
@@ -57,7 +61,7 @@ pub fn trim_now_and_then() -> std::io::Result<()> {
     const RESIDENT_BYTES_MIN: u64 = 64 << 20;
     let run = || loop {
         std::thread::sleep(PAUSE);
-        if holdfast_platform::usage::Usage::now().resident_bytes >= RESIDENT_BYTES_MIN {
+        if Usage::now().resident_bytes >= RESIDENT_BYTES_MIN {
             trim();
         }
     };
@@ -86,11 +90,29 @@ pub fn tune_allocator(allocator: &'static Allocator) -> std::io::Result<()> {
         // Small blocks are merged when they are freed. Otherwise the next thread to need a large one merges millions.
         libc::mallopt(libc::M_MXFAST, 0);
     }
-    let release = || loop {
-        std::thread::sleep(holdfast_platform::clock::until_next(PERIOD));
-        allocator.release();
-    };
+    let release = || release_now_and_then(allocator);
     std::thread::Builder::new().name("allocator".to_owned()).spawn::<_, ()>(release).map(drop)
+}
+
+/// Frees the blocks that are kept; near the limit of the memory all that is free, however busy the process is.
+fn release_now_and_then(allocator: &Allocator) -> ! {
+    let mut pressure = Pressure::new(holdfast_platform::memory::limit().bytes);
+    let mut next_release = Duration::ZERO;
+    loop {
+        let (now, resident) = (clock::monotonic(), Usage::now().resident_bytes);
+        if now >= next_release {
+            allocator.release();
+            next_release = now + clock::until_next(PERIOD);
+        }
+        if pressure.calls_for_trim(resident) {
+            allocator.release();
+            trim();
+            pressure.note_trimmed(Usage::now().resident_bytes);
+            // The others have the heap for most of the time.
+            std::thread::sleep(4 * clock::monotonic().saturating_sub(now));
+        }
+        std::thread::sleep(pressure.next_look(resident).min(clock::until_next(PERIOD)));
+    }
 }
 
 /// Data grow by so much between two calls of [`grow_ahead`], at most.

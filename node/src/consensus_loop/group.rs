@@ -170,7 +170,7 @@ impl Group {
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
-            arrears: Arrears::default(),
+            arrears: Arrears::new(parts.queue_bytes),
             trail: parts.trail,
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
@@ -291,9 +291,12 @@ impl Group {
         self.disks.hear(now, &message);
         self.pacing.hear(&message);
         let shared = &self.handle.shared;
+        if shared.loads.load(Ordering::Relaxed) {
+            self.arrears.excuse(now);
+        }
         if !message.entries.is_empty()
             && message.term == self.term.0
-            && (self.arrears.are_too_large(shared.applied_index(), 2 * APPLY_LAG_MAX)
+            && (self.arrears.are_too_large(now, shared.applied_index(), 2 * APPLY_LAG_MAX)
                 || self.stays_behind(&message, &shell.node.room))
             && shared.standstill().is_none()
         {
@@ -703,7 +706,7 @@ impl Group {
         self.given_to_executor = last.index;
         self.note_decisions(now, shell, &committed);
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
-        self.arrears.add(last.index, bytes, self.handle.shared.applied_index());
+        self.arrears.add(now, last.index, bytes, self.handle.shared.applied_index());
         self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);
         self.handle.executor.send_quietly(ToExecutor::Committed(committed));
         let (entries, bytes) = self.unapplied;

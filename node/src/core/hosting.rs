@@ -112,9 +112,17 @@ pub(crate) struct Opening {
     pub(crate) info: v1::ShardInfo,
     pub(crate) replica: v1::ReplicaInfo,
     pub(crate) spec: Arc<v1::ClusterSpec>,
+    /// Replicas that are placed on this node, with this one.
+    pub(crate) placed: usize,
 }
 
 impl Opening {
+    /// What each queue of its entries may hold in a node with so much memory. They are a handful, and have to fit
+    /// into what `maxmemory` leaves.
+    pub(crate) fn queue_bytes(&self, memory_bytes: u64) -> u64 {
+        (memory_bytes / 16 / self.placed as u64).clamp(4 << 20, 256 << 20)
+    }
+
     pub(crate) fn shard(&self) -> ShardId {
         ShardId(self.info.id)
     }
@@ -359,6 +367,7 @@ impl Hosting {
         }
         let topology = Arc::clone(&self.topology);
         let spec = Arc::new(topology.spec.clone().unwrap_or_default());
+        let placed = replicas_on(&topology, self.node).count();
         for (info, replica) in replicas_on(&topology, self.node) {
             let (shard, raft_id) = (ShardId(info.id), RaftId(replica.raft_id));
             let is_due = match self.places.get(&shard) {
@@ -369,7 +378,8 @@ impl Hosting {
             if !is_due {
                 continue;
             }
-            let what = Opening { info: info.clone(), replica: *replica, spec: Arc::clone(&spec) };
+            let what =
+                Opening { info: info.clone(), replica: *replica, spec: Arc::clone(&spec), placed };
             if let Some(place) = self.refuse(now, &what, out) {
                 self.places.insert(shard, place);
             } else {

@@ -297,6 +297,7 @@ impl Executor {
     }
 
     /// What waits while it stands still.
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn kept_entries(&self) -> &[Committed] {
         self.kept.as_ref().map_or(&[], |kept| &kept.entries)
     }

@@ -37,7 +37,7 @@ pub(super) async fn drill(
         backup
             .shards
             .iter()
-            .map(|part| drill::run(&vault, &backup, part))
+            .map(|part| drill::run(&vault, &backup, part, &|| true))
             .collect::<anyhow::Result<Vec<_>>>()
     };
     let proofs = tokio::task::spawn_blocking(drilling).await??;

@@ -1,45 +1,42 @@
-//! How much memory this process may use, and with whom it shares it.
+//! How much memory this process may use.
 
-use holdfast_consensus::log::side_record::boot_id;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Memory that this process has together with others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MachineMemory {
-    pub(crate) bytes: u64,
-    /// Equal for processes that share it: of one container, or of one machine.
-    pub(crate) pool: u64,
+pub struct Limit {
+    pub bytes: u64,
+    /// Tells its control group from the machine's others; 0: it is the whole machine's.
+    pub group: u32,
 }
 
-/// The tightest limit of this process's control groups, or the machine's memory. `None`: not known.
-pub(crate) fn available() -> Option<MachineMemory> {
-    let machine = u64::from(crc32fast::hash(boot_id().ok()?.as_bytes())) << 32;
+/// The tightest limit of this process's control groups, or the machine's memory.
+pub fn limit() -> Limit {
     let total = rustix::system::sysinfo();
     let bytes = total.totalram as u64 * u64::from(total.mem_unit.max(1));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = limits(&groups, Path::new("/sys/fs/cgroup"));
     let tightest = limits.into_iter().min_by_key(|(bytes, _)| *bytes);
-    Some(match tightest.filter(|(limit, _)| *limit < bytes) {
-        None => MachineMemory { bytes, pool: machine },
+    match tightest.filter(|(limit, _)| *limit < bytes) {
+        None => Limit { bytes, group: 0 },
+        // The group is one directory, whatever each container calls it.
         Some((bytes, group)) => {
-            // The group is one directory, whatever each container calls it.
-            let group = fs::metadata(group).map_or(0, |group| group.ino());
-            MachineMemory { bytes, pool: machine | (group & 0xffff_ffff) }
+            Limit { bytes, group: fs::metadata(group).map_or(0, |group| group.ino() as u32) }
         }
-    })
+    }
 }
 
 /// How much more this process could take now. `None`: not known.
-pub(crate) fn unused() -> Option<u64> {
+pub fn unused() -> Option<u64> {
     let bytes = |file: &str, name: &str| {
         let text = fs::read_to_string(file).ok()?;
         let kibibytes =
             text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
         Some(kibibytes.parse::<u64>().ok()? * 1024)
     };
-    let below_limit = available()?.bytes.saturating_sub(bytes("/proc/self/status", "VmRSS:")?);
+    let below_limit = limit().bytes.saturating_sub(bytes("/proc/self/status", "VmRSS:")?);
     Some(below_limit.min(bytes("/proc/meminfo", "MemAvailable:")?))
 }
 
@@ -96,6 +93,6 @@ mod tests {
 
     #[test]
     fn this_machine_has_some() {
-        assert!(available().is_some_and(|memory| memory.bytes > 1 << 20));
+        assert!(limit().bytes > 1 << 20);
     }
 }
