@@ -8,7 +8,8 @@
 # - Read when the cluster is founded, and to stay as they were: HOLDFAST_HOST (what clients call this machine),
 #   HOLDFAST_PORT_1, HOLDFAST_PORT_2, HOLDFAST_SHARDS, HOLDFAST_PERSISTENCE, HOLDFAST_PASSWORD (default: generated),
 #   HOLDFAST_INIT_FLAGS (more flags of `holdfast init`; default: --backup-store=file:///backups).
-# - Read at each start: HOLDFAST_IMAGE, HOLDFAST_NODE_MEMORY, HOLDFAST_DASHBOARD_PORT_1 to _3 (on loopback),
+# - Read at each start: HOLDFAST_IMAGE, HOLDFAST_NODE_MEMORY, HOLDFAST_PROXY_MEMORY,
+#   HOLDFAST_DASHBOARD_PORT_1 to _3 (on loopback),
 #   HOLDFAST_BIND (the proxies' address and a colon, as `127.0.0.1:`; default: all addresses),
 #   HOLDFAST_BACKUPS (absolute path of a folder that belongs to root; default: the volume `backups`).
 # `docker compose down -v` deletes the cluster with its data, its keys and the volume `backups`.
@@ -46,7 +47,7 @@ x-node: &node
 
 x-proxy: &proxy
   <<: *process
-  mem_limit: 512m
+  mem_limit: ${HOLDFAST_PROXY_MEMORY:-2g}
 
 services:
   init:

@@ -406,6 +406,8 @@ pub enum Bug {
     TinyRecordsFree = 242,
     /// A backup that ends the nodes which make it is begun again for ever.
     DeadlyBackupRepeated = 243,
+    /// An unsubscription waits behind messages only, not behind what else fills a link.
+    OnlyMessagesAwaited = 244,
     /// The kernel ends the link of a worker that is heard, and has had no room for two seconds.
     SlowReaderReset = 245,
     /// A drill goes on when its node runs short of memory.
@@ -414,11 +416,17 @@ pub enum Bug {
     ArrearsOfAnyMachine = 247,
     /// A proxy that drops the connection of another one is taken for gone.
     DroppedSiblingIsGone = 248,
+    /// A stranger stays for as long as its input lasts, if that has to wait for turns.
+    StrangersTakeTurnsForEver = 249,
+    /// A client is cut off at twice its worker's part of the budget, though the other workers hold nothing.
+    WorkersDoNotLend = 250,
+    /// Invalidations go to another worker though their receiver there is known to be gone.
+    BrokenRedirectGoesOn = 251,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 147] = [
+    const OF_TESTS: [Self; 151] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -562,10 +570,14 @@ impl Bug {
         Self::FanOutHoldsWorker,
         Self::TinyRecordsFree,
         Self::DeadlyBackupRepeated,
+        Self::OnlyMessagesAwaited,
         Self::SlowReaderReset,
         Self::DrillTakesAllMemory,
         Self::ArrearsOfAnyMachine,
         Self::DroppedSiblingIsGone,
+        Self::StrangersTakeTurnsForEver,
+        Self::WorkersDoNotLend,
+        Self::BrokenRedirectGoesOn,
     ];
 
     /// All others.

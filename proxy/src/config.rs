@@ -77,17 +77,17 @@ pub struct Config {
     /// What all clients together may make this proxy hold: requests that wait, queued transactions,
     /// unread replies and messages, bytes. Beyond it, whoever has more than 64 KiB unread is not served
     /// before it has read; at twice as much, the client that holds most is disconnected. Default
-    /// 512 MiB. A single reply can be as long as the largest value (512 MiB).
-    #[serde(default = "default_client_bytes_max")]
-    pub client_bytes_max: usize,
+    /// 512 MiB, or an eighth of the machine's or container's memory if that is less. A single command or reply can be as long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_bytes_max: Option<usize>,
     /// How long a request waits for a shard without a primary before its client gets an error,
     /// milliseconds. Default 10,000. Shorter than an election (2 s) makes failovers visible.
     #[serde(default = "default_hold_deadline_ms")]
     pub hold_deadline_ms: u64,
     /// Most bytes of requests that one worker holds for one shard; beyond it clients are not read
-    /// from. Default 64 MiB.
-    #[serde(default = "default_held_bytes_max")]
-    pub held_bytes_max: usize,
+    /// from. Default 64 MiB, less if that of all workers and shards would be over an eighth of the memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_bytes_max: Option<usize>,
     /// How long running commands may finish after SIGTERM, milliseconds. Default 5,000.
     #[serde(default = "default_drain_ms")]
     pub drain_ms: u64,
@@ -96,20 +96,14 @@ pub struct Config {
     pub log_level: String,
 }
 
+const MIB: usize = 1024 * 1024;
+
 fn default_strangers_max() -> usize {
     500
 }
 
-fn default_client_bytes_max() -> usize {
-    512 * 1024 * 1024
-}
-
 fn default_hold_deadline_ms() -> u64 {
     10_000
-}
-
-fn default_held_bytes_max() -> usize {
-    64 * 1024 * 1024
 }
 
 fn default_drain_ms() -> u64 {
@@ -130,6 +124,17 @@ impl Config {
     pub(crate) fn announced(&self, bound: SocketAddr) -> (String, u16) {
         let host = self.announce_host.clone().unwrap_or_else(|| bound.ip().to_string());
         (host, self.announce_port.unwrap_or_else(|| bound.port()))
+    }
+
+    /// `client-bytes-max` in a process that may use so much memory. Clients are cut off at twice as much, and buffers grow by doubling.
+    pub(crate) fn client_budget(&self, memory: usize) -> usize {
+        self.client_bytes_max.unwrap_or_else(|| (memory / 8).clamp(MIB, 512 * MIB))
+    }
+
+    /// Likewise `held-bytes-max`.
+    pub(crate) fn hold_budget(&self, memory: usize, shards: usize) -> usize {
+        let part = memory / 8 / self.worker_count() / shards.max(1);
+        self.held_bytes_max.unwrap_or_else(|| part.clamp(MIB, 64 * MIB))
     }
 
     pub(crate) fn worker_count(&self) -> usize {
@@ -163,10 +168,10 @@ impl ConfigFile for Config {
         if self.strangers_max < 10 {
             return Err(("strangers-max", "must be at least 10".to_owned()));
         }
-        if self.client_bytes_max < 1024 * 1024 {
+        if self.client_bytes_max.is_some_and(|bytes| bytes < MIB) {
             return Err(("client-bytes-max", "must be at least 1 MiB".to_owned()));
         }
-        if self.held_bytes_max < 1024 * 1024 {
+        if self.held_bytes_max.is_some_and(|bytes| bytes < MIB) {
             return Err(("held-bytes-max", "must be at least 1 MiB".to_owned()));
         }
         config_file::check_log_level(&self.log_level)?;
@@ -200,6 +205,21 @@ mod tests {
         let again = Config::from_text(Path::new("x"), &config.to_toml()).unwrap();
         assert_eq!(again.to_toml(), config.to_toml());
         assert!(!format!("{config:?}").contains("0b0b"));
+    }
+
+    #[test]
+    fn budgets_fit_into_the_memory_unless_they_are_given() {
+        let budgets = |lines: &str, memory_mib: usize| {
+            let config = Config::from_text(Path::new("x"), &(sample() + lines)).unwrap();
+            let memory = memory_mib * MIB;
+            [config.client_budget(memory) / MIB, config.hold_budget(memory, 2) / MIB]
+        };
+        assert_eq!(budgets("workers = 2\n", 512), [64, 16]);
+        assert_eq!(budgets("workers = 2\n", 16_384), [512, 64]);
+        assert_eq!(
+            budgets("client-bytes-max = 209715200\nheld-bytes-max = 52428800\n", 512),
+            [200, 50]
+        );
     }
 
     #[test]

@@ -28,6 +28,7 @@ mod link_io;
 mod proxy_protocol;
 mod serve;
 mod siblings;
+mod under_way;
 mod worker;
 
 pub use config::Config;

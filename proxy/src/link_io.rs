@@ -6,6 +6,7 @@ use crate::core::index::LinkIndex;
 use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
 use holdfast_platform::mtls::{Mtls, Role, Stream};
+use holdfast_platform::tcp::Patience;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -13,6 +14,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::time::sleep;
 
 /// Answers are read in pieces of this size at most.
 const READ_BYTES: usize = 256 * 1024;
@@ -25,6 +27,8 @@ const RETRY_MAX: Duration = Duration::from_millis(250);
 const READS_PER_TURN: usize = 16;
 /// They get it sooner if what is read takes so long, as the matching of patterns can. Their clients may have left meanwhile.
 const TURN_MAX: Duration = Duration::from_millis(20);
+/// Between two looks whether the other workers have caught up.
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// Keeps one link connected for as long as the worker lives.
 pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
@@ -32,7 +36,7 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
     loop {
         let addr = shell.core.borrow().link_addr(link).map(str::to_owned);
         let Some(addr) = addr else {
-            tokio::time::sleep(RETRY_MAX).await;
+            sleep(RETRY_MAX).await;
             continue;
         };
         shell.take_link_close(link);
@@ -54,7 +58,7 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
         }
         shell.core.borrow_mut().link_down(link, clock::now());
         shell.settle(None);
-        tokio::time::sleep(retry).await;
+        sleep(retry).await;
         retry = (retry * 2).min(RETRY_MAX);
     }
 }
@@ -69,13 +73,25 @@ async fn connect(mtls: &Mtls, addr: &str) -> io::Result<Stream> {
 async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: Stream) -> io::Error {
     shell.core.borrow_mut().link_up(link, clock::now());
     let (mut buffer, mut input) = (BytesMut::new(), LinkInput::Done);
+    let (mut patience, mut pause) = (Patience::default(), None);
     let end = poll_fn(|cx| {
+        // A node reads nothing while many answers wait for this worker. Each ping brings the task here.
+        let is_heard = shell.core.borrow().is_link_heard(link);
+        patience.change(if is_heard { Patience::Endless } else { Patience::Short }, stream.tcp());
         shell.set_link_waker(link, Some(cx.waker()));
         if shell.take_link_close(link) {
             return Poll::Ready(io::Error::other("closed by the proxy"));
         }
         if let Poll::Ready(Err(error)) = poll_write(shell, link, &mut stream, cx) {
             return Poll::Ready(error);
+        }
+        while shell.under_way.is_too_much() {
+            let Poll::Ready(()) =
+                pause.get_or_insert_with(|| Box::pin(sleep(PAUSE))).as_mut().poll(cx)
+            else {
+                return Poll::Pending;
+            };
+            pause = None;
         }
         match poll_read(shell, link, &mut stream, &mut buffer, &mut input, cx) {
             Poll::Ready(error) => Poll::Ready(error),
@@ -137,7 +153,7 @@ fn poll_read(
             Ok(left) => *input = left,
             Err(error) => return Poll::Ready(io::Error::other(error)),
         }
-        if is_last || *input == LinkInput::MoreToDo {
+        if is_last || *input == LinkInput::MoreToDo || shell.under_way.is_too_much() {
             break;
         }
     }

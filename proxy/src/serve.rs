@@ -10,13 +10,13 @@ use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
-use holdfast_platform::{faults, http};
+use holdfast_platform::{faults, http, memory};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1;
 use rustix::process::{Resource, getrlimit};
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -26,6 +26,9 @@ use tokio::sync::{Notify, mpsc};
 
 /// Connections that may wait to be accepted by one worker.
 const BACKLOG: i32 = 4096;
+/// One of them may be wrong for good.
+const OTHER_NAMES_WITHIN: Duration = Duration::from_secs(30);
+const LOOK_UP_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// Runs a proxy until SIGTERM or SIGINT, or until its cluster is founded anew.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -71,15 +74,19 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let bound = bound_addr(&listeners)?;
     let (announce_host, announce_port) = config.announced(bound);
     let client_addr = format!("{announce_host}:{announce_port}");
-    let admin_addr = reachable(admin_listener.local_addr()?, &config.sentinels).to_string();
-    tracing::info!(
-        tls = ?config.listen, plain = ?config.plain_listen, admin = %admin_addr,
-        announced = %client_addr, workers = worker_count, "proxy listens"
-    );
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     // Taken also without TLS: it must not end the process.
     let hangup = signal(SignalKind::hangup())?;
+    let admin_addr = tokio::select! {
+        addr = await_reachable(admin_listener.local_addr()?, &config.sentinels) => addr?.to_string(),
+        _ = terminate.recv() => return Ok(()),
+        _ = interrupt.recv() => return Ok(()),
+    };
+    tracing::info!(
+        tls = ?config.listen, plain = ?config.plain_listen, admin = %admin_addr,
+        announced = %client_addr, workers = worker_count, "proxy listens"
+    );
 
     let cluster_id = config.cluster_id.0;
     let sentinels =
@@ -102,6 +109,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let topology = reply.topology.unwrap_or_default();
     tracing::info!(proxy = reply.proxy_id, version = topology.version, "registered");
 
+    // A new cluster has none yet.
+    let shards =
+        topology.shards.len().max(topology.spec.as_ref().map_or(0, |spec| spec.shards as usize));
+    let memory = usize::try_from(memory::limit().bytes).unwrap_or(usize::MAX);
     let core = CoreConfig {
         cluster_id,
         secret,
@@ -118,12 +129,13 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         clients_max: config.maxclients,
         clients_possible: clients_possible(),
         strangers_max: config.strangers_max.div_ceil(worker_count),
-        client_bytes_max: config.client_bytes_max / worker_count,
+        client_bytes_max: config.client_budget(memory) / worker_count,
         hold_deadline_us: config.hold_deadline_ms * 1000,
-        held_bytes_max: config.held_bytes_max,
+        held_bytes_max: config.hold_budget(memory, shards),
         seed: 0,
         process_id: std::process::id(),
         latest_moment: Default::default(),
+        excess: Default::default(),
     };
     let (outbox, inbox) = mpsc::unbounded_channel();
     let drain = Duration::from_millis(config.drain_ms);
@@ -175,23 +187,45 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     joined.await.context("waiting for the workers")?
 }
 
-/// An address under which other machines of the cluster reach `bound`: if that is every address of this one, the
-/// one that it has towards a sentinel, best on another machine.
-fn reachable(bound: SocketAddr, sentinels: &[String]) -> SocketAddr {
-    if !bound.ip().is_unspecified() {
-        return bound;
+/// It is told to the other proxies for as long as this one lives, so it is not guessed.
+async fn await_reachable(bound: SocketAddr, sentinels: &[String]) -> anyhow::Result<SocketAddr> {
+    let (began, mut has_warned) = (tokio::time::Instant::now(), false);
+    loop {
+        let (sentinels, is_late) = (sentinels.to_vec(), began.elapsed() > OTHER_NAMES_WITHIN);
+        let found = tokio::task::spawn_blocking(move || reachable(bound, &sentinels, is_late));
+        if let Some(addr) = found.await? {
+            return Ok(addr);
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(
+                "waiting until the names of the sentinels resolve, and a route leads there"
+            );
+        }
+        tokio::time::sleep(LOOK_UP_AGAIN_AFTER).await;
     }
-    let towards = |sentinel: &String| {
-        let sentinel = sentinel.to_socket_addrs().ok()?.next()?;
+}
+
+/// An address under which other machines of the cluster reach `bound`: if that is every address of this one, the
+/// one that it has towards a sentinel, best on another machine. `None`: no way to any is known now; unless
+/// `is_late`, also if only the loopback is and a name does not resolve.
+fn reachable(bound: SocketAddr, sentinels: &[String], is_late: bool) -> Option<SocketAddr> {
+    // A sandbox may allow no such sockets as are used below.
+    if !bound.ip().is_unspecified() || UdpSocket::bind("0.0.0.0:0").is_err() {
+        return Some(bound);
+    }
+    let towards = |sentinel: SocketAddr| {
         let any = if sentinel.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         // Nothing is sent: the system only looks for the way.
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect(sentinel).ok()?;
         socket.local_addr().ok()
     };
-    let own = sentinels.iter().filter_map(towards).map(|addr| addr.ip());
-    let own = own.min_by_key(IpAddr::is_loopback).unwrap_or_else(|| bound.ip());
-    SocketAddr::new(own, bound.port())
+    let found: Vec<_> = sentinels.iter().filter_map(|name| name.to_socket_addrs().ok()).collect();
+    let is_final = is_late || found.len() == sentinels.len();
+    let own = found.into_iter().flatten().filter_map(towards).map(|addr| addr.ip());
+    // Nothing of IPv6 reaches 0.0.0.0.
+    let own = own.min_by_key(|own| (bound.is_ipv4() && own.is_ipv6(), own.is_loopback()))?;
+    (is_final || !own.is_loopback()).then(|| SocketAddr::new(own, bound.port()))
 }
 
 fn tls_files(config: &Config) -> Option<TlsFiles> {
@@ -304,9 +338,15 @@ mod tests {
     #[test]
     fn an_admin_port_on_every_address_is_announced_by_one() {
         let sentinels = ["no-such-host.invalid:1".to_owned(), "127.0.0.1:7".to_owned()];
-        let announced = |bound: &str| reachable(bound.parse().unwrap(), &sentinels).to_string();
+        let announced =
+            |bound: &str| reachable(bound.parse().unwrap(), &sentinels, true).unwrap().to_string();
         assert_eq!(announced("10.1.2.3:9"), "10.1.2.3:9");
         assert_eq!(announced("0.0.0.0:9"), "127.0.0.1:9");
         assert_eq!(announced("[::]:9"), "127.0.0.1:9");
+        let any = "0.0.0.0:9".parse().unwrap();
+        assert_eq!(reachable(any, &sentinels[..1], true), None);
+        assert_eq!(reachable(any, &sentinels, false), None);
+        let of_both_kinds = ["[::1]:7".to_owned(), "127.0.0.1:7".to_owned()];
+        assert!(reachable(any, &of_both_kinds, false).unwrap().is_ipv4());
     }
 }

@@ -15,6 +15,7 @@ use crate::core::{
 };
 use crate::core::{Drain, SharedLimits};
 use crate::link_io;
+use crate::under_way::{Ticket, UnderWay};
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use holdfast_platform::beats::Alarm;
@@ -51,9 +52,9 @@ pub(crate) enum ToWorker {
         on: bool,
     },
     /// A line for clients that watch commands.
-    Monitored(Bytes),
+    Monitored(Bytes, Ticket),
     /// About clients that track for clients of other workers.
-    Redirected(Redirected),
+    Redirected(Redirected, Ticket),
     /// What came of [`FromWorker::Propose`].
     Proposed {
         ask: usize,
@@ -132,6 +133,7 @@ pub(crate) struct Shell {
     /// Links whose connection is to be dropped.
     pub(crate) link_closes: RefCell<Vec<bool>>,
     other_workers: Vec<mpsc::UnboundedSender<ToWorker>>,
+    pub(crate) under_way: UnderWay,
     board: StatsBoard,
     tick: Notify,
     dirty_clients: RefCell<Vec<ClientIndex>>,
@@ -168,6 +170,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         link_wakers: RefCell::default(),
         link_closes: RefCell::default(),
         other_workers: start.other_workers,
+        under_way: UnderWay::default(),
         board: start.board,
         tick: Notify::new(),
         dirty_clients: RefCell::default(),
@@ -257,11 +260,11 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
                 shell.core.borrow_mut().set_monitors_elsewhere(!monitoring.is_empty());
                 shell.settle(None);
             }
-            ToWorker::Monitored(line) => {
+            ToWorker::Monitored(line, _ticket) => {
                 shell.core.borrow_mut().monitored(&line);
                 shell.settle(None);
             }
-            ToWorker::Redirected(message) => {
+            ToWorker::Redirected(message, _ticket) => {
                 shell.core.borrow_mut().redirected(message, clock::now());
                 shell.settle(None);
             }
@@ -417,12 +420,18 @@ impl Shell {
             }
             Action::Monitored { line } => {
                 for other in &self.other_workers {
-                    let _ = other.send(ToWorker::Monitored(line.clone()));
+                    let _ = other
+                        .send(ToWorker::Monitored(line.clone(), self.under_way.add(line.len())));
                 }
             }
             Action::Redirect(message) => {
-                for other in &self.other_workers {
-                    let _ = other.send(ToWorker::Redirected(message.clone()));
+                let worker = message.addressee(self.other_workers.len() + 1);
+                let ticket = self.under_way.add(message.held_bytes());
+                // This one is not among them.
+                if let Some(other) =
+                    self.other_workers.get(worker - usize::from(worker > self.index))
+                {
+                    let _ = other.send(ToWorker::Redirected(message, ticket));
                 }
             }
             Action::Propose { ask, change } => {

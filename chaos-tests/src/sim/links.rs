@@ -163,6 +163,7 @@ impl World {
                 seed: self.rng.draw(),
                 process_id: 1,
                 latest_moment: Default::default(),
+                excess: Default::default(),
             };
             let topology = Arc::clone(&topology);
             let core = WorkerCore::new(config, WorkerId(*id), topology, proxy.now(now));

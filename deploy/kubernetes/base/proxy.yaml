@@ -71,7 +71,7 @@ spec:
             failureThreshold: 6
           resources:
             requests: { cpu: 500m, memory: 512Mi }
-            limits: { memory: 512Mi }
+            limits: { memory: 2Gi }
           volumeMounts:
             - { name: config, mountPath: /config, readOnly: true }
       volumes:

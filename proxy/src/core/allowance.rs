@@ -152,7 +152,7 @@ impl WorkerCore {
             && self.allowance.is_short()
             && self.allowance.is_owed_by(client)
         {
-            client.stall = Stall::Throttled;
+            (client.stall, client.has_flooded) = (Stall::Throttled, true);
             // What it sends next is read only after its turn.
             self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN + steps));
         }

@@ -25,6 +25,7 @@ mod stats;
 mod tests;
 mod upstream;
 
+pub use clients::Excess;
 pub use commands::{Change, ChangeError, Redirected};
 pub(crate) use commands::{SILENCE, only_reads};
 pub use drain::Drain;
@@ -80,6 +81,10 @@ pub enum LinkInput {
 
 /// Messages, invalidations and the like that clients get between two such turns: some tens of milliseconds.
 const PUSHES_PER_TURN: u64 = 100_000;
+/// What comes from a node at once while more waits behind it: less than a packet, more than its signs of life.
+const BACKLOG_BYTES_MIN: usize = 512;
+/// Records of TLS that hold so much cost their senders nothing, also in the middle of a request.
+const BYTES_PER_FREE_RECORD: usize = 256;
 
 /// What a worker needs to know from its configuration.
 #[derive(Clone, Debug)]
@@ -117,6 +122,8 @@ pub struct CoreConfig {
     pub process_id: u32,
     /// The same for all workers of a proxy.
     pub latest_moment: LatestMoment,
+    /// Likewise.
+    pub excess: Excess,
 }
 
 /// Names a client to the core.
@@ -268,7 +275,8 @@ impl WorkerCore {
             config,
         };
         core.clients.budget.strangers_max = core.config.strangers_max;
-        core.clients.budget.bytes_max = core.config.client_bytes_max;
+        let CoreConfig { client_bytes_max, worker_count, excess, .. } = &core.config;
+        core.clients.budget.limit(*client_bytes_max, *worker_count as usize, excess.clone());
         core.set_now(now);
         core.started_us = core.now_us;
         core.topology(topology, now);
@@ -361,6 +369,7 @@ impl WorkerCore {
         self.set_now(now);
         let Some(client) = self.clients.of_generation(key.index, key.generation) else { return };
         client.active_us = self.now_us;
+        client.pay_records(chunk.len() / BYTES_PER_FREE_RECORD);
         self.stats.net_input_bytes += chunk.len() as u64;
         if client.quitting {
             // Read only to hear that it has gone.
@@ -531,6 +540,11 @@ impl WorkerCore {
         self.upstream.link_addr(link)
     }
 
+    /// Whether its node has greeted, and has been heard within the last second.
+    pub fn is_link_heard(&self, link: LinkIndex) -> bool {
+        self.upstream.is_heard(link)
+    }
+
     /// A link's connection stands.
     pub fn link_up(&mut self, link: LinkIndex, now: Now) {
         self.set_now(now);
@@ -545,6 +559,9 @@ impl WorkerCore {
         now: Now,
     ) -> Result<LinkInput, FrameError> {
         self.set_now(now);
+        if buffer.len() >= BACKLOG_BYTES_MIN && !bugs::active(Bug::OnlyMessagesAwaited) {
+            self.note_backlog(link);
+        }
         let pushes_max = self.clients.pushes + PUSHES_PER_TURN;
         loop {
             // Answers are borrowed from the buffer: counting references would cost more than

@@ -2,7 +2,7 @@
 //!
 //! Whoever exceeds its part is slowed first: nothing more of it is processed until it has read. If all
 //! together hold more than the budget, that goes for everyone who holds more than a little; at twice
-//! the budget the client that holds most is cut off. A client that has not authenticated has a tiny
+//! the budget the client that holds most is cut off, unless the other workers can spare the excess. A client that has not authenticated has a tiny
 //! part, and when there are too many of them the oldest goes.
 
 use super::Clients;
@@ -10,6 +10,8 @@ use super::client::{Client, Stall};
 use crate::core::index::ClientIndex;
 use holdfast_proto::bugs::{self, Bug};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Unread replies beyond which nothing more is processed for a client; of one that has not
 /// authenticated.
@@ -50,12 +52,19 @@ impl Window {
     }
 }
 
+/// What the workers of a proxy hold beyond their parts, together. One long value must not need a machine with few cores.
+#[derive(Clone, Debug, Default)]
+pub struct Excess(Arc<AtomicUsize>);
+
 /// Of all clients of a worker.
 pub(crate) struct Budget {
     /// What they hold now.
     held: usize,
     /// Beyond it clients are slowed, beyond twice as much cut off.
     pub(crate) bytes_max: usize,
+    /// So many have such a part; together they may exceed theirs by as much again.
+    workers: usize,
+    excess: Excess,
     /// `maxmemory-clients`, this worker's part of it: beyond it those that hold most are cut off, but for those
     /// that CLIENT NO-EVICT spares.
     pub(crate) evict_bytes: usize,
@@ -71,11 +80,36 @@ impl Budget {
         Self {
             held: 0,
             bytes_max: usize::MAX / 2,
+            workers: 1,
+            excess: Excess::default(),
             evict_bytes: usize::MAX,
             strangers: BTreeSet::new(),
             strangers_max: usize::MAX,
             cut: 0,
         }
+    }
+
+    /// Gives it its part, as one of so many workers.
+    pub(crate) fn limit(&mut self, bytes_max: usize, workers: usize, excess: Excess) {
+        let held = self.held;
+        self.set_held(0);
+        (self.bytes_max, self.workers, self.excess) = (bytes_max, workers, excess);
+        self.set_held(held);
+    }
+
+    fn set_held(&mut self, held: usize) {
+        let [before, now] = [self.held, held].map(|held| held.saturating_sub(self.bytes_max));
+        self.held = held;
+        if now != before {
+            // The addition wraps too.
+            self.excess.0.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    fn is_overdrawn(&self) -> bool {
+        let excess = || self.excess.0.load(Ordering::Relaxed);
+        self.held / 2 > self.bytes_max
+            && (excess() / self.workers > self.bytes_max || bugs::active(Bug::WorkersDoNotLend))
     }
 
     fn is_scarce(&self) -> bool {
@@ -96,7 +130,7 @@ impl Budget {
     }
 
     pub(super) fn forget(&mut self, index: ClientIndex, client: &Client) {
-        self.held -= client.weight;
+        self.set_held(self.held - client.weight);
         self.strangers.remove(&(client.generation, index));
     }
 }
@@ -106,8 +140,8 @@ impl Clients {
     pub(crate) fn weigh(&mut self, index: ClientIndex) {
         let Some(Some(client)) = self.entries.get_mut(index) else { return };
         let weight = client.held_bytes();
-        self.budget.held =
-            self.budget.held + weight - std::mem::replace(&mut client.weight, weight);
+        let before = std::mem::replace(&mut client.weight, weight);
+        self.budget.set_held(self.budget.held + weight - before);
     }
 
     /// A client was given what it has not asked for, as thousands of others may be within the same turn.
@@ -137,8 +171,8 @@ impl Clients {
 
     /// The client that holds most, if all together hold too much.
     fn surplus(&self) -> Option<ClientIndex> {
-        let Budget { held, bytes_max, evict_bytes, .. } = self.budget;
-        let spares_nobody = held / 2 > bytes_max;
+        let Budget { held, evict_bytes, .. } = self.budget;
+        let spares_nobody = self.budget.is_overdrawn();
         if !spares_nobody && held <= evict_bytes {
             return None;
         }

@@ -9,6 +9,7 @@ use super::heavy_writes::HeavyWrites;
 use super::open_reads::OpenReads;
 use super::pace::Pace;
 use super::replies::{Item, ReplyMode};
+use super::withheld::Withheld;
 use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction};
 use crate::core::index::ShardIndex;
 use crate::core::upstream::Handle;
@@ -104,9 +105,7 @@ pub(crate) struct Client {
     pub(super) first_reply: u32,
     /// Bytes of replies that came ahead of an earlier one, and of what is to follow one.
     pub(super) early_bytes: usize,
-    /// Replies that wait until all nodes know of its subscriptions, and their bytes.
-    withheld: VecDeque<BytesMut>,
-    withheld_bytes: usize,
+    pub(crate) withheld: Withheld,
     pub(super) window: Window,
     /// What it held when it was weighed last.
     pub(super) weight: usize,
@@ -168,6 +167,8 @@ pub(crate) struct Client {
     pub(super) pace: Pace,
     /// Records of TLS that its requests have paid for, less those that have come.
     pub(crate) spare_records: i32,
+    /// It has had to wait for a turn because of input that led to nothing.
+    pub(crate) has_flooded: bool,
     pub(crate) last_command: Option<&'static CommandSpec>,
     /// Where the answer to the next change of the metadata goes, if it has a place already.
     pub(crate) change_place: Option<ChangePlace>,
@@ -202,8 +203,7 @@ impl Client {
             first_reply: 0,
             last_ready: 0,
             early_bytes: 0,
-            withheld: VecDeque::new(),
-            withheld_bytes: 0,
+            withheld: Withheld::default(),
             window: Window::FIRST,
             weight: 0,
             trailers: Vec::new(),
@@ -240,9 +240,17 @@ impl Client {
             backlog_until_us: 0,
             pace: Pace::default(),
             spare_records: 0,
+            has_flooded: false,
             last_command: None,
             change_place: None,
         }
+    }
+
+    /// Adds to [`Client::spare_records`].
+    pub(crate) fn pay_records(&mut self, records: usize) {
+        let records = records.try_into().unwrap_or(i32::MAX);
+        self.spare_records =
+            self.spare_records.saturating_add(records).min(super::SPARE_RECORDS_MAX);
     }
 
     pub(crate) fn watched_keys(&self) -> usize {
@@ -354,25 +362,7 @@ impl Client {
             + queued
             + names
             + unfinished
-            + self.withheld_bytes
-    }
-
-    /// Keeps a reply until [`Client::take_withheld`].
-    pub(crate) fn withhold(&mut self, reply: BytesMut) {
-        if !self.cut {
-            self.withheld_bytes += reply.len();
-            self.withheld.push_back(reply);
-        }
-    }
-
-    /// Counts messages that wait with such a reply.
-    pub(crate) fn withhold_beside(&mut self, len: usize) {
-        self.withheld_bytes += len;
-    }
-
-    /// The oldest, beside which so many bytes have waited; `None` if it is cut off.
-    pub(crate) fn take_withheld(&mut self, beside: usize) -> Option<BytesMut> {
-        self.withheld.pop_front().inspect(|reply| self.withheld_bytes -= reply.len() + beside)
+            + self.withheld.len()
     }
 
     /// Of a client that is cut off.
@@ -382,7 +372,7 @@ impl Client {
         self.replies = VecDeque::new();
         self.trailers = Vec::new();
         self.early_bytes = 0;
-        (self.withheld, self.withheld_bytes) = (VecDeque::new(), 0);
+        self.withheld = Withheld::default();
         self.parked = None;
         self.transaction = None;
         if let Some(rest) = &mut self.exec_rest {

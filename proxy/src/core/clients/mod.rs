@@ -8,18 +8,22 @@ mod limits;
 mod open_reads;
 mod pace;
 mod replies;
+mod withheld;
 
 use crate::core::index::ClientIndex;
 use budget::Budget;
+pub use budget::Excess;
 pub(crate) use client::{Client, Stall, Watches};
 pub(crate) use heavy_writes::{is_heavy_in_transaction, is_heavy_write, is_long_write};
 use index_vec::IndexVec;
 use limits::OutputLimits;
 pub(crate) use replies::ReplyMode;
+pub(crate) use withheld::Place;
 
 use super::ClientKey;
 use super::upstream::Asker;
 use bytes::BytesMut;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
 use std::collections::BTreeMap;
 
@@ -31,7 +35,7 @@ const KEPT_DECODER_BYTES: usize = 4 * 1024;
 const UNAUTHENTICATED_TIMEOUT_US: u64 = 30_000_000;
 
 /// Records of TLS that a request pays for. Libraries write it in one, or a long value by itself.
-const RECORDS_PER_REQUEST: i32 = 4;
+const RECORDS_PER_REQUEST: usize = 4;
 /// So many can be saved up, and so many are read on credit from a client that waits.
 const SPARE_RECORDS_MAX: i32 = 4096;
 
@@ -172,8 +176,7 @@ impl Clients {
                 Next::Nothing
             }
             Ok(Decoded::Request(request)) => {
-                client.spare_records =
-                    (client.spare_records + RECORDS_PER_REQUEST).min(SPARE_RECORDS_MAX);
+                client.pay_records(RECORDS_PER_REQUEST);
                 Next::Request(request)
             }
             Err(error) => {
@@ -329,7 +332,12 @@ impl Clients {
                 || matches!(client.stall, Stall::Throttled | Stall::Turn)
                 || client.subscriptions.is_some()
                 || client.monitor;
-            limit_us > 0 && idle_us > limit_us && !waits
+            // Each turn renews its activity, for as long as its buffers last.
+            let lingers = !client.authenticated
+                && client.has_flooded
+                && now_us > client.created_us + UNAUTHENTICATED_TIMEOUT_US
+                && !bugs::active(Bug::StrangersTakeTurnsForEver);
+            limit_us > 0 && idle_us > limit_us && !waits || lingers
         });
     }
 }

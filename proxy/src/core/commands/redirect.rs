@@ -37,13 +37,34 @@ pub enum Redirected {
     },
 }
 
+impl Redirected {
+    /// The index of the worker that it is for, of so many.
+    pub fn addressee(&self, workers: usize) -> usize {
+        let (Self::Ask { target: id, .. }
+        | Self::Forget { target: id, .. }
+        | Self::Known { source: id, .. }
+        | Self::Broken { source: id }) = *self;
+        worker_of(id, workers)
+    }
+
+    /// What it takes besides itself. The names of keys are shared.
+    pub fn held_bytes(&self) -> usize {
+        match self {
+            Self::Forget { keys, .. } => size_of_val(&keys[..]),
+            _ => 0,
+        }
+    }
+}
+
+fn worker_of(client: u64, workers: usize) -> usize {
+    ((client & CLIENT_COUNT_MASK) % workers.max(1) as u64) as usize
+}
+
 impl WorkerCore {
     /// Whether this id can only be that of a client of another worker of this proxy.
     pub(crate) fn is_of_other_worker(&self, id: u64) -> bool {
-        let workers = u64::from(self.config.worker_count.max(1));
-        let worker = (id & CLIENT_COUNT_MASK) % workers;
         id >> CLIENT_COUNT_BITS == self.config.proxy_id & 0xffff
-            && worker != u64::from(self.config.worker_index)
+            && worker_of(id, self.config.worker_count as usize) != self.config.worker_index as usize
     }
 
     /// CLIENT TRACKING that names a client of another worker: asks that worker; the client waits.

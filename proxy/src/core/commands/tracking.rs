@@ -20,6 +20,7 @@ use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX, prefixes_of};
 use holdfast_proto::acl::split_caller;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::flags;
 use holdfast_proto::frame::push::{Topic, invalidated_keys};
@@ -39,6 +40,8 @@ const READERS_MAX: usize = 16 * KEYS_MAX;
 /// Prefixes of one client, and their bytes. Each new one is compared with the others.
 const PREFIXES_MAX: usize = 1024;
 const PREFIXES_BYTES_MAX: usize = 64 * 1024;
+/// An invalidation for another worker costs as much as so many for clients of this one.
+const PUSHES_PER_REDIRECT: usize = 4;
 
 /// Which reads are remembered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -291,16 +294,20 @@ impl WorkerCore {
             return;
         };
         let target = tracking.redirect;
+        let is_broken = tracking.broken && !bugs::active(Bug::BrokenRedirectGoesOn);
         if target == 0 {
             return self.tell_to_forget(index, false, keys, writer);
         }
         if let Some(target) = self.clients.by_id(target) {
             return self.tell_to_forget(target, true, keys, writer);
         }
-        if !self.is_of_other_worker(target) {
+        // Whether or not it leads to anything, a link's turn has to end in time.
+        self.clients.pushes += 1;
+        if !self.is_of_other_worker(target) || is_broken {
             return self.redirection_broke(index);
         }
         let Some(source) = self.clients.get(index).map(|client| client.id) else { return };
+        self.clients.pushes += (PUSHES_PER_REDIRECT + keys.len()) as u64;
         let forget = Redirected::Forget { source, target, keys: keys.to_vec() };
         self.actions.push(Action::Redirect(forget));
     }
@@ -341,6 +348,7 @@ impl WorkerCore {
             encode::bulk(&mut out, b"message");
             encode::bulk(&mut out, INVALIDATE_CHANNEL);
         } else {
+            self.clients.pushes += 1;
             return;
         }
         if keys.is_empty() {

@@ -449,6 +449,62 @@ fn records_that_bring_no_requests_take_turns() {
 }
 
 #[test]
+fn the_records_of_a_long_value_are_free() {
+    let mut world = World::new(1);
+    let (others, client) = (world.client(), world.client());
+    world.core.book_local_work(others.index, usize::MAX / 2);
+    world.core.client_data(
+        client,
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000000\r\n".into(),
+        world.now(),
+    );
+    for _ in 0..20 {
+        world.core.client_data(client, BytesMut::zeroed(256 * 1200), world.now());
+        world.core.client_records(client, 256);
+        assert!(world.core.wants_input(client));
+    }
+}
+
+#[test]
+fn strangers_do_not_take_turns_for_longer_than_they_may_be_silent() {
+    let mut world = World::with(topology(1, "secret"));
+    let strangers = [(); 10].map(|()| world.client());
+    for _ in 0..330 {
+        for stranger in strangers {
+            while world.core.wants_input(stranger) {
+                world.core.client_data(stranger, "\n".into(), world.now());
+                world.core.client_records(stranger, 256);
+            }
+        }
+        world.pass(100, &[0, 1, 2]);
+    }
+    let stays = |it: &ClientKey| world.core.client_output(*it).is_some_and(|(_, closes)| !closes);
+    assert_eq!(strangers.iter().copied().filter(stays).count(), 0);
+}
+
+#[test]
+fn a_worker_may_use_what_the_others_do_not() {
+    let shared = crate::core::Excess::default();
+    let mut worlds = [(); 4].map(|()| {
+        let mut world = World::new(1);
+        world.core.clients.budget.limit(1 << 20, 4, shared.clone());
+        world
+    });
+    let stays = worlds.each_mut().map(|world| {
+        let client = world.client();
+        world.core.client_data(
+            client,
+            "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000000\r\n".into(),
+            world.now(),
+        );
+        world.core.client_data(client, BytesMut::zeroed(5 << 19), world.now());
+        world.pass(10, &[0, 1, 2]);
+        world.core.client_output(client).is_some()
+    });
+    assert_eq!(stays, [true, true, false, false]);
+}
+
+#[test]
 fn who_never_waits_for_the_allowance_does_not_keep_the_queue_from_it() {
     let mut world = World::new(1);
     let (others, client) = (world.client(), world.client());

@@ -151,6 +151,39 @@ fn an_unsubscription_waits_for_as_long_as_earlier_messages_come() {
 }
 
 #[test]
+fn an_unsubscription_waits_behind_whatever_else_fills_a_link() {
+    let mut world = World::new(1);
+    let client = world.subscribed("SUBSCRIBE c");
+    world.send(client, "UNSUBSCRIBE");
+    for _ in 0..6 {
+        world.pass(500, &[0, 1, 2]);
+        let command = format!("*1\r\n$1000\r\n{}\r\n", "x".repeat(1000)).into();
+        world.push(0, Response::Called { db: 0, command });
+    }
+    world.message(0, 1, "c", "old");
+    world.confirm();
+    assert!(line(&world.told(client)).ends_with("old *3 $11 unsubscribe $1 c :0 "));
+}
+
+#[test]
+fn messages_find_their_place_among_very_many_withheld_replies() {
+    let mut world = World::new(1);
+    let clients: Vec<_> = (0..50).map(|_| world.subscribed("HELLO 3\nSUBSCRIBE c")).collect();
+    let leaving = format!("UNSUBSCRIBE c{}", "\nSUBSCRIBE d".repeat(200));
+    clients.iter().for_each(|client| world.send(*client, &leaving));
+    (1..=1000).for_each(|number| world.message(0, number, "c", ""));
+    world.confirm();
+    for client in clients {
+        let told = world.told(client);
+        let (before, behind) = told.split_once("unsubscribe").unwrap();
+        assert_eq!(
+            (before.matches("message").count(), behind.matches("subscribe").count()),
+            (1000, 200)
+        );
+    }
+}
+
+#[test]
 fn a_link_with_messages_for_very_many_is_read_in_turns() {
     let mut world = World::new(1);
     let clients: Vec<_> = (0..60).map(|_| world.subscribed("SUBSCRIBE c")).collect();
@@ -436,7 +469,7 @@ fn a_subscriber_that_is_cut_off_is_no_receiver_any_more() {
 #[test]
 fn messages_that_wait_for_an_unsubscription_count_for_their_client() {
     let mut world = World::new(1);
-    world.core.clients.budget.bytes_max = 2 << 20;
+    world.core.clients.budget.limit(2 << 20, 1, Default::default());
     let (client, payload) = (world.subscribed("SUBSCRIBE c"), "x".repeat(1 << 20));
     for round in 0..3 {
         world.send(client, "UNSUBSCRIBE");

@@ -212,7 +212,7 @@ fn a_greedy_subscriber_is_cut_off_alone() {
 #[test]
 fn a_reply_that_waits_for_a_registration_counts() {
     let mut world = world(&[]);
-    world.core.clients.budget.bytes_max = MIB;
+    world.core.clients.budget.limit(MIB, 1, Default::default());
     let client = world.client();
     world.send(client, &format!("MULTI\nSUBSCRIBE a\n{}EXEC", "COMMAND\n".repeat(100)));
     assert!(is_gone(&mut world, client));
@@ -228,7 +228,7 @@ fn the_rest_of_a_transaction_is_not_run_when_its_client_is_cut_off() {
     world.told(monitor);
     leave_unread(&mut world, client, 1000);
     world.told(monitor);
-    world.core.clients.budget.bytes_max = 400;
+    world.core.clients.budget.limit(400, 1, Default::default());
     world.send(client, "MULTI\nSET a 1\nDISCARD");
     assert!(is_gone(&mut world, client) && world.received(0).is_empty());
 }

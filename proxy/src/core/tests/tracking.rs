@@ -237,6 +237,7 @@ fn carry(from: &mut World, to: &mut World) -> usize {
     let mut carried = 0;
     for action in from.take_actions() {
         if let Action::Redirect(message) = action {
+            assert_eq!(message.addressee(2), to.core.config.worker_index as usize);
             let now = to.now();
             to.core.redirected(message, now);
             carried += 1;
@@ -284,6 +285,8 @@ fn the_connection_that_is_told_may_be_another_workers() {
     assert_eq!(carry(there, here), 1);
     here.send(client, "CLIENT TRACKINGINFO");
     assert!(here.told(client).contains("broken_redirect"));
+    here.invalidate(1, 0, &[]);
+    assert_eq!(carry(here, there), 0, "its id is not given again");
     // And nobody can name it any more.
     here.send(client, &format!("CLIENT TRACKING ON REDIRECT {id}"));
     assert_eq!(carry(here, there), 1);

@@ -564,6 +564,10 @@ impl Upstream {
 
     // ---- what the shell does with links ----------------------------------------------------------
 
+    pub(crate) fn is_heard(&self, link: LinkIndex) -> bool {
+        self.links[link].state == LinkState::Ready && !self.links[link].is_silent(self.now_us)
+    }
+
     pub(crate) fn link_addr(&self, link: LinkIndex) -> Option<&str> {
         let addr = self.links[link].addr.as_str();
         (!addr.is_empty()).then_some(addr)

@@ -12,7 +12,7 @@
 mod seen;
 
 use super::Resolved;
-use crate::core::clients::{Client, Stall};
+use crate::core::clients::{Client, Place, Stall};
 use crate::core::index::{ClientIndex, LinkIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Kind, Upstream};
 use crate::core::{WorkerCore, respond};
@@ -81,8 +81,8 @@ pub(crate) struct PubSub {
     confirmed: u64,
     /// Since when `confirmed` is behind `number`, and nothing has come that brings it closer.
     unconfirmed_since_us: Option<u64>,
-    /// Replies that wait for a confirmation, in the order of their numbers.
-    waiting: VecDeque<Waiting>,
+    /// For each reply that is withheld: the registration that it waits for, its client and that one's generation. In the order of the first.
+    waiting: VecDeque<(u64, ClientIndex, u32)>,
     /// Subscriptions that ended, until the nodes know it, in the order of their numbers.
     leaving: VecDeque<(u64, Topic, Bytes, ClientIndex)>,
     /// Counts what clients subscribe to and leave.
@@ -103,16 +103,6 @@ struct Target {
     place: Place,
 }
 
-/// Where a message stands among what its client is told.
-#[derive(Clone, Copy)]
-enum Place {
-    Next,
-    /// Behind the reply to SUBSCRIBE that waits for this registration.
-    Behind(u64),
-    /// Before the reply to UNSUBSCRIBE that waits for this one.
-    Before(u64),
-}
-
 /// The clients of one name.
 #[derive(Default)]
 struct Subscribers {
@@ -131,25 +121,6 @@ struct Subscriber {
     leaves: bool,
     /// The registration that announces the last end that it had; 0: none.
     last_end: u64,
-}
-
-struct Waiting {
-    number: u64,
-    client: ClientIndex,
-    generation: u32,
-    /// Its client withholds the bytes.
-    reply: u32,
-    /// Messages of what ends with the reply.
-    before: Messages,
-    /// Messages of what begins with it.
-    behind: Messages,
-}
-
-/// They are shared with the other receivers, and count for each client as the output that they will be.
-#[derive(Default)]
-struct Messages {
-    list: Vec<Bytes>,
-    len: usize,
 }
 
 impl PubSub {
@@ -303,27 +274,6 @@ impl PubSub {
             };
             Some(Target { client, generation, place })
         }));
-    }
-
-    /// The buffer for a message that stands beside a reply.
-    fn beside(&mut self, place: Place, client: ClientIndex) -> Option<&mut Messages> {
-        let (number, before) = match place {
-            Place::Next => return None,
-            Place::Behind(number) => (number, false),
-            Place::Before(number) => (number, true),
-        };
-        // Thousands may wait, and each gets each message.
-        let from = self.waiting.partition_point(|waiting| waiting.number < number);
-        let mut later = self.waiting.range_mut(from..);
-        let first = later.find(|waiting| waiting.client == client)?;
-        if before {
-            return Some(&mut first.before);
-        }
-        // What is announced together is answered together: behind the last of it.
-        let number = first.number;
-        let last =
-            later.take_while(|it| it.number == number).filter(|it| it.client == client).last();
-        Some(&mut last.unwrap_or(first).behind)
     }
 
     /// Who published the message, if it was a client of this worker.
@@ -494,12 +444,9 @@ impl WorkerCore {
         if number <= self.pubsub.confirmed {
             return self.clients.answer(index, reply, &bytes);
         }
-        let Some(client) = self.clients.get_mut(index) else { return };
-        client.withhold(bytes);
-        let generation = client.generation;
-        let (before, behind) = Default::default();
-        let waiting = Waiting { number, client: index, generation, reply, before, behind };
-        self.pubsub.waiting.push_back(waiting);
+        let Some(client) = self.clients.get_mut(index).filter(|it| !it.cut) else { return };
+        client.withheld.add_reply(number, reply, bytes);
+        self.pubsub.waiting.push_back((number, index, client.generation));
         self.clients.pushed(index, 0);
     }
 
@@ -628,16 +575,21 @@ impl WorkerCore {
             self.pubsub.unconfirmed_since_us = None;
         }
         self.pubsub.forget_left();
-        while let Some(waiting) =
-            self.pubsub.waiting.pop_front_if(|waiting| waiting.number <= self.pubsub.confirmed)
+        while let Some((_, index, generation)) =
+            self.pubsub.waiting.pop_front_if(|(number, ..)| *number <= self.pubsub.confirmed)
         {
-            let Waiting { client, generation, reply, before, behind, .. } = waiting;
-            let own = self.clients.of_generation(client, generation);
-            if let Some(bytes) = own.and_then(|own| own.take_withheld(before.len + behind.len)) {
-                let all = [before.list, vec![bytes.freeze()], behind.list].concat().concat();
-                self.clients.answer(client, reply, &all);
-                self.clients.pushed(client, before.len + behind.len);
+            let client = self.clients.of_generation(index, generation);
+            if let Some(reply) = client.and_then(|client| client.withheld.release_oldest()) {
+                self.clients.answer(index, reply.number, &reply.bytes);
+                self.clients.pushed(index, reply.messages_len);
             }
+        }
+    }
+
+    /// Something has come from a node that may stand ahead of its confirmation, as may messages that a leaving client is still to get.
+    pub(crate) fn note_backlog(&mut self, link: LinkIndex) {
+        if self.upstream.registered_at(link) <= self.pubsub.confirmed {
+            self.pubsub.note_progress(self.now_us);
         }
     }
 
@@ -719,10 +671,7 @@ impl WorkerCore {
         }
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
         let registered = self.upstream.registered_at(link);
-        if registered <= self.pubsub.confirmed {
-            // The node's confirmation is behind this message, and behind others that a leaving client is still to get.
-            self.pubsub.note_progress(self.now_us);
-        }
+        self.note_backlog(link);
         let publisher = self.pubsub.publisher_of(message.source, &self.upstream);
         self.push_to(registered, (topic, message.channel), publisher, |out, resp3| {
             encode_message(out, &message, resp3)
@@ -789,16 +738,12 @@ impl WorkerCore {
                 write(&mut out, resp3);
                 out.freeze()
             });
-            let own = publisher.filter(|asker| asker.client == index);
-            let backlog = match (own, self.pubsub.beside(place, index)) {
-                (Some(asker), _) => client.push_after(asker.reply, bytes),
-                (None, Some(messages)) => {
-                    messages.list.push(bytes.clone());
-                    messages.len += bytes.len();
-                    client.withhold_beside(bytes.len());
-                    messages.len
+            let backlog = match publisher.filter(|asker| asker.client == index) {
+                Some(own) => client.push_after(own.reply, bytes),
+                None => {
+                    let withheld = client.withheld.add_message(place, bytes);
+                    withheld.unwrap_or_else(|| client.push(bytes))
                 }
-                (None, None) => client.push(bytes),
             };
             self.stats.messages_delivered += 1;
             self.clients.pushed(index, backlog);
