@@ -5,6 +5,7 @@ mod blocks;
 mod pressure;
 
 pub use blocks::Allocator;
+pub(crate) use pressure::withheld_of;
 
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Alarm;
@@ -102,16 +103,18 @@ fn release_now_and_then(allocator: &Allocator) -> ! {
         let (now, resident) = (clock::monotonic(), Usage::now().resident_bytes);
         if now >= next_release {
             allocator.release();
+            pressure.relax();
             next_release = now + clock::until_next(PERIOD);
         }
         if pressure.calls_for_trim(resident) {
             allocator.release();
             trim();
             pressure.note_trimmed(Usage::now().resident_bytes);
-            // The others have the heap for most of the time.
-            std::thread::sleep(4 * clock::monotonic().saturating_sub(now));
         }
-        std::thread::sleep(pressure.next_look(resident).min(clock::until_next(PERIOD)));
+        pressure.publish();
+        // The others have the heap for most of the time.
+        let rest = 2 * clock::monotonic().saturating_sub(now);
+        std::thread::sleep(pressure.next_look(resident).min(clock::until_next(PERIOD)).max(rest));
     }
 }
 

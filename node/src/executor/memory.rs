@@ -88,6 +88,12 @@ impl MemoryLimit {
         (used - borne).saturating_sub(max)
     }
 
+    /// Of the limit, because the process is short of memory.
+    fn withheld(&self) -> usize {
+        let max = self.max.filter(|_| self.eviction.policy != EvictPolicy::NoEviction);
+        max.map_or(0, crate::allocator::withheld_of)
+    }
+
     /// Eviction does not keep up, or scripts go on adding beyond the limit.
     fn is_overrun(&self, excess: usize) -> bool {
         let least = self.least_excess.get().map_or(excess, |least| least.min(excess));
@@ -177,7 +183,7 @@ impl Executor {
         let used = self.engine.memory_used() - beyond;
         self.limit_code();
         let of_clients = self.engine.clients_memory();
-        let excess = self.memory.excess(used, of_clients);
+        let excess = self.memory.excess(used + self.memory.withheld(), of_clients);
         self.limit_growth(used, excess, of_clients);
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {
