@@ -107,6 +107,10 @@ fn release_now_and_then(allocator: &Allocator) -> ! {
             next_release = now + clock::until_next(PERIOD);
         }
         if pressure.calls_for_trim(resident) {
+            // A container may be given more while it runs.
+            pressure.set_limit(holdfast_platform::memory::limit().bytes);
+        }
+        if pressure.calls_for_trim(resident) {
             allocator.release();
             trim();
             pressure.note_trimmed(Usage::now().resident_bytes);

@@ -37,6 +37,10 @@ impl Pressure {
         Self { limit, least: 0, given_up: 0 }
     }
 
+    pub(super) fn set_limit(&mut self, limit: u64) {
+        self.limit = limit;
+    }
+
     /// Within the last fifth, and only if it has grown: data that really take so much must not have it trim all the time.
     pub(super) fn calls_for_trim(&mut self, resident: u64) -> bool {
         self.least = self.least.min(resident);
