@@ -11,6 +11,7 @@
 //! | `HOLDFAST_CLOCK_OFFSET_MS=N` | wall clock ahead (or behind, if negative) by N ms |
 //! | `HOLDFAST_CLOCK_RATE_PPM=N` | wall clock and lease clock run N millionths too fast (or slow) |
 //! | `HOLDFAST_BOOT_ID=TEXT` | the machine's boot id |
+//! | `HOLDFAST_MEMORY_MB=N` | it goes by a limit of N MiB, which nothing enforces |
 //!
 //! A variable holds for all processes that inherit it; the file is for one process and takes effect
 //! within [`POLL`]. Each of its lines is a fault, an empty or missing file means none:
@@ -211,6 +212,11 @@ impl Faults {
         let wrong = self.clock_offset_ms != 0 || self.clock_rate_ppm != 0 || gained_ns != 0;
         CLOCK_WRONG.store(wrong, Ordering::Relaxed);
     }
+}
+
+/// Known before [`start`]: the allocator asks first.
+pub(crate) fn memory_limit() -> Option<u64> {
+    std::env::var("HOLDFAST_MEMORY_MB").ok()?.parse::<u64>().ok()?.checked_mul(1 << 20)
 }
 
 fn parse_failpoint(text: &str) -> Option<(Point, u64)> {

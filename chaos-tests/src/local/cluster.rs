@@ -1,6 +1,7 @@
 //! A whole cluster as processes of this machine, each with an address of its own.
 
 use super::disks::Disks;
+use super::memory::MemoryLimit;
 use super::network::{LinkFault, Network};
 use super::processes::{Processes, Spec, Supervisor};
 use crate::harness::unhealthy;
@@ -108,7 +109,8 @@ impl LocalCluster {
                 let path = data.join(format!("{name}.toml"));
                 let folder = data.join(name);
                 std::fs::create_dir_all(&folder)?;
-                if let Some(megabytes) = shape.disk_mb.filter(|_| role == "node") {
+                let disk_mb = shape.disk_mb.filter(|_| role == "node");
+                if let Some(megabytes) = disk_mb {
                     disks.mount(&folder, megabytes)?;
                 }
                 // A power cut is told by a change, so the first start names one too.
@@ -136,7 +138,9 @@ impl LocalCluster {
                     .map(str::to_owned)
                     .to_vec(),
                     environment: vec![("HOLDFAST_FAULTS".to_owned(), "1".to_owned())],
-                    memory_mb: shape.memory_mb,
+                    memory: shape
+                        .memory_mb
+                        .map(|mb| MemoryLimit::new(name, mb, disk_mb.unwrap_or(0))),
                     log: logs.join(format!("{name}.log")),
                 })?;
             }

@@ -2,6 +2,7 @@
 
 pub mod cluster;
 mod disks;
+mod memory;
 pub mod network;
 mod processes;
 

@@ -1,5 +1,6 @@
 //! Runs processes, hurts them, and starts each again when it dies.
 
+use super::memory::MemoryLimit;
 use super::network::Network;
 use crate::target::Death;
 use anyhow::Context;
@@ -23,8 +24,7 @@ pub struct Spec {
     pub name: String,
     pub command: Vec<String>,
     pub environment: Vec<(String, String)>,
-    /// What it may allocate.
-    pub memory_mb: Option<u32>,
+    pub memory: Option<MemoryLimit>,
     pub log: PathBuf,
 }
 
@@ -99,9 +99,7 @@ impl Processes {
     fn spawn(&self, slot: &mut Slot) -> anyhow::Result<()> {
         let log = OpenOptions::new().create(true).append(true).open(&slot.spec.log)?;
         let mut words = self.network.prefix(&slot.spec.name);
-        if let Some(megabytes) = slot.spec.memory_mb {
-            words.extend(["prlimit".to_owned(), format!("--data={}", u64::from(megabytes) << 20)]);
-        }
+        words.extend(slot.spec.memory.iter().flat_map(MemoryLimit::prefix));
         words.extend(slot.spec.command.iter().cloned());
         let child = Command::new(&words[0])
             .args(&words[1..])

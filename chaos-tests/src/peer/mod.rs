@@ -176,7 +176,7 @@ fn spec(
     let path = folder.join("redis.conf");
     std::fs::write(&path, config)?;
     Ok(Spec {
-        memory_mb: None,
+        memory: None,
         name: name.to_owned(),
         command: vec![program.to_owned(), path.to_str().context("a plain path")?.to_owned()],
         environment: vec![("TZ".to_owned(), "UTC".to_owned())],

@@ -31,7 +31,7 @@ pub(crate) struct LocalArgs {
     /// Give each node a file system of this size, which the fault `disk-full` really fills.
     #[arg(long, value_name = "MB")]
     disk_mb: Option<u32>,
-    /// Let no process allocate more, and the data take a quarter of it.
+    /// Let no process take more, and the data take a quarter of it.
     #[arg(long, value_name = "MB")]
     memory_mb: Option<u32>,
     /// End with a FLUSHALL amid the work, and judge what comes back in new clusters of so many shards, like 1,2,5.
