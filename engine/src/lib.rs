@@ -48,7 +48,7 @@ mod table;
 pub mod value;
 
 pub use audit::AuditPosition;
-pub use checkpoint::{CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
+pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
 pub use config::{EncodingLimits, EngineConfig, SCRIPT_BUDGET_DEFAULT};
 pub use effect::{Effect, Watched};
 pub use engine::{Engine, ReadOutcome, Stats, visit_loaded_code};

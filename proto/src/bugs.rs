@@ -422,11 +422,13 @@ pub enum Bug {
     WorkersDoNotLend = 250,
     /// Invalidations go to another worker though their receiver there is known to be gone.
     BrokenRedirectGoesOn = 251,
+    /// A large value that changes during a checkpoint is serialised into memory, however short that is.
+    LargeValueHeldTwice = 253,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 151] = [
+    const OF_TESTS: [Self; 152] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -578,6 +580,7 @@ impl Bug {
         Self::StrangersTakeTurnsForEver,
         Self::WorkersDoNotLend,
         Self::BrokenRedirectGoesOn,
+        Self::LargeValueHeldTwice,
     ];
 
     /// All others.

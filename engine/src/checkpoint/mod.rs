@@ -15,13 +15,14 @@
 //!
 //! A large value is written in parts, so that no step takes long. If it is about to change while it is
 //! *open*, the rest is written first; what else is preserved meanwhile waits *aside*, for it would
-//! stand in the middle of the value.
+//! stand in the middle of the value. Where memory is short, such bytes do not wait for the next step ([`outlet`]).
 //!
 //! Lanes are preserved in the same way, a slot at a time ([`lanes::LaneRecorder`]). Waiters and watch
 //! counters are written when the checkpoint begins: they are small.
 
 pub(crate) mod lanes;
 mod load;
+mod outlet;
 pub(crate) mod sections;
 mod summary;
 
@@ -29,6 +30,8 @@ mod summary;
 mod tests;
 
 pub use load::{LoadError, TrialLoad};
+pub use outlet::CheckpointOutlet;
+pub(crate) use outlet::Spill;
 pub use summary::CheckpointSummary;
 
 use crate::engine::Engine;
@@ -37,9 +40,11 @@ use crate::hash;
 use crate::keyspace::{Db, Keyspace};
 use crate::lane::Lanes;
 use crate::rdb::encode::{self, StringWriter};
-use crate::rdb::{self, crc64, opcode};
+use crate::rdb::{self, opcode};
 use crate::table::Keyed;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
+use outlet::LOOK_EVERY_BYTES;
 use sections::Totals;
 
 /// Keys of a slot are counted in advance, for the loader to size its tables, from this many on.
@@ -62,8 +67,6 @@ pub(crate) struct Checkpoint {
     clock_ahead_ms: i64,
     /// Serialised and not yet handed out.
     pending: Vec<u8>,
-    /// Covers everything handed out.
-    crc: u64,
     strings: StringWriter,
     /// The database that the last SELECTDB named.
     selected: Option<u16>,
@@ -110,6 +113,13 @@ impl Large {
     }
 }
 
+/// Whether it is written in parts: by its elements, or by their length.
+fn is_large(entry: &Entry) -> bool {
+    let value = entry.value();
+    rdb::value::is_large(value)
+        || (entry.accounted() > LOOK_EVERY_BYTES && rdb::value::has_parts(value))
+}
+
 const OPEN_IS_THERE: &str = "an open value is written out before its entry goes";
 
 impl Engine {
@@ -124,6 +134,15 @@ impl Engine {
         sections::write_head(self, &mut checkpoint.pending);
         self.space.checkpoint = Some(Box::new(checkpoint));
         self.lanes.recorder = Some(Box::default());
+    }
+
+    /// Gives the checkpoint under way somewhere to put what commands have it write, when memory is short.
+    pub fn checkpoint_spill_to(&mut self, outlet: impl CheckpointOutlet + 'static) {
+        if let Some(checkpoint) = &mut self.space.checkpoint
+            && !bugs::active(Bug::LargeValueHeldTwice)
+        {
+            checkpoint.strings.spill.outlet = Some(Box::new(outlet));
+        }
     }
 
     /// Appends about `budget_bytes` more of the checkpoint to `out`: more if a single value is
@@ -160,7 +179,6 @@ impl Checkpoint {
             number,
             clock_ahead_ms: space.clock_ahead_ms,
             pending: Vec::new(),
-            crc: 0,
             strings,
             selected: None,
             origins: (0..space.dbs.len() as u16).collect(),
@@ -178,6 +196,23 @@ impl Checkpoint {
         self.number
     }
 
+    /// Whether a large value is written in part.
+    #[inline]
+    pub(crate) fn has_open_value(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Before `entry` is preserved while another value is open.
+    #[cold]
+    pub(crate) fn make_way(&mut self, entry: &Entry, dbs: &[Db]) {
+        let more_bytes = entry.own_memory() + entry.accounted();
+        if entry.checkpoint() != self.number
+            && !self.strings.spill.may_go_aside(self.aside.len(), more_bytes)
+        {
+            self.settle(dbs);
+        }
+    }
+
     /// To be called before an entry of database `db` is changed, or with one that was just removed.
     #[inline]
     pub(crate) fn preserve(&mut self, db: u16, entry: &Entry) {
@@ -189,9 +224,8 @@ impl Checkpoint {
     #[cold]
     fn preserve_now(&mut self, db: usize, entry: &Entry) {
         match &self.open {
-            Some((open, at)) if open.db == db && *open.key == *entry.key() => {
-                let at = *at;
-                self.write_open(entry, at, usize::MAX);
+            Some((open, _)) if open.db == db && *open.key == *entry.key() => {
+                self.finish_open(entry);
             }
             _ => self.write_entry(self.origins[db], entry),
         }
@@ -199,8 +233,14 @@ impl Checkpoint {
 
     /// To be called before databases are flushed or swapped: nothing stays open.
     pub(crate) fn settle(&mut self, dbs: &[Db]) {
-        if let Some((open, at)) = &self.open {
-            let (entry, at) = (open.find(dbs).expect(OPEN_IS_THERE), *at);
+        if let Some((open, _)) = &self.open {
+            self.finish_open(open.find(dbs).expect(OPEN_IS_THERE));
+        }
+    }
+
+    /// Writes the rest of the open value, whose entry this is.
+    fn finish_open(&mut self, entry: &Entry) {
+        if let Some((_, at)) = self.open {
             self.write_open(entry, at, usize::MAX);
         }
     }
@@ -282,7 +322,7 @@ impl Checkpoint {
                 if entry.checkpoint() == self.number {
                     return;
                 }
-                if rdb::value::is_large(entry.value()) {
+                if is_large(entry) {
                     large.push(Large { db, slot, key: entry.key().into() });
                 } else {
                     self.write_entry(origin, entry);
@@ -320,9 +360,16 @@ impl Checkpoint {
 
     fn write_entry(&mut self, origin: u16, entry: &Entry) {
         let value = entry.value();
+        self.strings.spill.is_aside = self.open.is_some();
         self.write_key(origin, entry);
         let out = if self.open.is_some() { &mut self.aside } else { &mut self.pending };
-        rdb::value::write(value, &mut self.strings, out);
+        if is_large(entry) {
+            rdb::value::write_head(value, &self.strings, out);
+            rdb::value::write_parts(value, 0, usize::MAX, &mut self.strings, out);
+        } else {
+            rdb::value::write(value, &mut self.strings, out);
+        }
+        self.strings.spill.is_aside = false;
         self.done_with(entry);
     }
 
@@ -377,13 +424,13 @@ impl Checkpoint {
         }
         self.open = None;
         self.done_with(entry);
-        self.pending.append(&mut self.aside);
+        self.pending.extend(std::mem::take(&mut self.aside));
     }
 
     fn hand_out(&mut self, done: bool, out: &mut Vec<u8>) {
-        self.crc = crc64::update(self.crc, &self.pending);
+        let crc = self.strings.spill.let_go(&self.pending);
         if done {
-            self.pending.extend_from_slice(&self.crc.to_le_bytes());
+            self.pending.extend_from_slice(&crc.to_le_bytes());
         }
         if out.is_empty() && self.pending.len() > out.capacity() {
             *out = std::mem::take(&mut self.pending);

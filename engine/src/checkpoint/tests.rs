@@ -429,3 +429,90 @@ fn a_checkpoint_keeps_a_database_only_from_its_first_flush() {
     (0..100).for_each(|_| engine.space.flush(0));
     assert_eq!(engine.space.checkpoint.as_ref().map(|it| it.detached.len()), Some(1));
 }
+
+/// Memory is always short; what it is given, in order.
+#[derive(Clone, Default)]
+struct Spilled(std::sync::Arc<std::sync::Mutex<Vec<Vec<u8>>>>);
+
+impl CheckpointOutlet for Spilled {
+    fn is_short(&mut self, _: usize) -> bool {
+        true
+    }
+
+    fn take(&mut self, bytes: Vec<u8>) {
+        self.0.lock().unwrap().push(bytes);
+    }
+}
+
+#[test]
+fn large_values_that_change_are_not_held_twice_where_memory_is_short() {
+    const ELEMENT_BYTES: usize = 200_000;
+    let changes = |key| {
+        let (db, in_ms) = (0, Some(5));
+        [Change::Touch { db, key }, Change::Remove { db, key }, Change::Expire { db, key, in_ms }]
+    };
+    // Before any is open, and while each of them is.
+    for (steps, way) in (0..6).flat_map(|steps| (0..4).map(move |way| (steps * 16, way))) {
+        let mut world = World::new();
+        let (mut list, mut hash) = (List::new(), Hash::new());
+        for number in 0..40u8 {
+            list.push(End::Back, &[number; ELEMENT_BYTES], &EncodingLimits::REDIS);
+            hash.set(&[number], &[number; ELEMENT_BYTES], &EncodingLimits::REDIS);
+        }
+        let mut zset = ZSet::new();
+        (0..40).for_each(|number| {
+            _ = zset.insert(&[number; ELEMENT_BYTES], 1.0, &EncodingLimits::REDIS)
+        });
+        world.keys(0).insert(&name(3), Value::ZSet(zset), None);
+        world.keys(0).insert(&name(1), Value::List(list), None);
+        world.keys(0).insert(&name(2), Value::Hash(hash), None);
+        let (expected, mut spilled) = (world.engine.digest(), Spilled::default());
+        world.engine.checkpoint_begin();
+        world.engine.checkpoint_spill_to(spilled.clone());
+        for step in 0.. {
+            if step == steps {
+                let change =
+                    |key| changes(key).get(way).cloned().unwrap_or(Change::Flush { db: 0 });
+                [1, 2].into_iter().for_each(|key| world.change(&change(key)));
+            }
+            let mut bytes = Vec::new();
+            let step = world.engine.checkpoint_step(1000, &mut bytes);
+            spilled.take(bytes);
+            if step == CheckpointStep::Done {
+                break;
+            }
+        }
+        let pieces = spilled.0.lock().unwrap();
+        let longest = pieces.iter().map(Vec::len).max().unwrap();
+        assert!(longest < 4 << 20, "{longest} bytes at once, after {steps} steps, by change {way}");
+        assert_eq!(load(&pieces.concat()).unwrap().engine.digest(), expected);
+    }
+}
+
+#[test]
+fn nor_are_the_pending_entries_of_a_stream() {
+    let (mut world, mut spilled) = (World::new(), Spilled::default());
+    let (mut stream, mut group) = (Stream::default(), Group::new(b"group", StreamId::MIN, None));
+    let consumer = Some(group.see_consumer(b"consumer", 1).0);
+    for n in 1..100_000 {
+        group.set_pending(Pending {
+            id: StreamId::new(n, 0),
+            delivered_ms: n,
+            deliveries: 1,
+            consumer,
+        });
+    }
+    stream.groups_mut().insert(group);
+    world.keys(0).insert(&name(1), Value::Stream(Box::new(stream)), None);
+    world.engine.checkpoint_begin();
+    world.engine.checkpoint_spill_to(spilled.clone());
+    let mut step = CheckpointStep::More;
+    while step == CheckpointStep::More {
+        let mut bytes = Vec::new();
+        step = world.engine.checkpoint_step(1000, &mut bytes);
+        spilled.take(bytes);
+    }
+    let pieces = spilled.0.lock().unwrap();
+    assert!(pieces.iter().all(|piece| piece.len() < 2 << 20));
+    assert_eq!(load(&pieces.concat()).unwrap().engine.digest(), world.engine.digest());
+}

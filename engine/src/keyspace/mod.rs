@@ -281,12 +281,24 @@ impl Keyspace {
         key: &[u8],
     ) -> Option<&mut Entry> {
         self.note_change(db, key);
+        self.make_way(db, slot, key);
         let slots = self.dbs[usize::from(db)].slot_for_lookup(slot)?;
         let entry = slots.entries.get_mut_hashed(hash, key)?;
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.preserve(db, entry);
         }
         Some(entry)
+    }
+
+    /// See [`Checkpoint::make_way`].
+    #[inline]
+    fn make_way(&mut self, db: u16, slot: usize, key: &[u8]) {
+        if let Some(checkpoint) = self.checkpoint.as_mut().filter(|it| it.has_open_value())
+            && let Some(keys) = self.dbs[usize::from(db)].slot(slot)
+            && let Some(entry) = keys.entries.get(key)
+        {
+            checkpoint.make_way(entry, &self.dbs);
+        }
     }
 
     /// To be called for every change of a key, also for those that WATCH does not see.
@@ -372,6 +384,7 @@ impl Keyspace {
         key: &[u8],
     ) -> Option<Entry> {
         self.note_change(db_number, key);
+        self.make_way(db_number, slot, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slot_mut(slot)?;
         let before = keys.memory();
@@ -413,6 +426,7 @@ impl Keyspace {
         at: Option<Deadline>,
     ) -> bool {
         self.note_change(db_number, key);
+        self.make_way(db_number, slot, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slots.get_mut(slot).and_then(Option::as_deref_mut);
         let Some(keys) = keys else { return false };

@@ -142,6 +142,10 @@ impl Keys<'_> {
     /// As [`Keys::find`], for an entry about to be changed in place.
     fn find_to_change(&mut self, key: &[u8]) -> Option<&mut Entry> {
         self.space.note_change(self.db, key);
+        if self.space.checkpoint.is_some() {
+            let (slot, _) = self.place(key);
+            self.space.make_way(self.db, slot, key);
+        }
         let entry: *mut Entry = self.find(key)?;
         // SAFETY: as in `find`; the checkpoint is apart from the entries, and only reads this one.
         unsafe {

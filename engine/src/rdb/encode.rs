@@ -1,6 +1,7 @@
 //! Scalars of the format, written: lengths, strings, doubles. Everything appends to a `Vec<u8>`.
 
 use super::lzf;
+use crate::checkpoint::Spill;
 use crate::num::parse_i64;
 
 /// Strings shorter than this are not worth a try at compression, as in Redis.
@@ -14,6 +15,8 @@ pub(crate) struct StringWriter {
     pub(crate) clock_ahead_ms: i64,
     /// Where the formats differ, Valkey's is written.
     pub(crate) for_valkey: bool,
+    /// In a checkpoint, what was written so far may leave before each string.
+    pub(crate) spill: Spill,
     /// Made when first needed.
     compressor: Option<lzf::Compressor>,
 }
@@ -32,6 +35,7 @@ impl StringWriter {
 
     /// Writes a string in the shortest of its forms: integer, compressed, plain.
     pub(crate) fn string(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        self.spill.ease(out);
         if bytes.len() <= 11
             && let Some(value) = parse_i64(bytes)
             && let Ok(value) = i32::try_from(value)

@@ -98,6 +98,7 @@ fn write_group(group: &Group, with_active: bool, strings: &mut StringWriter, out
         out.extend_from_slice(&pending.id.to_bytes());
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         length(pending.deliveries, out);
+        strings.spill.ease(out);
         true
     });
     length(group.consumer_count() as u64, out);
@@ -110,6 +111,7 @@ fn write_group(group: &Group, with_active: bool, strings: &mut StringWriter, out
         length(consumer.pending_len() as u64, out);
         for id in consumer.pending_from(StreamId::MIN, usize::MAX) {
             out.extend_from_slice(&id.to_bytes());
+            strings.spill.ease(out);
         }
     }
 }

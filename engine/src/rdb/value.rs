@@ -65,6 +65,17 @@ pub(crate) fn is_large(value: ValueRef<'_>) -> bool {
     }
 }
 
+/// Whether a collection can be written in parts however few elements it has: no read changes their order.
+pub(crate) fn has_parts(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::Int(_) | ValueRef::Str(_) => false,
+        ValueRef::List(_) | ValueRef::Stream(_) => true,
+        ValueRef::Set(set) => set.is_table(),
+        ValueRef::ZSet(_) => kind_of(value) == kind::ZSET_2,
+        ValueRef::Hash(hash) => hash.is_table(),
+    }
+}
+
 /// Writes what stands before the parts of a large value: how many bytes, nodes or elements.
 pub(crate) fn write_head(value: ValueRef<'_>, strings: &StringWriter, out: &mut Vec<u8>) {
     let len = match value {
@@ -87,6 +98,7 @@ pub(crate) fn write_parts(
     out: &mut Vec<u8>,
 ) -> Option<u64> {
     loop {
+        strings.spill.ease(out);
         at = write_part(value, at, strings, out)?;
         if out.len() >= len_max {
             return Some(at);
