@@ -10,11 +10,13 @@ use bytes::Bytes;
 use holdfast_proto::v1;
 
 /// Audits remembered for each shard: replicas apply one at nearly the same time.
-const INDEXES_MAX: usize = 4;
+const INDEXES_MAX: usize = 5;
 
 /// The latest digests of each shard: by place in the log, then by raft id.
 #[derive(Clone, Debug, Default)]
-pub struct Audits(BTreeMap<ShardId, BTreeMap<Place, BTreeMap<RaftId, Bytes>>>);
+pub struct Audits(BTreeMap<ShardId, BTreeMap<Place, Digests>>);
+
+type Digests = BTreeMap<RaftId, Bytes>;
 
 /// The number of a recovery, and an index: a shard that recovers may go on from an earlier one.
 type Place = (u64, u64);
@@ -37,27 +39,46 @@ impl Audits {
         let shard = self.0.entry(status.shard()).or_default();
         let digests = shard.entry((status.recovery, status.digest_index)).or_default();
         digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
+        // The next audits are of other parts of the state: the last one with a difference stays.
+        let recovery = shard.last_key_value().map_or(0, |(place, _)| place.0);
+        let differs = |digests: &Digests| digests.values().min() != digests.values().max();
         while shard.len() > INDEXES_MAX {
-            shard.pop_first();
+            let kept =
+                shard.iter().rfind(|(place, digests)| place.0 == recovery && differs(digests));
+            let kept = kept.map(|(place, _)| *place);
+            let Some(&oldest) = shard.keys().find(|place| Some(**place) != kept) else { break };
+            shard.remove(&oldest);
         }
     }
 
-    /// Judges by the last audit that all of these replicas took part in.
+    /// Judges by the last audit that all of these replicas took part in, or by an earlier one in which some were outvoted.
     pub fn difference(
         &self,
         shard: ShardId,
         replicas: &[RaftId],
         primary: RaftId,
     ) -> Option<Difference> {
-        let ((_, index), digests) = self.0.get(&shard)?.iter().rev().find(|(_, digests)| {
+        let mut whole = self.0.get(&shard)?.iter().rev().filter(|(_, digests)| {
             replicas.len() > 1 && replicas.iter().all(|id| digests.contains_key(id))
-        })?;
+        });
+        let (&(recovery, index), digests) = whole.next()?;
+        Difference::of(index, digests, replicas, primary).or_else(|| {
+            let earlier = whole.filter(|(place, _)| place.0 == recovery);
+            earlier
+                .filter_map(|(place, digests)| Difference::of(place.1, digests, replicas, primary))
+                .find(|difference| difference.by_majority)
+        })
+    }
+}
+
+impl Difference {
+    fn of(index: u64, digests: &Digests, replicas: &[RaftId], primary: RaftId) -> Option<Self> {
         let with = |digest: &Bytes| replicas.iter().filter(|id| digests[id] == digest).count();
         let majority = replicas.iter().find(|id| 2 * with(&digests[id]) > replicas.len());
         let right = &digests[majority.unwrap_or(&primary)];
         let odd: Vec<RaftId> = replicas.iter().copied().filter(|id| digests[id] != right).collect();
         let by_majority = majority.is_some();
-        (!odd.is_empty()).then_some(Difference { index: *index, odd, by_majority })
+        (!odd.is_empty()).then_some(Self { index, odd, by_majority })
     }
 }
 
@@ -88,6 +109,15 @@ mod tests {
             odd(7, &[11], true)
         );
         assert_eq!(audits.difference(ShardId(1), &[RaftId(12), RaftId(13)], RaftId(12)), None);
+    }
+
+    #[test]
+    fn a_replica_that_was_outvoted_stays_wrong_until_it_is_replaced() {
+        let mut all: Vec<(u64, u64, &[u8])> = vec![(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y")];
+        all.extend((8..50).flat_map(|index| (11..15).map(move |id| (index, id, &b"z"[..]))));
+        let among =
+            |ids: [u64; 3]| heard(&all).difference(ShardId(1), &ids.map(RaftId), RaftId(12));
+        assert_eq!([among([11, 12, 13]), among([14, 12, 13])], [odd(7, &[11], true), None]);
     }
 
     #[test]

@@ -225,6 +225,10 @@ fn check_target(
     if status.held {
         return Err("it may have lost entries");
     }
+    let difference = view.difference(shard).filter(|difference| difference.by_majority);
+    if difference.is_some_and(|difference| difference.odd.contains(&replica.raft_id())) {
+        return Err("its state is not the majority's");
+    }
     let primary = shard.replicas.iter().find(|r| r.node() == from);
     let primary = primary.and_then(|p| view.status(from, shard.id(), RaftId(p.raft_id)));
     let goal = primary.map_or(0, |p| p.last_index);

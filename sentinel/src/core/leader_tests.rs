@@ -371,6 +371,7 @@ fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
             assert!(matches!(effects[..], [Effect::Order(_)]), "{effects:?}");
             continue;
         }
+        assert!(super::super::balance::planned(&view, ShardId(1), NodeId(2)).is_err());
         assert_eq!(replaced(&effects), [(12, 2)]);
         assert!(effects.iter().any(told), "{effects:?}");
         assert_eq!(replaced(&step(&mut leader, 9000, &view)), [], "not again and again");
