@@ -2,6 +2,7 @@
 
 use crate::log_output::LogOutput;
 use anyhow::Context;
+use holdfast_node::Heap;
 use holdfast_platform::config_file::ConfigFile as _;
 use std::path::PathBuf;
 use tracing_subscriber::EnvFilter;
@@ -35,6 +36,7 @@ impl DaemonArgs {
     fn run(
         &self,
         log_level: &str,
+        heap: Heap,
         role: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         if self.end_with_parent {
@@ -43,7 +45,7 @@ impl DaemonArgs {
                 .context("follow the parent process")?;
         }
         raise_file_limit();
-        holdfast_node::tune_allocator(&ALLOCATOR).context("start the allocator's thread")?;
+        holdfast_node::tune_allocator(&ALLOCATOR, heap).context("start the allocator's thread")?;
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
         let output = LogOutput::start(std::io::stderr()).context("start the thread that logs")?;
@@ -89,21 +91,15 @@ pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
     if let Some(zone) = args.zone.as_ref().filter(|zone| !zone.is_empty()) {
         config.zone.clone_from(zone);
     }
-    args.run(&config.log_level.clone(), || holdfast_node::run(config))
+    args.run(&config.log_level.clone(), Heap::WithData, || holdfast_node::run(config))
 }
 
 pub(crate) fn sentinel(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_sentinel::Config::from_file(&args.config)?;
-    args.run(&config.log_level.clone(), || {
-        holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
-        holdfast_sentinel::run(config)
-    })
+    args.run(&config.log_level.clone(), Heap::Bare, || holdfast_sentinel::run(config))
 }
 
 pub(crate) fn proxy(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_proxy::Config::from_file(&args.config)?;
-    args.run(&config.log_level.clone(), || {
-        holdfast_node::trim_now_and_then().context("start the thread that gives memory back")?;
-        holdfast_proxy::run(config)
-    })
+    args.run(&config.log_level.clone(), Heap::Bare, || holdfast_proxy::run(config))
 }

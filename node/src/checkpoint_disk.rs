@@ -41,6 +41,24 @@ pub(crate) enum Slice {
     End(LogIndex),
 }
 
+/// A state on its way back into memory. Dropped, it is gone.
+pub(crate) trait Scratch: Send {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<()>;
+
+    fn load(&self, config: EngineConfig) -> anyhow::Result<Engine>;
+}
+
+impl Scratch for Writer {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        Self::write(self, bytes)
+    }
+
+    fn load(&self, config: EngineConfig) -> anyhow::Result<Engine> {
+        let file = self.read_back().context("open the state that is repacked")?;
+        Engine::load(config, Growing(file)).context("load the state that is repacked")
+    }
+}
+
 /// Where checkpoints are written to and loaded from, and what an executor is doing is marked.
 pub(crate) trait CheckpointDisk: Send + Sync {
     /// Writes the slices to come; `inbox` is told how it ended, unless they end without
@@ -60,6 +78,14 @@ pub(crate) trait CheckpointDisk: Send + Sync {
         index: LogIndex,
         config: EngineConfig,
     ) -> anyhow::Result<Engine>;
+
+    /// For about so many bytes. Checkpoints before the `recorded` one may go if room is needed.
+    fn scratch(
+        &self,
+        folder: &Path,
+        recorded: LogIndex,
+        expected_len: u64,
+    ) -> std::io::Result<Box<dyn Scratch>>;
 
     /// Reads the checkpoint at `index` back; `inbox` is told if it is damaged or gone.
     fn scrub(&self, folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>);
@@ -95,6 +121,16 @@ impl CheckpointDisk for Files {
         config: EngineConfig,
     ) -> anyhow::Result<Engine> {
         load_checkpoint(folder, shard, index, config)
+    }
+
+    fn scratch(
+        &self,
+        folder: &Path,
+        recorded: LogIndex,
+        expected_len: u64,
+    ) -> std::io::Result<Box<dyn Scratch>> {
+        checkpoint_files::make_room(folder, recorded, expected_len)?;
+        Ok(Box::new(Writer::create(folder, "repacked")?))
     }
 
     fn scrub(&self, folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {

@@ -119,6 +119,11 @@ impl Writer {
         self.len_bytes
     }
 
+    /// What was written so far.
+    pub(crate) fn read_back(&self) -> io::Result<impl Read + use<>> {
+        Ok(io::BufReader::with_capacity(1024 * 1024, File::open(&self.temporary)?))
+    }
+
     /// Makes the checkpoint durable under its name.
     pub(crate) fn finish(mut self, index: LogIndex) -> io::Result<CheckpointFile> {
         let crc32 = self.crc.clone().finalize();

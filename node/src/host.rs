@@ -371,7 +371,7 @@ impl Host {
             if !matches!(joined, Ok(Ok(()))) {
                 tracing::error!(%shard, "the executor ended by a panic");
             }
-            if used >= Some(allocator::BURST_BYTES) && node.stop.reason().is_none() {
+            if used >= Some(allocator::bursts::BURST_BYTES) && node.stop.reason().is_none() {
                 // The next replica has another thread, and so another part of the heap. A busy node is never trimmed otherwise.
                 let _ = tokio::task::spawn_blocking(allocator::trim).await;
             }

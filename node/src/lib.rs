@@ -86,7 +86,7 @@ mod trial_load;
 mod turns;
 mod watchdog;
 
-pub use allocator::{Allocator, trim_now_and_then, tune_allocator};
+pub use allocator::{Allocator, Heap, tune_allocator};
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
 pub use identity::DataDirError;

@@ -8,6 +8,7 @@ use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, Response, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
@@ -40,6 +41,12 @@ struct Output {
 }
 
 impl Output {
+    fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
+        self.frames.len() > BACKLOG_BYTES_MAX
+            || (self.unasked_bytes as u64 > unasked_bytes_max
+                && !bugs::active(Bug::MessagesFillNode))
+    }
+
     /// Writes as much of `frames` as the connection takes at once, and takes that off.
     fn write_at_once(&mut self, frames: &mut Vec<u8>) {
         let Some(stream) = self.idle.take() else { return };
@@ -140,8 +147,10 @@ impl Link {
         }
         let backlog = out.len();
         self.backlog.store(backlog, Ordering::Relaxed);
+        let is_too_long = output.is_too_long(crate::allocator::waiting_bytes_max());
         drop(output);
-        if backlog > BACKLOG_BYTES_MAX {
+        if is_too_long {
+            tracing::warn!(worker = %self.worker, backlog, "too much waits for a link: it is closed");
             self.close();
         } else if was_empty {
             self.changed.notify_one();
@@ -479,6 +488,16 @@ mod tests {
     fn drain(link: &Link) -> Vec<Response> {
         let mut bytes = BytesMut::from(&link.try_take().0[..]);
         std::iter::from_fn(|| Response::decode(&mut bytes).unwrap()).collect()
+    }
+
+    #[test]
+    fn messages_do_not_wait_in_a_node_that_is_short_of_memory() {
+        let is_too_long = |unasked_bytes, max| {
+            let frames = vec![0; 9 << 20];
+            Output { frames, unasked_bytes, idle: None }.is_too_long(max)
+        };
+        assert!(is_too_long(9 << 20, 8 << 20));
+        assert!(!is_too_long(9 << 20, u64::MAX) && !is_too_long(1 << 20, 8 << 20));
     }
 
     #[test]

@@ -640,7 +640,7 @@ impl Starter {
         let pages = http::pages(render, waits_for);
         self.control.spawn(http::serve(listener, pages));
         self.control.spawn(watchdog::run(Arc::clone(&self.shared), Beats::new(watchdog::PERIOD)?));
-        self.control.spawn(crate::allocator::run(Arc::clone(&self.shared)));
+        self.control.spawn(crate::allocator::bursts::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
         // The longest message is tonic's default.

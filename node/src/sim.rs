@@ -8,7 +8,8 @@ mod archive;
 mod executors;
 mod hosted;
 
-use crate::checkpoint_disk::{CheckpointDisk, Slice, Target};
+use crate::allocator::Waste;
+use crate::checkpoint_disk::{CheckpointDisk, Scratch, Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::cluster_clock::ClusterClock;
 use crate::consensus_loop::{ConsensusLoop, Peers, Shell};
@@ -172,7 +173,22 @@ impl SimCheckpoints {
     }
 }
 
+impl Scratch for Vec<u8> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        self.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn load(&self, config: EngineConfig) -> anyhow::Result<Engine> {
+        Ok(Engine::load(config, &self[..])?)
+    }
+}
+
 impl CheckpointDisk for SimCheckpoints {
+    fn scratch(&self, _: &Path, _: LogIndex, _: u64) -> std::io::Result<Box<dyn Scratch>> {
+        Ok(Box::new(Vec::new()))
+    }
+
     fn write(
         &self,
         target: Target,
@@ -263,6 +279,26 @@ impl ReplicaDisk for Disk {
         config: EngineConfig,
     ) -> std::io::Result<bool> {
         Ok(self.load_checkpoint(shard, RaftId(0), index, config).is_ok())
+    }
+
+    fn newest_checkpoint(
+        &self,
+        shard: ShardId,
+        least: LogIndex,
+    ) -> std::io::Result<Option<(LogIndex, u64)>> {
+        let files = lock(&self.checkpoints.files);
+        let whole = files.iter().filter(|((of, index), file)| {
+            *of == shard && *index >= least && crc32fast::hash(&file.bytes) == file.crc32
+        });
+        let dated = whole.filter_map(|((_, index), file)| {
+            Some((
+                holdfast_engine::CheckpointSummary::read(std::io::Cursor::new(&file.bytes))
+                    .ok()?
+                    .unix_ms,
+                *index,
+            ))
+        });
+        Ok(dated.max().map(|(unix_ms, index)| (index, unix_ms)))
     }
 
     fn pass_mark_on(&self, _shard: ShardId, former: RaftId, raft_id: RaftId) {
@@ -814,6 +850,13 @@ impl SimNode {
         let hosted = self.executors.hosted.get_mut(&shard)?;
         hosted.executor.spoil();
         Some(hosted.raft_id)
+    }
+
+    /// The heap of a replica has many holes; `choice` picks how pressing that is.
+    pub fn waste_memory(&mut self, shard: ShardId, choice: usize) {
+        if let Some(hosted) = self.executors.hosted.get_mut(&shard) {
+            hosted.executor.imagine_waste(Waste::ALL[choice % Waste::ALL.len()]);
+        }
     }
 
     /// A replica's executor is slow for so long; a primary has its backlog put off, from a command that `choice` picks.

@@ -422,13 +422,17 @@ pub enum Bug {
     WorkersDoNotLend = 250,
     /// Invalidations go to another worker though their receiver there is known to be gone.
     BrokenRedirectGoesOn = 251,
+    /// A replica is not repacked, however many holes the heap has.
+    HolesStay = 252,
     /// A large value that changes during a checkpoint is serialised into memory, however short that is.
     LargeValueHeldTwice = 253,
+    /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.
+    MessagesFillNode = 254,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 152] = [
+    const OF_TESTS: [Self; 154] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -580,7 +584,9 @@ impl Bug {
         Self::StrangersTakeTurnsForEver,
         Self::WorkersDoNotLend,
         Self::BrokenRedirectGoesOn,
+        Self::HolesStay,
         Self::LargeValueHeldTwice,
+        Self::MessagesFillNode,
     ];
 
     /// All others.

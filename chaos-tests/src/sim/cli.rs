@@ -37,6 +37,9 @@ pub struct SimArgs {
     /// With any kind: executors also take turns between the steps of a consensus loop's turn.
     #[arg(long)]
     interleaved: bool,
+    /// With any kind but --starved: replicas are also repacked, as for holes in their heaps.
+    #[arg(long, conflicts_with = "starved")]
+    holes: bool,
     /// All machines lose power at once, with what was not synced.
     #[arg(long, group = "kind")]
     blackout: bool,
@@ -168,6 +171,7 @@ fn one(seed: u64, args: &SimArgs) -> bool {
 
 fn plan(args: &SimArgs, seed: u64) -> Plan {
     let plan = kind(args).plan(seed);
+    let plan = if args.holes { plan.with_holes() } else { plan };
     // No log leads across a resharding.
     let archived = args.archived && plan.ambush_percent.is_none();
     Plan { archived, loops: args.loops.into(), interleaved: args.interleaved, ..plan }
@@ -179,6 +183,7 @@ fn further_options(args: &SimArgs) -> String {
     let options = [
         (args.archived, " --archived"),
         (args.interleaved, " --interleaved"),
+        (args.holes, " --holes"),
         (args.loops > 1, &loops),
     ];
     options.iter().filter(|(is_given, _)| *is_given).map(|(_, option)| *option).collect()

@@ -124,6 +124,10 @@ impl World {
                 let process = self.machines[node].process.as_mut();
                 self.oracle.spoiled.extend(process.and_then(|p| p.spoil(ShardId(shard))));
             }
+            Fault::Holes { shard, node, choice } => {
+                let Some(process) = self.machines[node].process.as_mut() else { return false };
+                process.waste_memory(ShardId(shard), choice);
+            }
             Fault::Backlog { shard, length, quick } => {
                 let (now, choice) = (self.now, length.as_millis() as usize);
                 for (node, machine) in self.machines.iter_mut().enumerate() {

@@ -147,6 +147,12 @@ pub enum Fault {
         shard: u32,
         node: usize,
     },
+    /// A replica is to be repacked; `choice` picks how pressing that is. See [`Plan::with_holes`].
+    Holes {
+        shard: u32,
+        node: usize,
+        choice: usize,
+    },
     /// A client's next record ends every process that applies it, but for one node. (From then on the same
     /// one is spared by earlier ones.)
     DeadlyRecord {
@@ -250,6 +256,7 @@ impl Fault {
             Self::PutBack { .. } => "folder put back",
             Self::FlipCheckpoint { .. } => "bit flip in checkpoint",
             Self::SpoilMemory { .. } => "memory fails",
+            Self::Holes { .. } => "holes in a heap",
             Self::DeadlyRecord { .. } => "deadly record",
             Self::Backlog { .. } => "backlog",
             Self::WallClock { .. } => "wall clock set",
@@ -490,6 +497,19 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Besides its faults, replicas are repacked about once a second.
+    pub fn with_holes(mut self) -> Self {
+        let mut rng = Rng(self.seed ^ 0x401e5);
+        for _ in 0..self.length.as_secs().min(100) {
+            let at = Duration::from_millis(rng.below(self.length.as_millis() as u64));
+            let (shard, node) = (1 + rng.below(self.shards.into()), rng.below(self.nodes as u64));
+            let choice = rng.below(3) as usize;
+            self.faults
+                .push((at, Fault::Holes { shard: shard as u32, node: node as usize, choice }));
+        }
+        self
+    }
+
     /// What a seed stands for.
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed);

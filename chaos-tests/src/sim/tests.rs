@@ -60,6 +60,14 @@ fn executors_between_the_steps_of_a_consensus_turn_keep_every_promise() {
     }
 }
 
+#[test]
+fn replicas_that_are_repacked_keep_every_promise() {
+    for kind in [PlanKind::Plain, PlanKind::Deadly] {
+        let found = search(0, 2, 1, 3, None, |seed| kind.plan(seed).with_holes());
+        assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
+    }
+}
+
 /// The invariant of [`Plan::starved`] sees a failover.
 #[test]
 fn a_death_in_a_starved_cluster_is_noticed() {

@@ -1,72 +1,31 @@
-//! Gives memory back to the system after a burst of writes. glibc keeps what the buffers and cached entries of the
-//! burst took, which can be more than the data.
+//! What the process takes from the system beyond its data, and when that is given back: after [`bursts`], and under [`pressure`].
 
 mod blocks;
+pub(crate) mod bursts;
 mod pressure;
 
 pub use blocks::Allocator;
-pub(crate) use pressure::withheld_of;
+pub(crate) use pressure::{Waste, growth_bytes_max, note_repacked, waiting_bytes_max, waste};
 
-use crate::shared::NodeShared;
-use holdfast_platform::beats::Alarm;
-use holdfast_platform::clock;
-use holdfast_platform::usage::Usage;
-use pressure::Pressure;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use crate::lock::lock;
+use holdfast_platform::memory::Pool;
+use holdfast_platform::{clock, random};
+use pressure::{Level, Pressure};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// So much log, or deleted data, makes it worth while.
-pub(crate) const BURST_BYTES: u64 = 16 << 20;
-/// Less in a period is the shards' own records. Only then: the allocator is locked while it is trimmed.
-const QUIET_BYTES: u64 = 4096;
-/// Every so many looks: whether the process has this much more than twice its data.
-const BLOAT_ROUNDS: u64 = 16;
-const BLOAT_BYTES: u64 = 64 << 20;
+/// A heap without data is trimmed every so many periods, if it has this much.
+const RARE_PERIODS: u64 = 10;
+const BARE_BYTES_MIN: u64 = 64 << 20;
 
-/// Watches until the process ends.
-pub(crate) async fn run(node: Arc<NodeShared>) {
-    let (mut trimmed_at, mut used_max, mut before) = (0, 0, (0, 0, 0));
-    let mut alarm = Alarm::new();
-    for round in 1u64.. {
-        alarm.until_next(PERIOD).await;
-        let (mut written, mut reads, mut used) = (0, 0, 0);
-        for handle in node.shards.all() {
-            written += handle.shared.counters.log_bytes.load(Ordering::Relaxed);
-            used += handle.shared.used_memory.load(Ordering::Relaxed);
-            reads += handle.shared.counters.reads.load(Ordering::Relaxed);
-        }
-        // Monitoring reads now and then.
-        let is_quiet = written.abs_diff(before.0) < QUIET_BYTES && reads.abs_diff(before.1) < 100;
-        used_max = used.max(used_max);
-        // As of the last look: what was flushed takes a moment to be freed.
-        let freed = used_max - used.max(before.2).min(used_max);
-        let was_burst = freed.max(written.abs_diff(trimmed_at)) >= BURST_BYTES;
-        // Short commands may need much for a moment.
-        let is_bloated = || {
-            let resident = Usage::now().resident_bytes;
-            resident > 2 * used + BLOAT_BYTES
-        };
-        if is_quiet && (was_burst || round.is_multiple_of(BLOAT_ROUNDS) && is_bloated()) {
-            (trimmed_at, used_max) = (written, used.max(before.2));
-            tokio::task::spawn_blocking(trim);
-        }
-        before = (written, reads, used);
-    }
-}
-
-/// For processes without data, whose heap is small but for bursts: starts a thread that gives those back.
-pub fn trim_now_and_then() -> std::io::Result<()> {
-    const PAUSE: Duration = Duration::from_secs(20);
-    const RESIDENT_BYTES_MIN: u64 = 64 << 20;
-    let run = || loop {
-        std::thread::sleep(PAUSE);
-        if Usage::now().resident_bytes >= RESIDENT_BYTES_MIN {
-            trim();
-        }
-    };
-    std::thread::Builder::new().name("trim".to_owned()).spawn::<_, ()>(run).map(drop)
+/// What a process keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heap {
+    /// A node's. To trim it takes long.
+    WithData,
+    /// Small but for bursts.
+    Bare,
 }
 
 /// Gives back what is free. Each part of the heap is locked meanwhile.
@@ -79,10 +38,25 @@ pub(crate) fn trim() {
     }
 }
 
+/// Resident bytes that are free, and that trimming could not give back. Each part of the heap is locked meanwhile.
+#[allow(unsafe_code)]
+fn bytes_in_holes() -> u64 {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: it takes no pointer, only reads, and may be called from any thread.
+        let heap = unsafe { libc::mallinfo2() };
+        holdfast_platform::memory::anonymous()
+            .unwrap_or(0)
+            .saturating_sub((heap.uordblks + heap.hblkhd) as u64)
+    }
+    #[cfg(not(target_env = "gnu"))]
+    0
+}
+
 /// For every kind of process, before it has threads. By default glibc follows the largest block that was ever freed,
 /// and from then on keeps up to 64 MiB for each thread, which no trimming gives back.
 #[allow(unsafe_code)]
-pub fn tune_allocator(allocator: &'static Allocator) -> std::io::Result<()> {
+pub fn tune_allocator(allocator: &'static Allocator, heap: Heap) -> std::io::Result<()> {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and only sets numbers under the allocator's lock.
     unsafe {
@@ -91,34 +65,71 @@ pub fn tune_allocator(allocator: &'static Allocator) -> std::io::Result<()> {
         // Small blocks are merged when they are freed. Otherwise the next thread to need a large one merges millions.
         libc::mallopt(libc::M_MXFAST, 0);
     }
-    let release = || release_now_and_then(allocator);
-    std::thread::Builder::new().name("allocator".to_owned()).spawn::<_, ()>(release).map(drop)
+    let (pool, pressure) = (Pool::find(), Pressure::new(random::number()));
+    let watch = WATCH.get_or_init(|| Mutex::new(Watch { allocator, heap, pool, pressure }));
+    let run = move || watch_now_and_then(watch);
+    std::thread::Builder::new().name("allocator".to_owned()).spawn::<_, ()>(run).map(drop)
 }
 
-/// Frees the blocks that are kept; near the limit of the memory all that is free, however busy the process is.
-fn release_now_and_then(allocator: &Allocator) -> ! {
-    let mut pressure = Pressure::new(holdfast_platform::memory::limit().bytes);
-    let mut next_release = Duration::ZERO;
-    loop {
-        let (now, resident) = (clock::monotonic(), Usage::now().resident_bytes);
-        if now >= next_release {
-            allocator.release();
-            pressure.relax();
-            next_release = now + clock::until_next(PERIOD);
-        }
-        if pressure.calls_for_trim(resident) {
-            // A container may be given more while it runs.
-            pressure.set_limit(holdfast_platform::memory::limit().bytes);
-        }
-        if pressure.calls_for_trim(resident) {
-            allocator.release();
+/// The heap is the process's, so this is too.
+static WATCH: OnceLock<Mutex<Watch>> = OnceLock::new();
+
+struct Watch {
+    allocator: &'static Allocator,
+    heap: Heap,
+    pool: Pool,
+    pressure: Pressure,
+}
+
+impl Watch {
+    /// Near the limit of the memory it gives back all that is free, however busy the process is.
+    fn look(&mut self) -> Level {
+        let mut level = Level::of(&self.pool);
+        if self.pressure.calls_for_trim(level) {
+            self.allocator.release();
             trim();
-            pressure.note_trimmed(Usage::now().resident_bytes);
+            self.pool = Pool::find();
+            level = Level::of(&self.pool);
+            self.pressure.note_trimmed(level);
+            if level.is_high() && self.heap == Heap::WithData {
+                pressure::note_holes(level, bytes_in_holes());
+            }
         }
-        pressure.publish();
+        self.pressure.publish(level);
+        level
+    }
+
+    fn end_period(&mut self, number: u64) {
+        self.allocator.release();
+        if number.is_multiple_of(RARE_PERIODS) {
+            // A container may be given more or less while it runs.
+            self.pool = Pool::find();
+            if self.heap == Heap::Bare && Level::of(&self.pool).resident >= BARE_BYTES_MIN {
+                trim();
+            }
+        }
+    }
+}
+
+/// For a thread that has taken much: [`waste`] is up to date afterwards.
+pub(crate) fn look() {
+    if let Some(watch) = WATCH.get() {
+        lock(watch).look();
+    }
+}
+
+fn watch_now_and_then(watch: &Mutex<Watch>) -> ! {
+    let (mut next_period, mut periods) = (Duration::ZERO, 0);
+    loop {
+        let now = clock::monotonic();
+        if now >= next_period {
+            (next_period, periods) = (now + clock::until_next(PERIOD), periods + 1);
+            lock(watch).end_period(periods);
+        }
+        let level = lock(watch).look();
         // The others have the heap for most of the time.
         let rest = 2 * clock::monotonic().saturating_sub(now);
-        std::thread::sleep(pressure.next_look(resident).min(clock::until_next(PERIOD)).max(rest));
+        std::thread::sleep(level.next_look().min(clock::until_next(PERIOD)).max(rest));
     }
 }
 

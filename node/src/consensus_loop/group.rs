@@ -82,6 +82,8 @@ pub(crate) struct Group {
     pub(super) handle: ShardHandle,
     pending: Pending,
     pacing: Pacing,
+    /// Followers that have last said that they load their state.
+    loading: Vec<RaftId>,
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
     in_flight: VecDeque<(LogIndex, Bytes)>,
@@ -158,6 +160,7 @@ impl Group {
             handle: parts.handle,
             pending: Pending::default(),
             pacing: Pacing::default(),
+            loading: Vec::new(),
             in_flight: VecDeque::new(),
             stuck: None,
             term: Term(0),
@@ -290,6 +293,10 @@ impl Group {
         }
         self.disks.hear(now, &message);
         self.pacing.hear(&message);
+        if message.kind == HEARTBEAT_RESPONSE {
+            self.loading.retain(|id| *id != from);
+            self.loading.extend(message.loads.then_some(from));
+        }
         let shared = &self.handle.shared;
         if shared.loads.load(Ordering::Relaxed) {
             self.arrears.excuse(now);
@@ -625,6 +632,7 @@ impl Group {
                 }
                 HEARTBEAT_RESPONSE => {
                     Heard::from(&*self.handle.shared).tell(message);
+                    message.loads = self.handle.shared.loads.load(Ordering::Relaxed);
                     self.disks.tell(&shell.node.room, message);
                 }
                 VOTE_RESPONSE => {

@@ -61,6 +61,11 @@ impl Effort {
         (self.spent, self.waited) = (Duration::ZERO, Duration::ZERO);
     }
 
+    /// Not on a thread that must not wait.
+    pub(super) fn is_in_turn(&self) -> bool {
+        self.before_turn.is_some()
+    }
+
     pub(super) fn end_turn(&mut self) {
         self.before_turn = None;
     }

@@ -8,7 +8,7 @@ use crate::messages::{HostEvent, ToConsensus};
 use crate::trial_load::Contents;
 use crossbeam_channel::{Sender, bounded};
 use holdfast_consensus::StoredState;
-use holdfast_engine::{CheckpointStep, Engine};
+use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
 use holdfast_proto::bugs::{self, Bug};
@@ -58,6 +58,36 @@ const RETRY_AFTER_DEATH: Duration = Duration::from_secs(15);
 const CLOGGED_MAX: Duration = Duration::from_secs(20);
 /// A follower that is behind, and has stored nothing for so long, gets no further.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// Commands wait for the disk rather than leave less than this part of the memory.
+const UNUSED_PART: u64 = 4;
+
+/// The way to the writer, from within a command.
+struct Outlet {
+    slices: Sender<Slice>,
+    memory_bytes: u64,
+}
+
+impl Outlet {
+    /// None in a simulation, which has no limit, and no thread to wait for.
+    fn new(slices: &Sender<Slice>, memory_bytes: u64) -> Option<Self> {
+        (memory_bytes < u64::MAX).then(|| Self { slices: slices.clone(), memory_bytes })
+    }
+}
+
+impl CheckpointOutlet for Outlet {
+    fn is_short(&mut self, more_bytes: usize) -> bool {
+        let needed = more_bytes as u64 + self.memory_bytes / UNUSED_PART;
+        holdfast_platform::memory::unused().is_some_and(|unused| unused < needed)
+    }
+
+    fn take(&mut self, bytes: Vec<u8>) {
+        // The queue counts slices, not bytes. The next one finds it if the writer has hung up.
+        let _ = bytes
+            .chunks(SLICE_BYTES)
+            .try_for_each(|part| self.slices.send(Slice::Bytes(part.to_vec())));
+    }
+}
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -247,6 +277,14 @@ impl CheckpointJob {
         }
     }
 
+    /// One that still needs the engine begins anew later.
+    pub(super) fn put_off(&mut self, engine: &mut Engine) {
+        if matches!(self.state, State::Running { .. }) {
+            self.abort(engine);
+            self.wanted = true;
+        }
+    }
+
     pub(super) fn is_running(&self) -> bool {
         !matches!(self.state, State::Idle)
     }
@@ -307,6 +345,7 @@ impl Executor {
         let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
         let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
         job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
+        self.repack.note_packed(&self.engine);
     }
 
     pub(super) fn scrub(&self) {
@@ -412,6 +451,9 @@ impl Executor {
             Ok(()) => {
                 self.mark.save(true);
                 self.engine.checkpoint_begin();
+                if let Some(outlet) = Outlet::new(&slices, self.node.memory_bytes) {
+                    self.engine.checkpoint_spill_to(outlet);
+                }
                 self.mark.save(false);
                 self.checkpoint.unsaved_log_bytes += self.checkpoint.log_bytes;
                 self.checkpoint.count_anew();
@@ -427,10 +469,16 @@ impl Executor {
         let step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
         self.mark.save(false);
         let State::Running { slices, index } = &self.checkpoint.state else { return };
-        // A writer that failed has hung up and sent why.
-        let mut alive = slices.try_send(Slice::Bytes(bytes)).is_ok();
+        if bytes.len() > SLICES_QUEUED_MAX * SLICE_BYTES
+            && let Some(mut outlet) = Outlet::new(slices, self.node.memory_bytes)
+            && outlet.is_short(bytes.len())
+        {
+            outlet.take(std::mem::take(&mut bytes));
+        }
+        // A writer that failed has hung up and sent why. There is room, unless the outlet has taken it.
+        let mut alive = slices.send(Slice::Bytes(bytes)).is_ok();
         if step == CheckpointStep::Done {
-            alive &= slices.try_send(Slice::End(*index)).is_ok();
+            alive &= slices.send(Slice::End(*index)).is_ok();
             self.checkpoint.state = State::Finishing;
         }
         if !alive {

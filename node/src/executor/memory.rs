@@ -8,6 +8,7 @@
 
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
+use crate::allocator::growth_bytes_max;
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -48,6 +49,8 @@ const KNOWN_CODE_MAX: usize = 1024;
 pub(super) struct MemoryLimit {
     /// Bytes that this shard may use; `None`: no limit.
     max: Option<usize>,
+    /// Among which the limit is shared.
+    shards: u64,
     eviction: EvictionConfig,
     /// Since when a proposal is under way.
     proposed: Option<Instant>,
@@ -70,7 +73,12 @@ impl MemoryLimit {
             lfu_decay_minutes: settings.lfu_decay_time,
         };
         let max = Some(settings.maxmemory).filter(|&bytes| bytes > 0);
-        Self { max: max.map(|bytes| (bytes / shards.max(1)) as usize), eviction, ..Self::default() }
+        let max = max.map(|bytes| (bytes / shards.max(1)) as usize);
+        Self { max, shards, eviction, ..Self::default() }
+    }
+
+    pub(super) fn shards(&self) -> u64 {
+        self.shards.max(1)
     }
 
     /// For scripts of SCRIPT LOAD and libraries.
@@ -86,12 +94,6 @@ impl MemoryLimit {
             _ => of_clients.saturating_sub(max / CLIENTS_PART),
         };
         (used - borne).saturating_sub(max)
-    }
-
-    /// Of the limit, because the process is short of memory.
-    fn withheld(&self) -> usize {
-        let max = self.max.filter(|_| self.eviction.policy != EvictPolicy::NoEviction);
-        max.map_or(0, crate::allocator::withheld_of)
     }
 
     /// Eviction does not keep up, or scripts go on adding beyond the limit.
@@ -151,7 +153,7 @@ impl Executor {
                 // The limit is reached all the time; what comes goes beyond it for a moment.
                 _ => left.max(max / 2).max(GROWTH_MIN_EVICTING),
             };
-            self.engine.growth().saturating_add(room as u64)
+            self.engine.growth().saturating_add(growth_bytes_max().min(room as u64))
         });
         self.shared.grow_to.store(grow_to, Ordering::Relaxed);
     }
@@ -183,7 +185,7 @@ impl Executor {
         let used = self.engine.memory_used() - beyond;
         self.limit_code();
         let of_clients = self.engine.clients_memory();
-        let excess = self.memory.excess(used + self.memory.withheld(), of_clients);
+        let excess = self.memory.excess(used, of_clients);
         self.limit_growth(used, excess, of_clients);
         let is_over = excess > 0 && self.primary;
         if is_over && self.memory.eviction.policy != EvictPolicy::NoEviction {

@@ -16,13 +16,15 @@ mod memory;
 mod moves;
 mod publish;
 mod reads;
+mod repack;
 mod running;
 mod slot_usage;
 mod slowlog;
 mod tracking;
 mod trials;
 
-use crate::allocator::{GROWTH_BYTES, grow_ahead};
+use crate::allocator::bursts::BURST_BYTES;
+use crate::allocator::{GROWTH_BYTES, grow_ahead, trim};
 use crate::core::hosting;
 use crate::links::{self, Replies};
 use crate::loops::Told;
@@ -37,7 +39,7 @@ use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind, StoredState};
-use holdfast_engine::{EncodingLimits, Engine, Lookahead, Outcomes, Watched};
+use holdfast_engine::{EncodingLimits, Engine, EngineConfig, Lookahead, Outcomes, Watched};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::bugs;
@@ -53,6 +55,7 @@ use holds::Holds;
 use memory::MemoryLimit;
 use moves::Moves;
 use reads::Reads;
+use repack::Repack;
 use slot_usage::SlotUsage;
 use slowlog::Slowlog;
 use std::path::PathBuf;
@@ -116,6 +119,7 @@ pub(crate) struct Executor {
     slowlog: Slowlog,
     slot_usage: SlotUsage,
     checkpoint: CheckpointJob,
+    repack: Repack,
     settings: ClusterSettings,
     /// `notify-keyspace-events`, as far as anybody can hear of them.
     events: EventClasses,
@@ -167,6 +171,7 @@ impl Executor {
             duties: Duties::default(),
             audits: Audits::default(),
             memory: MemoryLimit::default(),
+            repack: Repack::default(),
             slowlog: Slowlog::default(),
             slot_usage: SlotUsage::default(),
             settings: ClusterSettings::default(),
@@ -232,6 +237,7 @@ impl Executor {
         }
         self.engine.collect_garbage();
         self.try_script();
+        self.look_at_waste();
     }
 
     /// Nothing falls due with time alone.
@@ -374,6 +380,12 @@ impl Executor {
             // The next record has as long as it had on the primary, where it may have come in a turn of its own.
             if entries.len() > 0 {
                 self.publish_memory();
+                if self.effort.is_in_turn() {
+                    self.look_at_waste();
+                }
+                if self.stopped {
+                    return;
+                }
             }
         }
         self.checkpoint.replay += clock::since(begun);
@@ -586,33 +598,46 @@ impl Executor {
     /// meanwhile: it is far behind.
     fn restore(&mut self, index: LogIndex) {
         self.checkpoint.abort(&mut self.engine);
-        let config = self.engine.config().clone();
         self.shared.loads.store(true, Ordering::Relaxed);
-        // First: the node may have no memory for both.
-        self.engine = Engine::new(config.clone());
-        let (folder, shard) = (self.checkpoint.folder(), self.shared.shard);
-        let loaded = match index {
+        let (node, shard) = (Arc::clone(&self.node), self.shared.shard);
+        let folder = self.checkpoint.folder().to_owned();
+        let is_loaded = self.load(|config| match index {
             StoredState::GENESIS => Ok(Engine::new(config)),
-            _ => self.node.checkpoints.load(folder, shard, index, config),
-        };
-        match loaded {
-            Ok(engine) => {
-                self.engine = engine;
-                self.reconfigure_engine();
-            }
-            Err(error) => {
-                self.stopped = true;
-                return self.node.stop.fatal(format!("{error:#}"));
-            }
+            _ => node.checkpoints.load(&folder, shard, index, config),
+        });
+        if !is_loaded {
+            return;
         }
         self.shared.loads.store(false, Ordering::Relaxed);
         self.applied = index;
         self.forget_before(index);
-        self.watch();
         self.checkpoint.restored(index);
         self.publish();
         self.note_loaded();
         self.node.consensus.send(ToConsensus::Applied { shard, index });
+    }
+
+    /// Puts what is loaded in the engine's place. False: the process ends.
+    fn load(&mut self, load: impl FnOnce(EngineConfig) -> anyhow::Result<Engine>) -> bool {
+        let config = self.engine.config().clone();
+        // First: the node may have no memory for both.
+        self.engine = Engine::new(config.clone());
+        if self.shared.used_memory.load(Ordering::Relaxed) >= BURST_BYTES {
+            trim();
+        }
+        match load(config) {
+            Ok(engine) => {
+                self.engine = engine;
+                self.reconfigure_engine();
+                self.watch();
+                true
+            }
+            Err(error) => {
+                self.stopped = true;
+                self.node.stop.fatal(format!("{error:#}"));
+                false
+            }
+        }
     }
 
     fn take_settings(&mut self, spec: &v1::ClusterSpec) {

@@ -17,6 +17,11 @@ use std::collections::BTreeMap;
 /// Of the names of tracked keys together; `tracking-table-max-keys` bounds only their number.
 const NAMES_BYTES_MAX: usize = 64 << 20;
 
+/// With what a key takes besides its name, those of all shards have no more than this part of a node's memory: `maxmemory` does not
+/// count them, and one node may lead all.
+const MEMORY_PART: u64 = 16;
+const KEY_BYTES: usize = 80;
+
 type Readers = SmallVec<[WorkerId; 2]>;
 
 #[derive(Default)]
@@ -71,9 +76,10 @@ impl Tracked {
         self.keys.remove(key).inspect(|_| self.bytes -= key.len()).unwrap_or_default()
     }
 
-    /// Gives a key up if there are too many. `keys_max` 0: any number.
-    fn surplus(&mut self, keys_max: usize) -> Option<(Box<[u8]>, Readers)> {
-        if self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
+    /// Gives a key up if there are too many. `keys_max` 0: any number. `memory_bytes`: the node's, divided by the shards.
+    fn surplus(&mut self, keys_max: usize, memory_bytes: u64) -> Option<(Box<[u8]>, Readers)> {
+        let fits = (self.bytes + self.len() * KEY_BYTES) as u64 <= memory_bytes / MEMORY_PART;
+        if fits && self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
             return None;
         }
         self.keys.pop_old().inspect(|(key, _)| self.bytes -= key.len())
@@ -90,8 +96,9 @@ impl Executor {
         for position in positions.iter() {
             self.tracked.add(args[position.index as usize], worker);
         }
-        while let Some((key, readers)) = self.tracked.surplus(self.settings.tracking_table_max_keys)
-        {
+        let keys_max = self.settings.tracking_table_max_keys;
+        let memory_bytes = self.node.memory_bytes / self.memory.shards();
+        while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
             readers.iter().for_each(|&worker| self.invalidate(worker, 0, &[&key]));
         }
         self.watch_for_others();
@@ -177,9 +184,10 @@ mod tests {
         for (byte, worker) in (0..10).chain(0..2).zip(1..) {
             tracked.add(&vec![byte; NAMES_BYTES_MAX / 8], WorkerId(worker));
         }
-        let given_up =
-            [0, 3].map(|keys_max| std::iter::from_fn(|| tracked.surplus(keys_max)).count());
-        assert_eq!(given_up, [2, 5]);
+        let given_up = [(0, u64::MAX), (3, u64::MAX), (3, 256 << 20)].map(|(keys_max, memory)| {
+            std::iter::from_fn(|| tracked.surplus(keys_max, memory)).count()
+        });
+        assert_eq!(given_up, [2, 5, 2]);
     }
 
     #[test]

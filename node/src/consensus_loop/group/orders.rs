@@ -147,12 +147,16 @@ impl Group {
         }));
     }
 
-    /// The live voter that has most of the log; `None` unless this replica leads others.
+    /// The live voter that has most of the log, and could serve; `None` unless this replica leads such a one.
     fn best_successor(&self) -> Option<RaftId> {
         let own = self.handle.shared.raft_id;
         let peers = self.replica.progress();
         let fit = |peer: &&PeerProgress| {
-            peer.raft_id != own && peer.voter && peer.active && !peer.snapshot
+            peer.raft_id != own
+                && peer.voter
+                && peer.active
+                && !peer.snapshot
+                && !self.loading.contains(&peer.raft_id)
         };
         peers.iter().filter(fit).max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)
     }

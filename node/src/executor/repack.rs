@@ -1,0 +1,171 @@
+//! Repacking: a replica writes its state to a file, drops it, and loads that file.
+//!
+//! Holes that short values have left in the heap take no long ones, and no page can be given back while one value is left in
+//! it. All replicas would be killed for that at the same entry, and again at each replay of the log.
+//!
+//! The file is no checkpoint: nobody else learns of it, so it may be made between any two entries. To everybody else the
+//! executor is slow for a while. Followers go first, and their logs go on meanwhile. A primary hands over to one that is through, and
+//! is a follower then; one that cannot lets its clients wait.
+
+use super::Executor;
+use crate::allocator::{self, Waste};
+use crate::checkpoint_disk::Scratch;
+use crate::lock::lock;
+use crate::messages::{HostEvent, ToConsensus};
+use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
+use holdfast_platform::clock;
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::LogIndex;
+use holdfast_proto::v1;
+use holdfast_proto::v1::order_request::Order;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Data that have changed by less than this part, or so many bytes, have left no holes to speak of.
+const CHANGED_PART: u64 = 8;
+const CHANGED_BYTES_MIN: u64 = 1 << 20;
+/// Of the node's memory: so much may be added between two looks.
+const LOOK_EVERY_PART: u64 = 128;
+/// Longer than a hand-over may take.
+const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
+/// Written at a time.
+const SLICE_BYTES: usize = 512 << 10;
+
+#[derive(Default)]
+pub(super) struct Repack {
+    /// Growth and memory when the state was loaded, or that was last tried.
+    packed: (u64, u64),
+    /// Growth when the allocator last had to look.
+    looked_at: u64,
+    handed_over: Option<Instant>,
+    /// In place of what the allocator says, until it is done.
+    imagined: Option<Waste>,
+}
+
+impl Repack {
+    /// The state is as dense as it gets.
+    pub(super) fn note_packed(&mut self, engine: &Engine) {
+        self.packed = (engine.growth(), engine.memory_used() as u64);
+    }
+
+    fn has_changed(&self, engine: &Engine) -> bool {
+        let used = engine.memory_used() as u64;
+        let changed = engine.growth().abs_diff(self.packed.0) + self.packed.1.saturating_sub(used);
+        changed >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
+    }
+}
+
+impl Executor {
+    /// As if the heap were so.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn imagine_waste(&mut self, waste: Waste) {
+        self.repack.imagined = Some(waste);
+    }
+
+    /// Between two entries, and at the end of a turn; only on the executor's own thread.
+    #[inline]
+    pub(super) fn look_at_waste(&mut self) {
+        // The allocator's thread may come too late: a replay makes a gigabyte in a second.
+        let growth = self.engine.growth();
+        if growth.abs_diff(self.repack.looked_at) >= self.node.memory_bytes / LOOK_EVERY_PART {
+            self.repack.looked_at = growth;
+            allocator::look();
+        }
+        let seen = || allocator::waste().filter(|_| self.repack.has_changed(&self.engine));
+        if let Some(waste) = self.repack.imagined.or_else(seen) {
+            self.heed_waste(waste);
+        }
+    }
+
+    #[cold]
+    fn heed_waste(&mut self, waste: Waste) {
+        if self.stopped || bugs::active(Bug::HolesStay) {
+            return;
+        }
+        if self.shared.is_leader() && waste < Waste::Dire {
+            if waste == Waste::Pressing && self.shared.is_serving() {
+                self.hand_over();
+            }
+        } else if self.trials.is_empty() {
+            // A script on trial lives in the engine, and in no file.
+            self.repack();
+        }
+    }
+
+    fn hand_over(&mut self) {
+        if self.repack.handed_over.is_none_or(|at| clock::since(at) >= HAND_OVER_EVERY) {
+            self.repack.handed_over = Some(clock::instant());
+            // The next look shows what has come of it.
+            let (asker, _) = tokio::sync::oneshot::channel();
+            let order = Order::TransferLeader(v1::TransferLeader::default());
+            self.node.consensus.send(ToConsensus::Order { shard: self.shared.shard, order, asker });
+        }
+    }
+
+    fn repack(&mut self) {
+        let (shard, node, begun) = (self.shared.shard, self.node.node, clock::instant());
+        tracing::warn!(%shard, "the heap has too many holes: the replica is repacked");
+        self.replies.flush();
+        self.shared.loads.store(true, Ordering::Relaxed);
+        self.checkpoint.put_off(&mut self.engine);
+        match self.write_scratch() {
+            Ok(scratch) => {
+                if !self.load(|config| scratch.load(config)) {
+                    return;
+                }
+                allocator::note_repacked();
+                let text = format!(
+                    "node {node:#} was short of memory because of what deleted values had left: it has loaded its copy of \
+                     shard {shard:#} anew, in {:.1?}",
+                    clock::since(begun)
+                );
+                let report = HostEvent::Report { shard, kind: "repacked", text };
+                self.node.consensus.send(ToConsensus::Tell(report));
+            }
+            Err(error) => {
+                self.engine.checkpoint_abort();
+                tracing::error!(%shard, %error, "the replica cannot be repacked");
+            }
+        }
+        self.shared.loads.store(false, Ordering::Relaxed);
+        self.repack.imagined = None;
+        self.repack.note_packed(&self.engine);
+    }
+
+    fn write_scratch(&mut self) -> io::Result<Box<dyn Scratch>> {
+        let recorded = LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed));
+        let (folder, len) = (self.checkpoint.folder(), self.engine.memory_used() as u64);
+        let scratch = self.node.checkpoints.scratch(folder, recorded, len)?;
+        let mut outlet = Outlet(Arc::new(Mutex::new(Ok(scratch))));
+        self.engine.checkpoint_begin();
+        self.engine.checkpoint_spill_to(outlet.clone());
+        let mut step = CheckpointStep::More;
+        while step == CheckpointStep::More && lock(&outlet.0).is_ok() {
+            let mut bytes = Vec::new();
+            step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
+            outlet.take(bytes);
+        }
+        std::mem::replace(&mut *lock(&outlet.0), Err(io::ErrorKind::BrokenPipe.into()))
+    }
+}
+
+/// The file, or why it was given up.
+#[derive(Clone)]
+struct Outlet(Arc<Mutex<io::Result<Box<dyn Scratch>>>>);
+
+impl CheckpointOutlet for Outlet {
+    fn is_short(&mut self, _more_bytes: usize) -> bool {
+        true
+    }
+
+    fn take(&mut self, bytes: Vec<u8>) {
+        let mut file = lock(&self.0);
+        if let Ok(scratch) = &mut *file
+            && let Err(error) = scratch.write(&bytes)
+        {
+            *file = Err(error);
+        }
+    }
+}
