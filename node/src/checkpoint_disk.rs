@@ -45,12 +45,24 @@ pub(crate) enum Slice {
 pub(crate) trait Scratch: Send {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<()>;
 
+    /// Before the state is dropped: an error if what was written would not load.
+    fn try_load(&self, _contents: Contents) -> std::io::Result<()> {
+        Ok(())
+    }
+
     fn load(&self, config: EngineConfig) -> anyhow::Result<Engine>;
 }
 
 impl Scratch for Writer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         Self::write(self, bytes)
+    }
+
+    fn try_load(&self, contents: Contents) -> std::io::Result<()> {
+        match trial_load::run(self.read_back()?, contents, holdfast_platform::memory::unused) {
+            Verdict::Unloadable(_) => Err(std::io::Error::other("it would not load")),
+            Verdict::Loads | Verdict::Untried => Ok(()),
+        }
     }
 
     fn load(&self, config: EngineConfig) -> anyhow::Result<Engine> {

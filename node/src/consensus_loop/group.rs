@@ -575,6 +575,10 @@ impl Group {
     /// If so, the executor wakes this thread when it has applied more.
     fn executor_lags(&self) -> bool {
         let shared = &self.handle.shared;
+        // Entries would go by the memory that was left before the repacking. The next tick looks again.
+        if shared.loads.load(Ordering::Relaxed) {
+            return true;
+        }
         let lags =
             || self.given_to_executor.0.saturating_sub(shared.applied_index().0) > APPLY_LAG_MAX;
         if !lags() {

@@ -420,6 +420,15 @@ impl Executor {
         }
     }
 
+    /// What a trial load of the present state has to find.
+    pub(super) fn contents(&self) -> Contents {
+        let databases = 0..self.engine.config().databases;
+        Contents {
+            key_count: databases.map(|db| self.engine.key_count(db)).sum(),
+            memory_bytes: (self.engine.memory_used() + self.engine.uncounted_memory()) as u64,
+        }
+    }
+
     fn begin_checkpoint(&mut self) {
         self.checkpoint.wanted = false;
         if self.applied <= self.checkpoint.last_index {
@@ -439,12 +448,7 @@ impl Executor {
             recorded: LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed)),
             expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
-            contents: Contents {
-                key_count: (0..self.engine.config().databases)
-                    .map(|db| self.engine.key_count(db))
-                    .sum(),
-                memory_bytes: (self.engine.memory_used() + self.engine.uncounted_memory()) as u64,
-            },
+            contents: self.contents(),
             mark: self.mark.clone(),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {

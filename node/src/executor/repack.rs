@@ -30,16 +30,21 @@ const CHANGED_BYTES_MIN: u64 = 1 << 20;
 const LOOK_EVERY_PART: u64 = 128;
 /// Longer than a hand-over may take.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
+/// After a try that failed.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// Slots that are still arriving are written in one piece: no more than this part of the node's memory.
+const STAGED_PART: u64 = 16;
 /// Written at a time.
 const SLICE_BYTES: usize = 512 << 10;
 
 #[derive(Default)]
 pub(super) struct Repack {
-    /// Growth and memory when the state was loaded, or that was last tried.
+    /// Growth and memory when the state was loaded.
     packed: (u64, u64),
     /// Growth when the allocator last had to look.
     looked_at: u64,
     handed_over: Option<Instant>,
+    failed: Option<Instant>,
     /// In place of what the allocator says, until it is done.
     imagined: Option<Waste>,
 }
@@ -88,10 +93,16 @@ impl Executor {
             if waste == Waste::Pressing && self.shared.is_serving() {
                 self.hand_over();
             }
-        } else if self.trials.is_empty() {
-            // A script on trial lives in the engine, and in no file.
+        } else if self.may_be_repacked() {
             self.repack();
         }
+    }
+
+    fn may_be_repacked(&self) -> bool {
+        let has_rested = self.repack.failed.is_none_or(|at| clock::since(at) >= RETRY_AFTER);
+        let fits = self.engine.staged_bytes() as u64 <= self.node.memory_bytes / STAGED_PART;
+        // A script on trial lives in the engine, and in no file.
+        has_rested && fits && self.trials.is_empty()
     }
 
     fn hand_over(&mut self) {
@@ -109,13 +120,16 @@ impl Executor {
         tracing::warn!(%shard, "the heap has too many holes: the replica is repacked");
         self.replies.flush();
         self.shared.loads.store(true, Ordering::Relaxed);
-        self.checkpoint.put_off(&mut self.engine);
         match self.write_scratch() {
             Ok(scratch) => {
                 if !self.load(|config| scratch.load(config)) {
                     return;
                 }
+                self.repack.note_packed(&self.engine);
                 allocator::note_repacked();
+                // Before the writes that have waited are proposed: they may have the room.
+                allocator::look();
+                self.note_memory();
                 let text = format!(
                     "node {node:#} was short of memory because of what deleted values had left: it has loaded its copy of \
                      shard {shard:#} anew, in {:.1?}",
@@ -125,13 +139,12 @@ impl Executor {
                 self.node.consensus.send(ToConsensus::Tell(report));
             }
             Err(error) => {
-                self.engine.checkpoint_abort();
+                self.repack.failed = Some(clock::instant());
                 tracing::error!(%shard, %error, "the replica cannot be repacked");
             }
         }
         self.shared.loads.store(false, Ordering::Relaxed);
         self.repack.imagined = None;
-        self.repack.note_packed(&self.engine);
     }
 
     fn write_scratch(&mut self) -> io::Result<Box<dyn Scratch>> {
@@ -139,6 +152,7 @@ impl Executor {
         let (folder, len) = (self.checkpoint.folder(), self.engine.memory_used() as u64);
         let scratch = self.node.checkpoints.scratch(folder, recorded, len)?;
         let mut outlet = Outlet(Arc::new(Mutex::new(Ok(scratch))));
+        self.checkpoint.put_off(&mut self.engine);
         self.engine.checkpoint_begin();
         self.engine.checkpoint_spill_to(outlet.clone());
         let mut step = CheckpointStep::More;
@@ -147,7 +161,11 @@ impl Executor {
             step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
             outlet.take(bytes);
         }
-        std::mem::replace(&mut *lock(&outlet.0), Err(io::ErrorKind::BrokenPipe.into()))
+        self.engine.checkpoint_abort();
+        let scratch =
+            std::mem::replace(&mut *lock(&outlet.0), Err(io::ErrorKind::BrokenPipe.into()))?;
+        scratch.try_load(self.contents())?;
+        Ok(scratch)
     }
 }
 

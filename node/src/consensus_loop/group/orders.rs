@@ -53,6 +53,9 @@ impl Group {
                 "the primary is within a command that takes seconds: try again when that has ended"
                     .to_owned(),
             ),
+            Order::TransferLeader(order) if self.leads && self.loading.contains(&RaftId(order.to_raft_id)) => {
+                refused("that replica is loading its data: try again when that has ended".to_owned())
+            }
             Order::TransferLeader(order) => {
                 let to = Some(RaftId(order.to_raft_id)).filter(|to| *to != RaftId(0));
                 match to.or_else(|| self.best_successor()) {
