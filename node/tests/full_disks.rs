@@ -225,7 +225,8 @@ fn a_follower_whose_checkpoints_do_not_fit_stays_behind_until_it_is_needed() {
         cluster.log(small).contains("a checkpoint was given up")
     });
     write(40);
-    assert!(left() > 8 * MIB as u64, "{} bytes are left", left());
+    // Each try at a checkpoint takes some for a moment; what the log has taken would not come back.
+    wait_until("room to be left", Duration::from_secs(10), || left() > 8 * MIB as u64);
     assert!(!cluster.log(small).contains("the reserve is used"));
     cluster.kill(other);
     disks.empty(small as usize - 1);
