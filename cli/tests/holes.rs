@@ -67,6 +67,7 @@ async fn replace_short_values(copies: u32) {
             return println!("peaks in MiB: {peaks:?}");
         }
         assert!(Instant::now() < deadline, "too few were repacked, at {peaks:?}");
+        // Events are only to be had by asking.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

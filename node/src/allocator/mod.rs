@@ -15,8 +15,9 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// A heap without data is trimmed every so many periods, if it has this much.
+/// Every so many periods the limit is read anew, and a heap without data is trimmed.
 const RARE_PERIODS: u64 = 10;
+/// Unless it has less.
 const BARE_BYTES_MIN: u64 = 64 << 20;
 
 /// What a process keeps.
