@@ -17,7 +17,7 @@ impl Slot {
 
     /// The slot of a key: CRC16 (XMODEM) of the hash tag if there is one, else of the whole key.
     pub fn of_key(key: &[u8]) -> Self {
-        Self(crc16::State::<crc16::XMODEM>::calculate(hash_tag(key)) % SLOT_COUNT)
+        Self(crc16(hash_tag(key)) % SLOT_COUNT)
     }
 
     /// The slot of all keys that `*` in a pattern may stand for; `None` if they have no tag in common.
@@ -58,9 +58,40 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
+/// XMODEM, four bytes at a time: byte by byte, each look-up waits for the last, and every key pays that in a proxy and in a node.
+fn crc16(bytes: &[u8]) -> u16 {
+    /// At `[n][byte]`: the CRC of that byte with `n` zeros behind it.
+    static TABLES: [[u16; 256]; 4] = {
+        let (mut tables, mut at) = ([[0; 256]; 4], 0);
+        while at < 4 * 256 {
+            let (zeros, byte) = (at / 256, at % 256);
+            let (mut crc, mut bits) = ((byte as u16) << 8, 8 * (zeros + 1));
+            while bits > 0 {
+                (crc, bits) = ((crc << 1) ^ ((crc >> 15) * 0x1021), bits - 1);
+            }
+            (tables[zeros][byte], at) = (crc, at + 1);
+        }
+        tables
+    };
+    let of = |zeros: usize, byte: u8| TABLES[zeros][usize::from(byte)];
+    let (words, rest) = bytes.as_chunks::<4>();
+    let crc = words.iter().fold(0, |crc: u16, &[a, b, c, d]| {
+        let [high, low] = crc.to_be_bytes();
+        of(3, a ^ high) ^ of(2, b ^ low) ^ of(1, c) ^ of(0, d)
+    });
+    rest.iter().fold(crc, |crc, byte| (crc << 8) ^ of(0, byte ^ crc.to_be_bytes()[0]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_checksum_is_xmodem(bytes: Vec<u8>) {
+            assert_eq!(crc16(&bytes), ::crc16::State::<::crc16::XMODEM>::calculate(&bytes));
+        }
+    }
 
     #[test]
     fn slots_are_those_of_redis() {

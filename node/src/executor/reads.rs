@@ -180,8 +180,8 @@ impl Executor {
             if item.header.op != ReadOp::NameSlow {
                 let begun = clock;
                 clock = self.slowlog.observe(begun, body, (batch.worker, item.header.tag));
-                self.reads.long_turn |= clock.saturating_duration_since(begun) > LONG_READ;
                 if clock > yield_at {
+                    self.reads.long_turn |= clock.saturating_duration_since(begun) > LONG_READ;
                     self.reads.crowd(batch.worker);
                 }
             }
