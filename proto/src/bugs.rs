@@ -428,11 +428,13 @@ pub enum Bug {
     LargeValueHeldTwice = 253,
     /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.
     MessagesFillNode = 254,
+    /// A long string is in memory twice while a checkpoint is loaded.
+    LongStringLoadedTwice = 257,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 154] = [
+    const OF_TESTS: [Self; 155] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -587,6 +589,7 @@ impl Bug {
         Self::HolesStay,
         Self::LargeValueHeldTwice,
         Self::MessagesFillNode,
+        Self::LongStringLoadedTwice,
     ];
 
     /// All others.

@@ -10,6 +10,7 @@ use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
 use crate::rdb::{self, kind, opcode};
 use holdfast_proto::slot::Slot;
+use std::borrow::Cow;
 use std::io::Read;
 
 /// Tables are made large enough in advance for what the file announces. Announcing costs a
@@ -210,7 +211,10 @@ impl<R: Read> Loader<R> {
         let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
         self.in_value = true;
         let mut entry = if kind == kind::STRING {
-            Entry::new_string(&self.key, self.input.string()?, expire_at)
+            match self.input.string_to_keep()? {
+                Cow::Borrowed(bytes) => Entry::new_string(&self.key, bytes, expire_at),
+                Cow::Owned(bytes) => Entry::new_raw(&self.key, bytes, expire_at),
+            }
         } else {
             let value =
                 rdb::value::read_own(kind, table, &mut self.input, &self.engine.cfg.limits)?;

@@ -1,16 +1,25 @@
 //! Scalars of the format, read: from a slice or from a stream, with the checksum kept on the way.
 
 use super::{Error, STRING_LEN_MAX, crc64, lzf};
+use holdfast_proto::bugs::{self, Bug};
+use std::borrow::Cow;
 use std::io::Read;
 
 /// Bytes read from the stream at a time, and first size of its buffer. Large enough that calls
 /// cost nothing, small enough for the second-level cache.
 const READ_LEN: usize = 256 * 1024;
+/// The buffer keeps about so much once it has needed it. A value that is longer takes the buffer with it.
+const KEPT_LEN: usize = 4 << 20;
 
 /// Where bytes come from.
 pub(crate) trait Source {
     /// The next `len` bytes. Reserves memory only as the bytes arrive, so `len` may be hostile.
     fn take(&mut self, len: usize) -> Result<&[u8], Error>;
+
+    /// The same, to keep.
+    fn take_owned(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+        self.take(len).map(<[u8]>::to_vec)
+    }
 
     /// Upper bound of the bytes still to come; `None` when it is not known.
     fn remaining(&self) -> Option<usize>;
@@ -71,6 +80,11 @@ impl<R: Read> Stream<R> {
         self.end -= self.start;
         self.start = 0;
         self.checked = 0;
+        // One huge string must not pin its memory for the rest of the load.
+        if self.buffer.len() > 2 * len.max(self.end).max(KEPT_LEN) {
+            self.buffer.truncate(len.max(self.end).max(READ_LEN));
+            self.buffer.shrink_to_fit();
+        }
         while self.end < len {
             if self.end == self.buffer.len() {
                 // Doubling, but only once the bytes so far have really come.
@@ -97,6 +111,22 @@ impl<R: Read> Source for Stream<R> {
         let from = self.start;
         self.start += len;
         Ok(&self.buffer[from..self.start])
+    }
+
+    fn take_owned(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+        if len <= KEPT_LEN || bugs::active(Bug::LongStringLoadedTwice) {
+            return self.take(len).map(<[u8]>::to_vec);
+        }
+        self.fill(len)?;
+        self.start = len;
+        self.checksum();
+        let mut rest = self.buffer[len..self.end].to_vec();
+        (self.start, self.end, self.checked) = (0, rest.len(), 0);
+        rest.resize(self.end.max(READ_LEN), 0);
+        let mut taken = std::mem::replace(&mut self.buffer, rest);
+        taken.truncate(len);
+        taken.shrink_to_fit();
+        Ok(taken)
     }
 
     fn remaining(&self) -> Option<usize> {
@@ -184,8 +214,24 @@ impl<S: Source> Decoder<S> {
         string_len(len, STRING_LEN_MAX)
     }
 
-    fn string_within(&mut self, len_max: usize) -> Result<&[u8], Error> {
+    /// As [`Self::string`]; a long one is not held twice by who keeps it.
+    pub(crate) fn string_to_keep(&mut self) -> Result<Cow<'_, [u8]>, Error> {
         match self.head()? {
+            Head::Length(len) if len > KEPT_LEN as u64 => {
+                let len = string_len(len, if self.is_own { usize::MAX } else { STRING_LEN_MAX })?;
+                self.source.take_owned(len).map(Cow::Owned)
+            }
+            head => self.string_after(head, STRING_LEN_MAX).map(Cow::Borrowed),
+        }
+    }
+
+    fn string_within(&mut self, len_max: usize) -> Result<&[u8], Error> {
+        let head = self.head()?;
+        self.string_after(head, len_max)
+    }
+
+    fn string_after(&mut self, head: Head, len_max: usize) -> Result<&[u8], Error> {
+        match head {
             Head::Length(len) if self.is_own => self.source.take(len as usize),
             Head::Length(len) => {
                 let len = string_len(len, len_max)?;
@@ -321,6 +367,25 @@ mod tests {
         assert_eq!(stream.take(4).unwrap(), b"tail");
         assert_eq!(stream.checksum(), crc64::update(0, &bytes));
         assert!(matches!(stream.take(1), Err(Error::Truncated)));
+    }
+
+    #[test]
+    fn long_strings_do_not_stay_in_the_buffer() {
+        let lens = [5 * KEPT_LEN, KEPT_LEN + 1, 3 * KEPT_LEN, 2 * KEPT_LEN, KEPT_LEN + 2, 5];
+        let strings = lens.map(|len| vec![(len / 1000) as u8; len]);
+        let mut bytes = Vec::new();
+        strings.iter().for_each(|string| encode::plain_string(string, &mut bytes));
+        let mut decoder = Decoder::new(Stream::new(&bytes[..]));
+        for (number, string) in strings.iter().enumerate() {
+            if number % 3 == 0 {
+                assert!(decoder.string().unwrap() == string);
+                continue;
+            }
+            let kept = decoder.string_to_keep().unwrap().into_owned();
+            assert!(kept == *string && kept.capacity() == string.len());
+            assert!(decoder.source.buffer.capacity() <= KEPT_LEN, "string {number}");
+        }
+        assert_eq!(decoder.source.checksum(), crc64::update(0, &bytes));
     }
 
     proptest! {
