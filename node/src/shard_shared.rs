@@ -50,6 +50,10 @@ pub(crate) struct ShardShared {
     pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
+    /// By the consensus thread of a follower: so does another one, says the primary.
+    pub(crate) another_loads: AtomicBool,
+    /// By the watchdog: its own load has waited for seconds.
+    pub(crate) load_hangs: AtomicBool,
     /// By the executor: it needs a checkpoint, and the last attempt has failed.
     pub(crate) fails_checkpoints: AtomicBool,
     /// The recorded one was gone when the host looked last.
@@ -200,6 +204,8 @@ impl ShardShared {
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
+            another_loads: AtomicBool::new(false),
+            load_hangs: AtomicBool::new(false),
             fails_checkpoints: AtomicBool::new(false),
             misses_checkpoint: AtomicBool::new(false),
             is_clogged: AtomicBool::new(false),
@@ -420,6 +426,7 @@ impl ShardShared {
         if self.looks_at_status.load(Ordering::Relaxed) >= crate::watchdog::LOOKS_UNTIL_HUNG {
             (status.disk_hangs, status.serving) = (true, false);
         }
+        status.disk_hangs |= self.load_hangs.load(Ordering::Relaxed);
         status.shard = self.shard.0;
         status.raft_id = self.raft_id.0;
         status.applied_index = self.applied_index().0;

@@ -59,20 +59,37 @@ struct Watched {
     late_since: Option<Duration>,
     /// Of the payload that it was seen to unpack.
     payload_bytes: u64,
+    /// Looks in a row at which it loaded its state, and had had no processor since the one before.
+    idle_looks: u64,
+}
+
+impl Watched {
+    fn new(doing: Doing, since: Duration) -> Self {
+        Self { doing, since, late_since: None, payload_bytes: 0, idle_looks: 0 }
+    }
 }
 
 /// A thread, and what the mark says.
 type Doing = (u32, u64);
+const LOADING: Doing = (0, u64::MAX);
 
 impl Watchdog {
     /// How long an executor has been at the same thing. `doing` changes with each.
     fn spent(&mut self, shard: ShardId, doing: Doing, used: Duration) -> Duration {
-        let begun = || Watched { doing, since: used, late_since: None, payload_bytes: 0 };
+        let begun = || Watched::new(doing, used);
         let watched = self.0.entry(shard).or_insert_with(begun);
         if watched.doing != doing {
             *watched = begun();
         }
         used.saturating_sub(watched.since)
+    }
+
+    /// For an executor that loads, which takes as long as it takes. Its replica soon writes no log, so nothing else would show a disk that hangs.
+    fn load_hangs(&mut self, shard: ShardId, used: Duration) -> bool {
+        let before = self.0.get(&shard).filter(|it| (it.doing, it.since) == (LOADING, used));
+        let idle_looks = before.map_or(0, |it| it.idle_looks + 1);
+        self.0.insert(shard, Watched { idle_looks, ..Watched::new(LOADING, used) });
+        idle_looks >= LOOKS_UNTIL_HUNG
     }
 
     /// Time for a payload, until its record has ended: like a move, a restore brings large values into an empty shard.
@@ -138,8 +155,10 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             let Some(mark) = shared.mark.get() else { continue };
             let thread = shared.thread.load(Ordering::Relaxed);
             let Some(used) = processor_time(thread) else { continue };
-            if shared.loads.load(Ordering::Relaxed) {
-                watchdog.0.remove(&shared.shard);
+            let loads = shared.loads.load(Ordering::Relaxed);
+            let hangs = loads && watchdog.load_hangs(shared.shard, used);
+            shared.load_hangs.store(hangs, Ordering::Relaxed);
+            if loads {
                 continue;
             }
             // Before the mark is read: then it is none that has begun since.
@@ -219,6 +238,17 @@ fn of_thread(thread: u32, file: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_load_hangs_when_its_thread_has_waited_for_seconds() {
+        let mut watchdog = Watchdog::default();
+        let mut looks_until_hung = |used_ms: fn(u64) -> u64| {
+            (0..50)
+                .find(|look| watchdog.load_hangs(ShardId(1), Duration::from_millis(used_ms(*look))))
+        };
+        assert_eq!(looks_until_hung(|look| look / 5), None, "a slow disk");
+        assert_eq!(looks_until_hung(|_| 100), Some(LOOKS_UNTIL_HUNG));
+    }
 
     #[test]
     fn what_may_have_been_applied_before_has_longer_but_not_for_ever() {

@@ -314,3 +314,20 @@ fn long_commands_do_not_starve_a_checkpoint() {
         assert!(reads < 200, "{reads}");
     });
 }
+
+#[test]
+fn a_primary_that_stops_passes_over_who_was_outvoted() {
+    let mut cluster = Cluster::start(3, 1, PersistenceMode::AofEverysec);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    assert_eq!(client.write(&[b"INCR", b"n"]), ":1\r\n");
+    let old = client.primary();
+    let outvoted = (1..=3).filter(|id| *id != old).map(|id| 100 + id).collect();
+    let order = Some(v1::order_request::Order::PassOver(v1::PassOver { outvoted }));
+    let request = v1::OrderRequest { secret: SECRET.to_vec().into(), shard: 1, order };
+    assert!(cluster.control(old, async |mut it| it.order(request).await).unwrap().done);
+    let hand_overs = |cluster: &Cluster| cluster.log(old).matches("handing leadership").count();
+    let before = hand_overs(&cluster);
+    assert_eq!(cluster.terminate(old), Some(0));
+    assert_eq!(hand_overs(&cluster), before);
+}

@@ -428,13 +428,19 @@ pub enum Bug {
     LargeValueHeldTwice = 253,
     /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.
     MessagesFillNode = 254,
+    /// A primary that stops may hand over to a replica whose state is not the majority's.
+    OutvotedInherits = 255,
+    /// A replica that was outvoted is right again when one of those who outvoted it is gone.
+    MajorityOfTheLiving = 256,
     /// A long string is in memory twice while a checkpoint is loaded.
     LongStringLoadedTwice = 257,
+    /// A primary that loads its state goes on leading, though a follower could.
+    LoadingPrimaryStays = 259,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 155] = [
+    const OF_TESTS: [Self; 158] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -589,7 +595,10 @@ impl Bug {
         Self::HolesStay,
         Self::LargeValueHeldTwice,
         Self::MessagesFillNode,
+        Self::OutvotedInherits,
+        Self::MajorityOfTheLiving,
         Self::LongStringLoadedTwice,
+        Self::LoadingPrimaryStays,
     ];
 
     /// All others.

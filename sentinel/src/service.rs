@@ -144,7 +144,15 @@ impl Service {
     fn node_statuses(&self) -> Vec<v1::NodeStatus> {
         let now = clock::monotonic();
         let observer = self.sentinel.observer();
-        let nodes = observer.view().nodes.iter().map(|(id, node)| v1::NodeStatus {
+        let view = observer.view();
+        let differences = view.topology.shards.iter().filter_map(|shard| view.difference(shard));
+        let outvoted: Vec<_> =
+            differences.filter(|it| it.by_majority).flat_map(|it| it.odd).collect();
+        let judged = |status: &v1::ReplicaStatus| v1::ReplicaStatus {
+            outvoted: outvoted.contains(&status.raft_id()),
+            ..status.clone()
+        };
+        let nodes = view.nodes.iter().map(|(id, node)| v1::NodeStatus {
             node: id.0,
             health: match node.verdict {
                 Verdict::Unknown => v1::NodeHealth::Unspecified,
@@ -154,7 +162,7 @@ impl Service {
             }
             .into(),
             last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
-            replicas: node.replicas.clone(),
+            replicas: node.replicas.iter().map(judged).collect(),
             short_of_room: node.short_of_room,
             follows_others: node.follows_others,
             unreached: node.is_unlinked(),

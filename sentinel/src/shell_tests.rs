@@ -215,6 +215,7 @@ impl NodeControl for FakeNode {
             Order::ChangeMembership(_)
             | Order::SetAside(_)
             | Order::VoteFor(_)
+            | Order::PassOver(_)
             | Order::MoveSlots(_) => return unused(),
         };
         if let Some(term) = elected {

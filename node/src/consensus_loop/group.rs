@@ -6,6 +6,7 @@ mod remedies;
 use super::Shell;
 use super::arrears::Arrears;
 use super::catch_up::CatchUp;
+use super::heirs::Heirs;
 use super::impasse::{Heard, Impasse};
 use super::pacing::Pacing;
 use super::proposal::Pending;
@@ -82,8 +83,7 @@ pub(crate) struct Group {
     pub(super) handle: ShardHandle,
     pending: Pending,
     pacing: Pacing,
-    /// Followers that have last said that they load their state.
-    loading: Vec<RaftId>,
+    heirs: Heirs,
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
     in_flight: VecDeque<(LogIndex, Bytes)>,
@@ -160,7 +160,7 @@ impl Group {
             handle: parts.handle,
             pending: Pending::default(),
             pacing: Pacing::default(),
-            loading: Vec::new(),
+            heirs: Heirs::default(),
             in_flight: VecDeque::new(),
             stuck: None,
             term: Term(0),
@@ -284,6 +284,7 @@ impl Group {
         }
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
             self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
+            self.handle.shared.another_loads.store(message.loads, Ordering::Relaxed);
             if message.settled > 0 {
                 self.impasse.is_over();
             }
@@ -294,8 +295,7 @@ impl Group {
         self.disks.hear(now, &message);
         self.pacing.hear(&message);
         if message.kind == HEARTBEAT_RESPONSE {
-            self.loading.retain(|id| *id != from);
-            self.loading.extend(message.loads.then_some(from));
+            self.heirs.hear(now, from, message.loads);
         }
         let shared = &self.handle.shared;
         if shared.loads.load(Ordering::Relaxed) {
@@ -351,6 +351,7 @@ impl Group {
             self.look_for_a_way_out(now, shell);
             self.look_at_backlog(now, shell);
         }
+        self.leave_if_loading(now);
         self.wake_executor();
         self.look_at_script();
         if self.serves {
@@ -628,6 +629,7 @@ impl Group {
                 {
                     message.settled = self.handle.shared.backlog.settled().0;
                     message.spares_short = self.spares_short();
+                    message.loads = self.heirs.another_loads(RaftId(message.to));
                 }
                 // Its first writes may leave before its executor has heard that it serves.
                 APPEND if self.serves => {
@@ -744,6 +746,7 @@ impl Group {
         self.term = role.term;
         self.scrubs.follow(clock::monotonic(), role.leader != RaftId(0));
         self.handle.shared.backlog.lose_leader();
+        self.handle.shared.another_loads.store(false, Ordering::Relaxed);
         self.handle.shared.publish_role(leads, role.term, leader);
         shell.let_executors_run();
         if lost {

@@ -9,6 +9,7 @@
 mod arrears;
 mod catch_up;
 mod group;
+mod heirs;
 mod impasse;
 mod pacing;
 mod proposal;

@@ -4,7 +4,7 @@
 //! it. All replicas would be killed for that at the same entry, and again at each replay of the log.
 //!
 //! The file is no checkpoint: nobody else learns of it, so it may be made between any two entries. To everybody else the
-//! executor is slow for a while. Followers go first, and their logs go on meanwhile. A primary hands over to one that is through, and
+//! executor is slow for a while. Followers go first, one at a time if there is room for that. A primary hands over to one that is through, and
 //! is a follower then; one that cannot lets its clients wait.
 
 use super::Executor;
@@ -30,8 +30,9 @@ const CHANGED_BYTES_MIN: u64 = 1 << 20;
 const LOOK_EVERY_PART: u64 = 128;
 /// Longer than a hand-over may take.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// After a try that failed.
+/// After a try that failed; and the same if the node is about to be killed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
+const DIRE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Slots that are still arriving are written in one piece: no more than this part of the node's memory.
 const STAGED_PART: u64 = 16;
 /// Written at a time.
@@ -41,8 +42,8 @@ const SLICE_BYTES: usize = 512 << 10;
 pub(super) struct Repack {
     /// Growth and memory when the state was loaded.
     packed: (u64, u64),
-    /// Growth when the allocator last had to look.
-    looked_at: u64,
+    /// The same when the allocator last had to look. Not all that is taken counts as growth.
+    looked_at: (u64, u64),
     handed_over: Option<Instant>,
     failed: Option<Instant>,
     /// In place of what the allocator says, until it is done.
@@ -57,9 +58,14 @@ impl Repack {
 
     fn has_changed(&self, engine: &Engine) -> bool {
         let used = engine.memory_used() as u64;
-        let changed = engine.growth().abs_diff(self.packed.0) + self.packed.1.saturating_sub(used);
-        changed >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
+        change(self.packed, (engine.growth(), used)) >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
     }
+}
+
+/// About the bytes that were added or deleted, by growth and memory at two moments.
+fn change(before: (u64, u64), now: (u64, u64)) -> u64 {
+    let added = now.0.abs_diff(before.0).max(now.1.saturating_sub(before.1));
+    added + before.1.saturating_sub(now.1)
 }
 
 impl Executor {
@@ -73,9 +79,9 @@ impl Executor {
     #[inline]
     pub(super) fn look_at_waste(&mut self) {
         // The allocator's thread may come too late: a replay makes a gigabyte in a second.
-        let growth = self.engine.growth();
-        if growth.abs_diff(self.repack.looked_at) >= self.node.memory_bytes / LOOK_EVERY_PART {
-            self.repack.looked_at = growth;
+        let now = (self.engine.growth(), self.shared.used_memory.load(Ordering::Relaxed));
+        if change(self.repack.looked_at, now) >= self.node.memory_bytes / LOOK_EVERY_PART {
+            self.repack.looked_at = now;
             allocator::look();
         }
         let seen = || allocator::waste().filter(|_| self.repack.has_changed(&self.engine));
@@ -93,13 +99,19 @@ impl Executor {
             if waste == Waste::Pressing && self.shared.is_serving() {
                 self.hand_over();
             }
-        } else if self.may_be_repacked() {
+        } else if !self.waits_its_turn(waste) && self.may_be_repacked(waste) {
             self.repack();
         }
     }
 
-    fn may_be_repacked(&self) -> bool {
-        let has_rested = self.repack.failed.is_none_or(|at| clock::since(at) >= RETRY_AFTER);
+    /// A follower that is at it soon takes no more entries, and two of them are a majority.
+    fn waits_its_turn(&self, waste: Waste) -> bool {
+        waste == Waste::Notable && self.shared.another_loads.load(Ordering::Relaxed)
+    }
+
+    fn may_be_repacked(&self, waste: Waste) -> bool {
+        let rest = if waste == Waste::Dire { DIRE_RETRY_AFTER } else { RETRY_AFTER };
+        let has_rested = self.repack.failed.is_none_or(|at| clock::since(at) >= rest);
         let fits = self.engine.staged_bytes() as u64 <= self.node.memory_bytes / STAGED_PART;
         // A script on trial lives in the engine, and in no file.
         has_rested && fits && self.trials.is_empty()
@@ -151,7 +163,7 @@ impl Executor {
         let recorded = LogIndex(self.shared.checkpoint_recorded.load(Ordering::Relaxed));
         let (folder, len) = (self.checkpoint.folder(), self.engine.memory_used() as u64);
         let scratch = self.node.checkpoints.scratch(folder, recorded, len)?;
-        let mut outlet = Outlet(Arc::new(Mutex::new(Ok(scratch))));
+        let mut outlet = ScratchOutlet(Arc::new(Mutex::new(Ok(scratch))));
         self.checkpoint.put_off(&mut self.engine);
         self.engine.checkpoint_begin();
         self.engine.checkpoint_spill_to(outlet.clone());
@@ -171,9 +183,9 @@ impl Executor {
 
 /// The file, or why it was given up.
 #[derive(Clone)]
-struct Outlet(Arc<Mutex<io::Result<Box<dyn Scratch>>>>);
+struct ScratchOutlet(Arc<Mutex<io::Result<Box<dyn Scratch>>>>);
 
-impl CheckpointOutlet for Outlet {
+impl CheckpointOutlet for ScratchOutlet {
     fn is_short(&mut self, _more_bytes: usize) -> bool {
         true
     }

@@ -3,14 +3,17 @@
 //! A replica that differs from the majority is wrong, whoever leads. Without a majority (two copies) the
 //! primary's state holds: it is what clients have seen.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_proto::v1;
 
 /// Audits remembered for each shard: replicas apply one at nearly the same time.
 const INDEXES_MAX: usize = 5;
+/// Earlier ones are remembered for so many replicas of each shard, most of which were replaced long ago.
+const OUTVOTED_MAX: usize = 4;
 
 /// The latest digests of each shard: by place in the log, then by raft id.
 #[derive(Clone, Debug, Default)]
@@ -37,17 +40,11 @@ impl Audits {
             return;
         }
         let shard = self.0.entry(status.shard()).or_default();
+        let known = shard.len();
         let digests = shard.entry((status.recovery, status.digest_index)).or_default();
         digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
-        // The next audits are of other parts of the state: the last one with a difference stays.
-        let recovery = shard.last_key_value().map_or(0, |(place, _)| place.0);
-        let differs = |digests: &Digests| digests.values().min() != digests.values().max();
-        while shard.len() > INDEXES_MAX {
-            let kept =
-                shard.iter().rfind(|(place, digests)| place.0 == recovery && differs(digests));
-            let kept = kept.map(|(place, _)| *place);
-            let Some(&oldest) = shard.keys().find(|place| Some(**place) != kept) else { break };
-            shard.remove(&oldest);
+        if shard.len() > known {
+            forget_old(shard);
         }
     }
 
@@ -58,27 +55,66 @@ impl Audits {
         replicas: &[RaftId],
         primary: RaftId,
     ) -> Option<Difference> {
-        let mut whole = self.0.get(&shard)?.iter().rev().filter(|(_, digests)| {
+        let is_whole = |digests: &Digests| {
             replicas.len() > 1 && replicas.iter().all(|id| digests.contains_key(id))
-        });
-        let (&(recovery, index), digests) = whole.next()?;
-        Difference::of(index, digests, replicas, primary).or_else(|| {
-            let earlier = whole.filter(|(place, _)| place.0 == recovery);
-            earlier
-                .filter_map(|(place, digests)| Difference::of(place.1, digests, replicas, primary))
-                .find(|difference| difference.by_majority)
-        })
+        };
+        let mut audits =
+            self.0.get(&shard)?.iter().rev().skip_while(|(_, it)| !is_whole(it)).peekable();
+        let &(&(recovery, index), last) = audits.peek()?;
+        // Who has gone since has voted all the same.
+        let by_majority =
+            audits.take_while(|(place, _)| place.0 == recovery).find_map(|(place, digests)| {
+                let mut digests = digests.clone();
+                digests.retain(|id, _| {
+                    replicas.contains(id) || !bugs::active(Bug::MajorityOfTheLiving)
+                });
+                let odd: Vec<RaftId> =
+                    outvoted(&digests).filter(|id| replicas.contains(id)).collect();
+                (!odd.is_empty()).then_some(Difference { index: place.1, odd, by_majority: true })
+            });
+        by_majority.or_else(|| Difference::among(index, last, replicas, primary))
+    }
+
+    /// Whether it was in any audit since its shard's last recovery. Some may still be heard about the last one.
+    pub fn was_outvoted(&self, shard: ShardId, replica: RaftId) -> bool {
+        let Some(audits) = self.0.get(&shard) else { return false };
+        let recovery = audits.last_key_value().map_or(0, |(place, _)| place.0);
+        audits.range((recovery, 0)..).any(|(_, digests)| outvoted(digests).any(|id| id == replica))
     }
 }
 
+/// The next audits are of other parts of the state: the last one in which a replica was outvoted stays.
+fn forget_old(audits: &mut BTreeMap<Place, Digests>) {
+    let recovery = audits.last_key_value().map_or(0, |(place, _)| place.0);
+    let (mut remembered, mut needless) = (BTreeSet::new(), Vec::new());
+    for (place, digests) in audits.iter().rev().skip(INDEXES_MAX) {
+        let before = remembered.len();
+        if place.0 == recovery && before < OUTVOTED_MAX {
+            remembered.extend(outvoted(digests));
+        }
+        needless.extend((remembered.len() == before).then_some(*place));
+    }
+    audits.retain(|place, _| !needless.contains(place));
+}
+
+/// What most of these say.
+fn majority<'a>(digests: impl Iterator<Item = &'a Bytes> + Clone) -> Option<&'a Bytes> {
+    let all = digests.clone().count();
+    digests.clone().find(|one| 2 * digests.clone().filter(|other| other == one).count() > all)
+}
+
+fn outvoted(digests: &Digests) -> impl Iterator<Item = RaftId> {
+    let right = majority(digests.values());
+    digests.iter().filter(move |(_, it)| right.is_some_and(|right| right != *it)).map(|(id, _)| *id)
+}
+
 impl Difference {
-    fn of(index: u64, digests: &Digests, replicas: &[RaftId], primary: RaftId) -> Option<Self> {
-        let with = |digest: &Bytes| replicas.iter().filter(|id| digests[id] == digest).count();
-        let majority = replicas.iter().find(|id| 2 * with(&digests[id]) > replicas.len());
-        let right = &digests[majority.unwrap_or(&primary)];
+    /// As if only these had taken part.
+    fn among(index: u64, digests: &Digests, replicas: &[RaftId], primary: RaftId) -> Option<Self> {
+        let majority = majority(replicas.iter().map(|id| &digests[id]));
+        let right = majority.unwrap_or_else(|| &digests[&primary]);
         let odd: Vec<RaftId> = replicas.iter().copied().filter(|id| digests[id] != right).collect();
-        let by_majority = majority.is_some();
-        (!odd.is_empty()).then_some(Self { index, odd, by_majority })
+        (!odd.is_empty()).then_some(Self { index, odd, by_majority: majority.is_some() })
     }
 }
 
@@ -118,6 +154,29 @@ mod tests {
         let among =
             |ids: [u64; 3]| heard(&all).difference(ShardId(1), &ids.map(RaftId), RaftId(12));
         assert_eq!([among([11, 12, 13]), among([14, 12, 13])], [odd(7, &[11], true), None]);
+    }
+
+    #[test]
+    fn who_was_outvoted_stays_so_when_others_are_gone() {
+        let mut all: Vec<(u64, u64, &[u8])> = vec![(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y")];
+        let among = |all: &[_], ids: &[u64]| {
+            let ids: Vec<RaftId> = ids.iter().copied().map(RaftId).collect();
+            heard(all).difference(ShardId(1), &ids, RaftId(11))
+        };
+        assert_eq!(among(&all, &[11, 12]), odd(7, &[11], true), "though it leads");
+        // Another one differs later, and is replaced first.
+        all.extend([(8, 11, &b"y"[..]), (8, 12, b"y"), (8, 13, b"x")]);
+        all.extend((9..50).flat_map(|index| [11, 12, 14].map(|id| (index, id, &b"z"[..]))));
+        assert_eq!(among(&all, &[11, 12, 14]), odd(7, &[11], true));
+        let audits = heard(&all);
+        assert_eq!([11, 12].map(|id| audits.was_outvoted(ShardId(1), RaftId(id))), [true, false]);
+    }
+
+    #[test]
+    fn few_audits_are_remembered_however_many_differ() {
+        let all = (1..500).flat_map(|at| [(at, 1, &b"y"[..]), (at, 2, b"y"), (at, at + 2, b"x")]);
+        let audits = heard(&all.collect::<Vec<_>>());
+        assert_eq!(audits.0[&ShardId(1)].len(), INDEXES_MAX + OUTVOTED_MAX);
     }
 
     #[test]

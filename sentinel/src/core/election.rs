@@ -360,7 +360,7 @@ impl Election {
     }
 
     /// Candidates with their terms, the best first: those that did not fail yet, then the preferred
-    /// one of a new shard, then the log, then a right clock, then what is applied, the old primary's zone, and the order
+    /// one of a new shard, then the log, then a right state and clock, then what is applied, the old primary's zone, and the order
     /// of placement.
     fn ranked(&self, view: &ClusterView, shard: &v1::ShardInfo) -> Vec<(NodeId, u64)> {
         let zone = |node: NodeId| {
@@ -384,6 +384,7 @@ impl Election {
                 is_preferred,
                 status.last_term,
                 status.last_index,
+                !view.audits.was_outvoted(self.shard, replica.raft_id()),
                 !view.has_wrong_clock(replica.node()),
                 status.applied_index,
                 old_zone.is_some() && zone(replica.node()) == old_zone,

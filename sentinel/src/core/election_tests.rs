@@ -72,6 +72,20 @@ fn the_best_log_campaigns_when_a_majority_has_forgotten() {
 }
 
 #[test]
+fn of_equal_logs_one_that_was_outvoted_comes_last() {
+    let mut view = primary_dead();
+    for (raft_id, digest) in [(11, "right"), (12, "odd"), (13, "right")] {
+        let status = v1::ReplicaStatus { shard: SHARD, raft_id, ..Default::default() };
+        view.audits.hear(&v1::ReplicaStatus { digest_index: 7, digest: digest.into(), ..status });
+    }
+    let (mut election, _) = started(&view);
+    let (two, three) = (done(&view, 2), done(&view, 3));
+    step(&mut election, 1031, &view, two);
+    let campaign = Effect::Campaign { node: NodeId(3), term: 5 };
+    assert_eq!(step(&mut election, 1032, &view, three), [campaign]);
+}
+
+#[test]
 fn a_greater_last_term_beats_a_longer_log() {
     let mut view = primary_dead();
     status_mut(&mut view, 2).last_index = 90;

@@ -242,6 +242,8 @@ impl Leader {
             }
             // What came of it shows in the heartbeats.
             Order::VoteFor(_) => return None,
+            // Each round repeats it.
+            Order::PassOver(_) => return None,
             Order::MoveSlots(step) => {
                 self.mover.answered(now.monotonic, shard, (node, step), reply);
                 return None;
@@ -543,6 +545,15 @@ impl Leader {
             let Some(odd) = shard.replicas.iter().find(is_odd) else { continue };
             let waits = places(shard).count() > 2 && !is_served_without(view, shard, odd.raft_id());
             if waits || self.rebuilt.contains_key(&shard.id()) {
+                if difference.by_majority {
+                    let outvoted = difference.odd.iter().map(|id| id.0).collect();
+                    let order = Order::PassOver(v1::PassOver { outvoted });
+                    out.push(Effect::Order(NodeOrder {
+                        node: NodeId(primary),
+                        shard: shard.id(),
+                        order,
+                    }));
+                }
                 continue;
             }
             self.rebuilt.insert(shard.id(), now);

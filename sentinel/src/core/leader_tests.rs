@@ -374,7 +374,11 @@ fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
         assert!(super::super::balance::planned(&view, ShardId(1), NodeId(2)).is_err());
         assert_eq!(replaced(&effects), [(12, 2)]);
         assert!(effects.iter().any(told), "{effects:?}");
-        assert_eq!(replaced(&step(&mut leader, 9000, &view)), [], "not again and again");
+        let effects = step(&mut leader, 9000, &view);
+        assert_eq!(replaced(&effects), [], "not again and again");
+        let order = Order::PassOver(v1::PassOver { outvoted: vec![12] });
+        let order = Effect::Order(NodeOrder { node: NodeId(1), shard: ShardId(SHARD), order });
+        assert!(effects.contains(&order), "{effects:?}");
     }
 }
 

@@ -106,6 +106,7 @@ impl NodeOrder {
             Order::ForgetLeader(_)
             | Order::Campaign(_)
             | Order::SetAside(_)
+            | Order::PassOver(_)
             | Order::VoteFor(_) => Duration::from_millis(200),
             // Raft's own abort timer is much shorter.
             Order::TransferLeader(_) => Duration::from_secs(5),

@@ -242,6 +242,14 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         report.add(Condition::Degraded, text);
     }
     examine_pauses(primary, report);
+    // Healthy all the same: if a build is the cause, the upgrade that removes it must not have to wait.
+    for odd in replicas.iter().filter(|replica| replica.outvoted) {
+        let text = format!(
+            "shard {}: replica {} differs from the majority, and is rebuilt within ten minutes",
+            shard.id, odd.raft_id
+        );
+        report.add(Condition::Healthy, text);
+    }
     let is_copy = |replica: &&&ReplicaStatus| {
         let member = shard.replicas.iter().find(|member| member.raft_id == replica.raft_id);
         let votes = [ReplicaRole::Voter, ReplicaRole::Leaving];
@@ -457,6 +465,14 @@ mod tests {
         assert_eq!(examined(false, true), (Condition::Healthy, false));
         assert_eq!(examined(true, false), (Condition::Healthy, true));
         assert_eq!(examined(true, true), (Condition::Degraded, true));
+    }
+
+    #[test]
+    fn a_replica_that_was_outvoted_is_named() {
+        let (mut status, topology) = cluster();
+        status.nodes[1].replicas[0].outvoted = true;
+        let report = examine(&status, &topology, &[]);
+        assert!(report.findings[0].contains("differs from the majority"), "{report:?}");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use holdfast_consensus::{
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Done, or why not and after which time it may be asked for again.
@@ -47,13 +48,17 @@ impl Group {
                 return self.handle.executor.send(ToExecutor::MoveSlots(Box::new(step), asker));
             }
             Order::VoteFor(order) => self.vote_for(now, shell, order.lost),
+            Order::PassOver(order) => {
+                self.heirs.pass_over(order.outvoted.into_iter().map(RaftId).collect());
+                Ok(())
+            }
             Order::Campaign(_) => refused("at another term".to_owned()),
             // The host names no heir, and closes the replica whatever the answer is.
             Order::TransferLeader(order) if order.to_raft_id != 0 && self.leads && self.seen.is_long(now) => refused(
                 "the primary is within a command that takes seconds: try again when that has ended"
                     .to_owned(),
             ),
-            Order::TransferLeader(order) if self.leads && self.loading.contains(&RaftId(order.to_raft_id)) => {
+            Order::TransferLeader(order) if self.leads && self.heirs.loads(RaftId(order.to_raft_id)) => {
                 refused("that replica is loading its data: try again when that has ended".to_owned())
             }
             Order::TransferLeader(order) => {
@@ -159,9 +164,20 @@ impl Group {
                 && peer.voter
                 && peer.active
                 && !peer.snapshot
-                && !self.loading.contains(&peer.raft_id)
+                && self.heirs.is_fit(peer.raft_id)
         };
         peers.iter().filter(fit).max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)
+    }
+
+    pub(super) fn leave_if_loading(&mut self, now: Duration) {
+        let loads = self.handle.shared.loads.load(Ordering::Relaxed);
+        if self.heirs.is_one_needed(now, self.leads && loads)
+            && let Some(to) = self.best_successor()
+        {
+            self.heirs.note_hand_over(now);
+            let ordered = self.replica.transfer_leader(now, to);
+            tracing::warn!(shard = %self.shard(), %to, ?ordered, "the primary loads its state, and hands over");
+        }
     }
 
     fn await_transfer(&mut self, to: RaftId, asker: OrderAsker) {

@@ -1,0 +1,92 @@
+//! What a primary knows of its followers beside their logs: which of them could not take over, or should not.
+
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::RaftId;
+use std::time::Duration;
+
+/// A follower that has said nothing for so long may be gone for good.
+const SAID_FOR: Duration = Duration::from_secs(2);
+/// A primary hands over when it has loaded for so long. Followers that have begun with it have said so by then.
+const LOADS_FOR: Duration = Duration::from_millis(300);
+/// Longer than a hand-over may take.
+const HAND_OVER_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Heirs {
+    /// Followers whose last word was that they load their state, and when.
+    loading: Vec<(RaftId, Duration)>,
+    /// As the sentinels have said: their states are not the majority's.
+    outvoted: Vec<RaftId>,
+    /// While this replica loads its own: from when on it looks for an heir.
+    hand_over_at: Option<Duration>,
+}
+
+impl Heirs {
+    /// An answer to a heartbeat.
+    pub(super) fn hear(&mut self, now: Duration, from: RaftId, loads: bool) {
+        self.loading.retain(|(id, at)| *id != from && now < *at + SAID_FOR);
+        self.loading.extend(loads.then_some((from, now)));
+    }
+
+    /// At each tick. Nobody is served while a primary loads, and its disk may hang meanwhile.
+    pub(super) fn is_one_needed(&mut self, now: Duration, leads_and_loads: bool) -> bool {
+        let at = self.hand_over_at.unwrap_or(now + LOADS_FOR);
+        self.hand_over_at = leads_and_loads.then_some(at);
+        leads_and_loads && now >= at && !bugs::active(Bug::LoadingPrimaryStays)
+    }
+
+    pub(super) fn note_hand_over(&mut self, now: Duration) {
+        self.hand_over_at = Some(now + HAND_OVER_EVERY);
+    }
+
+    pub(super) fn pass_over(&mut self, outvoted: Vec<RaftId>) {
+        if !bugs::active(Bug::OutvotedInherits) {
+            self.outvoted = outvoted;
+        }
+    }
+
+    pub(super) fn loads(&self, follower: RaftId) -> bool {
+        self.loading.iter().any(|(id, _)| *id == follower)
+    }
+
+    /// Then this one is needed for the majority, and should not begin to.
+    pub(super) fn another_loads(&self, follower: RaftId) -> bool {
+        self.loading.iter().any(|(id, _)| *id != follower)
+    }
+
+    pub(super) fn is_fit(&self, follower: RaftId) -> bool {
+        !self.loads(follower) && !self.outvoted.contains(&follower)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_primary_that_loads_for_long_hands_over() {
+        let mut heirs = Heirs::default();
+        let looks = [(0, true), (200, false), (400, true), (600, true), (700, true), (750, true)];
+        let needed = looks.map(|(ms, loads)| heirs.is_one_needed(Duration::from_millis(ms), loads));
+        assert_eq!(needed, [false, false, false, false, true, true]);
+        heirs.note_hand_over(Duration::from_secs(1));
+        assert_eq!(
+            [1500, 2000].map(|ms| heirs.is_one_needed(Duration::from_millis(ms), true)),
+            [false, true]
+        );
+    }
+
+    #[test]
+    fn a_follower_that_loads_is_no_heir_and_others_wait_until_it_is_through_or_gone() {
+        let (mut heirs, [a, b]) = (Heirs::default(), [2, 3].map(RaftId));
+        let seen = |heirs: &Heirs| [a, b].map(|id| (heirs.is_fit(id), heirs.another_loads(id)));
+        heirs.hear(Duration::ZERO, a, true);
+        heirs.hear(SAID_FOR / 2, b, false);
+        assert_eq!(seen(&heirs), [(false, false), (true, true)]);
+        heirs.hear(SAID_FOR, b, false);
+        assert_eq!(seen(&heirs), [(true, false); 2]);
+        heirs.hear(SAID_FOR, b, true);
+        heirs.hear(SAID_FOR, b, false);
+        assert_eq!(seen(&heirs), [(true, false); 2]);
+    }
+}
