@@ -81,3 +81,42 @@ async fn long_values_in_place_of_short_ones_end_no_node() {
 async fn nor_that_of_an_only_copy() {
     replace_short_values(1).await;
 }
+
+#[tokio::test]
+async fn writes_that_swell_end_no_node() {
+    const SETS: u64 = 20_000;
+    let folder = tempfile::tempdir().unwrap();
+    let limit = LIMIT_MIB.to_string();
+    let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
+    let cluster =
+        Cluster::start_in(folder.path(), &clusters::options(1, 3), &environment).await.unwrap();
+    let (nodes, mut client) = (cluster.pids("node"), cluster.connect().await.unwrap());
+    client.call(&["CONFIG", "SET", "maxmemory", "60mb"]).await.unwrap();
+    for_each(&mut client, 0..500, "redis.call('SADD', '{k}numbers', i)").await;
+    for_each(&mut client, 0..SETS, "redis.call('COPY', '{k}numbers', '{k}' .. i)").await;
+    // Each makes a table of 25 KB, and nearly all are in the log before the first is executed.
+    let mut writers = tokio::task::JoinSet::new();
+    for first in (0..SETS).step_by(500) {
+        let mut client = cluster.connect().await.unwrap();
+        writers.spawn(async move {
+            for number in first..first + 500 {
+                client.push(&["SADD", &format!("{{k}}{number}"), "x"]);
+            }
+            client.flush().await.unwrap();
+            let mut added = 0;
+            for _ in 0..500 {
+                match client.reply().await.unwrap() {
+                    Value::Integer(1) => added += 1,
+                    other => assert!(format!("{other:?}").contains("OOM"), "{other:?}"),
+                }
+            }
+            added
+        });
+    }
+    let added: u64 = writers.join_all().await.iter().sum();
+    let count = "local n = 0 for i = 0, ARGV[1] - 1 do n = n + redis.call('SISMEMBER', '{k}' .. i, 'x') end return n";
+    let found = client.call(&["EVAL_RO", count, "1", "{k}", &SETS.to_string()]).await.unwrap();
+    assert_eq!(found, Value::Integer(added as i64));
+    let peaks: Vec<_> = nodes.iter().copied().map(peak_mib).collect();
+    assert!(added < 3000 && peaks.iter().all(|peak| *peak < LIMIT_MIB), "{added} added, {peaks:?}");
+}

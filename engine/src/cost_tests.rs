@@ -662,3 +662,25 @@ fn a_payload_gives_no_time_to_what_follows_it() {
     let _unpacking = overdue.begin_unpacking(7);
     assert_eq!(overdue.unpacked_bytes(), 7);
 }
+
+#[test]
+fn a_record_that_takes_far_more_than_it_counts_is_broken_off() {
+    let numbers: String = (0..500).map(|number| format!(" {number}")).collect();
+    let each = |command: &str| -> Vec<String> {
+        (0..100).map(|number| command.replace('#', &number.to_string())).collect()
+    };
+    let is_torn = |used_max, commands: &[String]| {
+        let mut client = Client::new();
+        let mut exec = |bound, commands: &[String]| {
+            client.engine.bound_swelling(bound);
+            client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
+        };
+        exec(None, &each(&format!("SADD k# {}", numbers.trim())));
+        exec(Some(crate::SwellingBound { added_max: 200_000, used_max }), commands);
+        client.engine.is_torn()
+    };
+    let script = "EVAL for\ti=0,99\tdo\tredis.pcall('sadd','k'..i,'x')end\twhile(true)do\tend 0";
+    assert!(is_torn(0, &each("SADD k# x")) && is_torn(0, &[script.to_owned()]));
+    assert!(!is_torn(100 << 20, &each("SADD k# x")), "there is room");
+    assert!(!is_torn(0, &each("SETRANGE s# 25000 x")), "that is counted");
+}

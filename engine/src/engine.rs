@@ -143,6 +143,7 @@ impl Engine {
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;
+        self.space.swelling.commands = 0;
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {
@@ -332,6 +333,11 @@ impl Engine {
     /// The part of [`Engine::memory_used`] that scripts and libraries take.
     pub fn code_memory(&self) -> usize {
         self.space.scripting.memory()
+    }
+
+    /// For the records that follow. Only who is ready to lose the engine sets one: see [`Engine::is_torn`].
+    pub fn bound_swelling(&mut self, bound: Option<crate::SwellingBound>) {
+        self.space.swelling.bound = bound;
     }
 
     /// From now on `overdue` may cut the reads of a transaction short.

@@ -44,6 +44,7 @@ pub mod replay;
 mod reply;
 mod script;
 mod snapshot_read;
+mod swelling;
 mod table;
 pub mod value;
 
@@ -63,3 +64,4 @@ pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use overdue::Overdue;
 pub use script::{BusyScript, Kill, Lender, Lent, Trial, may_run_script, reads_by_script};
+pub use swelling::SwellingBound;

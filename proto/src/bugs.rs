@@ -434,13 +434,15 @@ pub enum Bug {
     MajorityOfTheLiving = 256,
     /// A long string is in memory twice while a checkpoint is loaded.
     LongStringLoadedTwice = 257,
+    /// Writes that take many times what they count are executed whatever memory is left.
+    SwellingUnseen = 258,
     /// A primary that loads its state goes on leading, though a follower could.
     LoadingPrimaryStays = 259,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 158] = [
+    const OF_TESTS: [Self; 159] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -598,6 +600,7 @@ impl Bug {
         Self::OutvotedInherits,
         Self::MajorityOfTheLiving,
         Self::LongStringLoadedTwice,
+        Self::SwellingUnseen,
         Self::LoadingPrimaryStays,
     ];
 

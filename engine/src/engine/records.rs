@@ -350,6 +350,7 @@ impl Engine {
         // Of the replies together. When it is used up the commands go on, and write no values.
         let mut room = REPLY_BYTES_MAX;
         for args in &exec.commands {
+            self.space.look_at_swelling();
             self.space.torn |= self.overdue.is_broken_off();
             if self.space.torn {
                 return Some(());

@@ -49,6 +49,7 @@ pub(crate) struct Keyspace {
     /// Behaviour level of the entry that is being applied, or was applied last.
     pub(crate) level: u16,
     pub(crate) growth: Growth,
+    pub(crate) swelling: crate::swelling::Swelling,
     pub(crate) dbs: Vec<Db>,
     seed: u64,
     /// Bumped by each modification of a key that hashes there.
@@ -170,6 +171,7 @@ impl Keyspace {
             clock_ahead_ms: 0,
             level: level::FIRST,
             growth: Growth::default(),
+            swelling: Default::default(),
         }
     }
 

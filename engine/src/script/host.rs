@@ -278,6 +278,14 @@ impl Host {
         let Some(space) = &mut self.space else {
             return Err(refused("no command can be executed now"));
         };
+        if clock.apply {
+            space.look_at_swelling();
+            if space.torn {
+                // Nobody gets its answer.
+                let _ = meter.run_out();
+                return Err(refused("script stopped"));
+            }
+        }
         let adds = clock.apply && spec.flags.has(flag::DENYOOM);
         if adds && !space.growth.take(args.iter().map(|arg| arg.len()).sum()) {
             return Err(OUT_OF_MEMORY.into());

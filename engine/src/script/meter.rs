@@ -231,7 +231,7 @@ impl Meter {
     }
 
     #[cold]
-    fn run_out(&self) -> Result<(), Raised> {
+    pub(super) fn run_out(&self) -> Result<(), Raised> {
         // SAFETY: as in `raw`.
         unsafe { (*self.raw.as_ptr()).left = 0 };
         Err(Raised::Stopped)

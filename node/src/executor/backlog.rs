@@ -145,7 +145,7 @@ impl Executor {
         }
     }
 
-    fn ask_to_put_off(&mut self, place: Place) {
+    pub(super) fn ask_to_put_off(&mut self, place: Place) {
         let term = self.shared.term();
         if !self.shared.is_serving() && self.shared.backlog.inherited(term).is_none() {
             return;

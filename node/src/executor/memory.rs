@@ -58,6 +58,8 @@ pub(super) struct MemoryLimit {
     code_room: Cell<usize>,
     /// Since this limit holds. It is not for writes to suffer if it was lowered.
     least_excess: Cell<Option<usize>>,
+    /// Bytes that the data may take for now: the limit, or what the node has room for.
+    ceiling: Cell<usize>,
 }
 
 impl MemoryLimit {
@@ -74,7 +76,7 @@ impl MemoryLimit {
         };
         let max = Some(settings.maxmemory).filter(|&bytes| bytes > 0);
         let max = max.map(|bytes| (bytes / shards.max(1)) as usize);
-        Self { max, shards, eviction, ..Self::default() }
+        Self { max, shards, eviction, ceiling: Cell::new(max.unwrap_or(0)), ..Self::default() }
     }
 
     pub(super) fn shards(&self) -> u64 {
@@ -113,6 +115,10 @@ impl MemoryLimit {
         self.max.unwrap_or(0) as u64
     }
 
+    pub(super) fn ceiling(&self) -> usize {
+        self.ceiling.get()
+    }
+
     /// An Evict record was applied, or may be lost with the leadership.
     pub(super) fn applied(&mut self) {
         self.proposed = None;
@@ -141,6 +147,7 @@ impl Executor {
     /// Says how much what is proposed from now on may add.
     fn limit_growth(&self, used: usize, excess: usize, of_clients: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
+            self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
             // Earlier levels would stop scripts half-way for it.
             let is_overrun =
                 self.memory.is_overrun(excess) || self.memory.is_flooded(of_clients, OVERRUN);

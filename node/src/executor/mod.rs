@@ -20,6 +20,7 @@ mod repack;
 mod running;
 mod slot_usage;
 mod slowlog;
+mod swelling;
 mod tracking;
 mod trials;
 
@@ -62,6 +63,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use swelling::Swelling;
 use tracking::Tracked;
 use trials::Trials;
 
@@ -120,6 +122,7 @@ pub(crate) struct Executor {
     slot_usage: SlotUsage,
     checkpoint: CheckpointJob,
     repack: Repack,
+    swelling: Swelling,
     settings: ClusterSettings,
     /// `notify-keyspace-events`, as far as anybody can hear of them.
     events: EventClasses,
@@ -172,6 +175,7 @@ impl Executor {
             audits: Audits::default(),
             memory: MemoryLimit::default(),
             repack: Repack::default(),
+            swelling: Swelling::default(),
             slowlog: Slowlog::default(),
             slot_usage: SlotUsage::default(),
             settings: ClusterSettings::default(),
@@ -442,6 +446,7 @@ impl Executor {
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
         let goes_first = self.primary && long_from.is_some();
+        let may_swell = self.bound_swelling(entry.term, goes_first);
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);
@@ -460,6 +465,9 @@ impl Executor {
             if is_long {
                 self.look_up(place);
                 clock = clock::instant();
+            }
+            if may_swell && header.is_command() {
+                self.look_at_swelling(clock, place);
             }
             let answer = self.outcomes.completions.len();
             let (begun, replied) = (clock, self.outcomes.buf.len());
@@ -522,6 +530,7 @@ impl Executor {
                 self.slot_usage.reply(header.slot, self.outcomes.buf.len() - replied);
             }
         }
+        self.engine.bound_swelling(None);
         self.effort.end_entry(clock - entered);
         if long_from.is_some_and(|from| clock >= from) {
             self.doubt(entry.index);

@@ -295,8 +295,8 @@ impl Group {
             tracing::warn!(%shard, %index, record = first.record, "a backlog is put off");
             if self.backlog_reported.is_none_or(|at| now >= at + BACKLOG_REPORT_PAUSE) {
                 self.backlog_reported = Some(now);
-                let text = "slow writes have held the shard for seconds: those behind them are executed \
-                            only if their clients still wait. SLOWLOG names them";
+                let text = "writes have held the shard for seconds (SLOWLOG names them), or taken far more memory than \
+                            they seemed to: those behind them are executed only if their clients still wait";
                 shell.event(HostEvent::Report { shard, kind: "backlog", text: text.to_owned() });
             }
             true
