@@ -2,11 +2,11 @@
 //! writes it. The engine keeps the state of the moment at which the checkpoint began.
 
 use super::Executor;
+use super::outlet::{Outlet, SLICE_BYTES, SLICES_QUEUED_MAX};
 use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::messages::{HostEvent, ToConsensus};
 use crate::trial_load::Contents;
-use crossbeam_channel::{Sender, bounded};
 use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
 use holdfast_platform::clock;
@@ -20,16 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Serialised per turn: about half a millisecond of work, the longest that a command waits for it.
-const SLICE_BYTES: usize = 128 * 1024;
 /// Between the slices of an idle executor: a checkpoint takes at most half a core.
 const SLICE_PAUSE: Duration = Duration::from_micros(500);
 /// After a turn that took longer a checkpoint gets a quarter of that time, up to the second figure: a turn may have been
 /// long because the process stood still.
 const LONG_TURN: Duration = Duration::from_millis(20);
 const MAKE_UP_MAX: Duration = Duration::from_millis(500);
-/// Slices that wait for the disk; beyond that the executor does not serialise.
-const SLICES_QUEUED_MAX: usize = 16;
 /// A checkpoint is due when the entries applied since the last one have this many bytes, or as many
 /// as the data: replay at a restart is then about as long as the load.
 const LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
@@ -58,43 +54,15 @@ const RETRY_AFTER_DEATH: Duration = Duration::from_secs(15);
 const CLOGGED_MAX: Duration = Duration::from_secs(20);
 /// A follower that is behind, and has stored nothing for so long, gets no further.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
-
-/// Commands wait for the disk rather than leave less than this part of the memory.
-const UNUSED_PART: u64 = 4;
-
-/// The way to the writer, from within a command.
-struct Outlet {
-    slices: Sender<Slice>,
-    memory_bytes: u64,
-}
-
-impl Outlet {
-    /// None in a simulation, which has no limit, and no thread to wait for.
-    fn new(slices: &Sender<Slice>, memory_bytes: u64) -> Option<Self> {
-        (memory_bytes < u64::MAX).then(|| Self { slices: slices.clone(), memory_bytes })
-    }
-}
-
-impl CheckpointOutlet for Outlet {
-    fn is_short(&mut self, more_bytes: usize) -> bool {
-        let needed = more_bytes as u64 + self.memory_bytes / UNUSED_PART;
-        holdfast_platform::memory::unused().is_some_and(|unused| unused < needed)
-    }
-
-    fn take(&mut self, bytes: Vec<u8>) {
-        // The queue counts slices, not bytes. The next one finds it if the writer has hung up.
-        let _ = bytes
-            .chunks(SLICE_BYTES)
-            .try_for_each(|part| self.slices.send(Slice::Bytes(part.to_vec())));
-    }
-}
+/// Beside more writers whose checkpoints were given up none is begun: each holds megabytes.
+const HUNG_WRITERS_MAX: usize = 2;
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
 enum State {
     Idle,
     Running {
-        slices: Sender<Slice>,
+        outlet: Outlet,
         index: LogIndex,
     },
     /// The last slice is with the writer.
@@ -307,7 +275,8 @@ impl CheckpointJob {
         if self.retry_at.is_some() {
             self.keep_room(used_memory, room);
         }
-        self.is_due(used_memory, room)
+        // Each writer shares the earmark until it ends.
+        Arc::strong_count(&self.earmark) <= 1 + HUNG_WRITERS_MAX && self.is_due(used_memory, room)
     }
 
     fn is_due(&self, used_memory: u64, room: &Room) -> bool {
@@ -363,6 +332,9 @@ impl Executor {
         {
             self.checkpoint.want(None);
         }
+        if let State::Running { outlet, .. } = &self.checkpoint.state {
+            outlet.end_turn();
+        }
         let is_in_doubt = self.is_in_doubt();
         match &self.checkpoint.state {
             State::Idle if self.lost => {
@@ -377,7 +349,8 @@ impl Executor {
                     self.begin_checkpoint();
                 }
             }
-            State::Running { slices, .. } if slices.len() < SLICES_QUEUED_MAX => self.take_slice(),
+            State::Running { outlet, .. } if outlet.hangs() => self.give_hanging_checkpoint_up(),
+            State::Running { outlet, .. } if outlet.has_room() => self.take_slice(),
             State::Running { .. } | State::Finishing => {}
         }
     }
@@ -409,10 +382,11 @@ impl Executor {
         }
         self.mark.turn();
         let until = clock::instant() + MAKE_UP_MAX.min(turn / 4);
-        while let State::Running { slices, .. } = &self.checkpoint.state
+        while let State::Running { outlet, .. } = &self.checkpoint.state
+            && !outlet.hangs()
             && clock::instant() < until
         {
-            if slices.len() < SLICES_QUEUED_MAX {
+            if outlet.has_room() {
                 self.take_slice();
             } else {
                 std::thread::sleep(SLICE_PAUSE);
@@ -441,7 +415,7 @@ impl Executor {
         }
         let index = self.applied;
         self.checkpoint.begun_bytes = self.shared.used_memory.load(Ordering::Relaxed);
-        let (slices, receiver) = bounded(SLICES_QUEUED_MAX + 2);
+        let (outlet, receiver) = Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes);
         let target = Target {
             folder: self.checkpoint.folder.clone(),
             shard: self.shared.shard,
@@ -455,13 +429,13 @@ impl Executor {
             Ok(()) => {
                 self.mark.save(true);
                 self.engine.checkpoint_begin();
-                if let Some(outlet) = Outlet::new(&slices, self.node.memory_bytes) {
-                    self.engine.checkpoint_spill_to(outlet);
+                if outlet.may_wait() {
+                    self.engine.checkpoint_spill_to(outlet.clone());
                 }
                 self.mark.save(false);
                 self.checkpoint.unsaved_log_bytes += self.checkpoint.log_bytes;
                 self.checkpoint.count_anew();
-                self.checkpoint.state = State::Running { slices, index };
+                self.checkpoint.state = State::Running { outlet, index };
             }
             Err(error) => self.end_checkpoint(Err(error.to_string())),
         }
@@ -472,22 +446,28 @@ impl Executor {
         self.mark.save(true);
         let step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
         self.mark.save(false);
-        let State::Running { slices, index } = &self.checkpoint.state else { return };
+        let State::Running { outlet, index } = &mut self.checkpoint.state else { return };
         if bytes.len() > SLICES_QUEUED_MAX * SLICE_BYTES
-            && let Some(mut outlet) = Outlet::new(slices, self.node.memory_bytes)
+            && outlet.may_wait()
             && outlet.is_short(bytes.len())
         {
             outlet.take(std::mem::take(&mut bytes));
         }
-        // A writer that failed has hung up and sent why. There is room, unless the outlet has taken it.
-        let mut alive = slices.send(Slice::Bytes(bytes)).is_ok();
-        if step == CheckpointStep::Done {
-            alive &= slices.send(Slice::End(*index)).is_ok();
+        let is_done = step == CheckpointStep::Done;
+        let is_sent =
+            outlet.send(Slice::Bytes(bytes)) && (!is_done || outlet.send(Slice::End(*index)));
+        if outlet.hangs() {
+            self.give_hanging_checkpoint_up();
+        } else if !is_sent {
+            // A writer that failed has hung up and sent why.
+            self.checkpoint.abort(&mut self.engine);
+        } else if is_done {
             self.checkpoint.state = State::Finishing;
         }
-        if !alive {
-            self.checkpoint.abort(&mut self.engine);
-        }
+    }
+
+    fn give_hanging_checkpoint_up(&mut self) {
+        self.end_checkpoint(Err("commands have waited too long for its disk".to_owned()));
     }
 
     pub(super) fn end_unloadable_checkpoint(&mut self, why: String) {

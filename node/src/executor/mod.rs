@@ -14,6 +14,7 @@ mod holds;
 mod info;
 mod memory;
 mod moves;
+mod outlet;
 mod publish;
 mod reads;
 mod repack;
