@@ -313,7 +313,7 @@ fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
 
 #[test]
 fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
-    const ADDING: [&str; 8] = [
+    const ADDING: [&str; 11] = [
         "XREADGROUP GROUP g known COUNT 1 STREAMS x >",
         "XREADGROUP GROUP g reader STREAMS x 0",
         "XCLAIM x g claimer 0 1-1",
@@ -322,6 +322,9 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
         "XNACK x g FAIL IDS 1 1-3 FORCE",
         "RENAME k longer",
         "SMOVE s new a",
+        "SMOVE s numbers b",
+        "HEXPIRE h 100 FIELDS 1 f",
+        "HGETEX h EX 100 FIELDS 1 f",
     ];
     let mut client = Client::new();
     for command in ["XADD x 1-1 a b", "XADD x 1-2 a b", "XADD x 1-3 a b", "XGROUP CREATE x g 0"] {
@@ -330,6 +333,8 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
     for command in [ADDING[0], "SET k v", "SET other v", "SADD s a b", "RPUSH list job"] {
         client.run(command);
     }
+    client.run("SADD numbers 1 2");
+    client.run("HSET h f v");
     client.grow_to = crate::NO_GROWTH;
     let before = client.engine.memory_used() - client.engine.clients_memory();
     for command in ADDING.into_iter().chain(["BLPOP empty 0"]) {

@@ -138,6 +138,11 @@ pub(crate) fn tolerate(keys: &mut Keys<'_>, bytes: usize) -> Result<(), CommandE
     keys.space().growth.tolerate(bytes, level)
 }
 
+/// The same for so many elements, which may have their collection stored in a way that takes much more.
+pub(crate) fn tolerate_elements(keys: &mut Keys<'_>, count: usize) -> Result<(), CommandError> {
+    if keys.level() < 19 { Ok(()) } else { tolerate(keys, count * ELEMENT) }
+}
+
 /// What a group grows by when it sees this consumer.
 pub(crate) fn of_consumer(group: &Group, name: &[u8]) -> usize {
     if group.find_consumer(name).is_some() { 0 } else { name.len() + 8 * ELEMENT }

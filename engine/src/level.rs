@@ -48,6 +48,7 @@
 //! | 17 | scripts pay for what commands go through (`cost::of_lookups`), and for the values of replies; the look-ups of `SORT` and the names of `XREADGROUP` have a bound |
 //! | 17 | `PFADD` refuses a sparse value that is longer than any can be; the ids that one command names in a stream have a bound |
 //! | 18 | expiries and evictions name long keys and fields by an `abbreviation` |
+//! | 19 | `SMOVE` to a set that exists, and deadlines that are given to fields, count too, and end far beyond `maxmemory` (`growth`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -59,7 +60,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 18;
+pub const LEVEL: u16 = 19;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -9,7 +9,7 @@ use crate::keyspace::Keyspace;
 /// Commands from one look at the memory to the next.
 const LOOK_EVERY: u32 = 16;
 
-/// When a record that takes over twice what it counts is broken off: both have to be passed.
+/// When a record that takes clearly more than it counts is broken off: both have to be passed.
 #[derive(Clone, Copy, Debug)]
 pub struct SwellingBound {
     /// Bytes that the record has added.
@@ -42,6 +42,8 @@ impl Keyspace {
         }
         let added = used.saturating_sub(self.swelling.first.0);
         let counted = taken.saturating_sub(self.swelling.first.1);
-        self.torn |= used > bound.used_max && added > bound.added_max && added as u64 / 2 > counted;
+        self.torn |= used > bound.used_max
+            && added > bound.added_max
+            && added as u64 > counted + counted / 8;
     }
 }

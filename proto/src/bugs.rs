@@ -438,11 +438,13 @@ pub enum Bug {
     SwellingUnseen = 258,
     /// A primary that loads its state goes on leading, though a follower could.
     LoadingPrimaryStays = 259,
+    /// What is let through a full shard ends only a half beyond the limit, which is more than its node has.
+    OverrunBeyondNode = 260,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 159] = [
+    const OF_TESTS: [Self; 160] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -602,6 +604,7 @@ impl Bug {
         Self::LongStringLoadedTwice,
         Self::SwellingUnseen,
         Self::LoadingPrimaryStays,
+        Self::OverrunBeyondNode,
     ];
 
     /// All others.

@@ -4,6 +4,7 @@
 
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::{int_arg, parse_i64};
 use holdfast_proto::events::EventClasses;
@@ -284,8 +285,11 @@ fn hexpire(ctx: &mut Ctx<'_>, args: &[&[u8]], unit: Unit) -> CommandResult {
     let command = text::of(args[0]).to_lowercase();
     let deadline = unit.deadline(args[2], &ctx.keys, &command)?;
     let (condition, fields) = hexpire_args(args)?;
-    ctx.keys.forget_due(key, fields);
     let is_past = deadline <= ctx.keys.now_ms();
+    if !is_past {
+        growth::tolerate_elements(&mut ctx.keys, fields.len())?;
+    }
+    ctx.keys.forget_due(key, fields);
     let (mut set, mut deleted) = (0, 0);
     let mut hash = ctx.keys.hash_mut(key)?;
     ctx.reply.array(fields.len());
@@ -363,8 +367,11 @@ fn hgetex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let key = args[1];
     ctx.keys.hash_mut(key)?;
     let Options { expiry, fields, .. } = Options::parse(args, &ctx.keys, false)?;
-    ctx.keys.forget_due(key, fields);
     let now_ms = ctx.keys.now_ms();
+    if matches!(expiry, Expiry::At(at) if at > now_ms) {
+        growth::tolerate_elements(&mut ctx.keys, fields.len())?;
+    }
+    ctx.keys.forget_due(key, fields);
     let mut hash = ctx.keys.hash_mut(key)?;
     let mut event = None;
     ctx.reply.array(fields.len());

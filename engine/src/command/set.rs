@@ -74,6 +74,8 @@ fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if present && source != target {
         if is_new {
             crate::growth::tolerate(&mut ctx.keys, target.len() + NEW_SET_BYTES)?;
+        } else {
+            crate::growth::tolerate_elements(&mut ctx.keys, 1)?;
         }
         if let Some(set) = ctx.keys.set_mut(source)? {
             set.remove(member);

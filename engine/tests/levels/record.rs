@@ -4,7 +4,7 @@
 use super::grammar::{Args, Family, Generator, families};
 use super::rng::Rng;
 use super::{Recording, Replica};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, LEVEL};
+use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, LEVEL, NO_GROWTH};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
@@ -59,9 +59,11 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
         seqs: [0; WORKERS],
         records: Vec::new(),
         count: 0,
+        grow_to: 0,
         log: Recording::default(),
     };
     primary.delete_long_names();
+    primary.overrun();
     let mut checkpoint = None;
     for number in 0..commands {
         primary.next_command();
@@ -99,6 +101,7 @@ struct Primary {
     seqs: [u64; WORKERS],
     records: Vec<u8>,
     count: u32,
+    grow_to: u64,
     log: Recording,
 }
 
@@ -147,6 +150,27 @@ impl Primary {
         }
         self.end_entry();
         assert_eq!(self.replica.engine.key_count(0), 0);
+    }
+
+    /// What a full shard lets through, far beyond its limit and within it.
+    fn overrun(&mut self) {
+        let made = ["SADD {06S}a x y", "SADD {06S}b 1", "HSET {06S}h f v g v"];
+        let adding = [
+            "SMOVE {06S}a {06S}b x",
+            "HEXPIRE {06S}h 9 FIELDS 1 f",
+            "HGETEX {06S}h EX 9 FIELDS 1 g",
+        ];
+        for (commands, grow_to) in [(made, 0), (adding, NO_GROWTH), (adding, NO_GROWTH + 1)] {
+            for command in commands {
+                self.add_of_client(
+                    RecordOp::Command,
+                    encoded(&command.split(' ').map(Vec::from).collect()),
+                );
+            }
+            self.grow_to = grow_to;
+            self.end_entry();
+        }
+        self.grow_to = 0;
     }
 
     fn move_slots(&mut self, action: Action, slots_epoch: u64) {
@@ -259,7 +283,7 @@ impl Primary {
         self.time_ms += self.rng.below(20) as u64;
         let (count, time_ms) = (std::mem::take(&mut self.count), self.time_ms);
         let mut entry = Vec::new();
-        BatchHeader { level: LEVEL, count, time_ms, seed: self.rng.next(), grow_to: 0 }
+        BatchHeader { level: LEVEL, count, time_ms, seed: self.rng.next(), grow_to: self.grow_to }
             .encode(&mut entry);
         entry.append(&mut self.records);
         self.replica.apply(&entry);

@@ -5,7 +5,9 @@ pub(crate) mod bursts;
 mod pressure;
 
 pub use blocks::Allocator;
-pub(crate) use pressure::{Waste, growth_bytes_max, note_repacked, waiting_bytes_max, waste};
+pub(crate) use pressure::{
+    Waste, growth_bytes_max, is_near_limit, note_repacked, waiting_bytes_max, waste,
+};
 
 use crate::lock::lock;
 use holdfast_platform::memory::Pool;

@@ -8,7 +8,7 @@
 
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
-use crate::allocator::growth_bytes_max;
+use crate::allocator::{growth_bytes_max, is_near_limit};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -26,6 +26,8 @@ const SAMPLES_MAX: usize = 5 * 1024;
 const HURRY: usize = 16;
 /// Nothing is added any more when the limit is exceeded by a half and so many bytes.
 const OVERRUN: usize = 64 << 20;
+/// On a node that is near its own limit: by this part, and half as many bytes for all shards together.
+const NEAR_OVERRUN_PART: usize = 8;
 /// Each proposal frees this part of the limit more than needed, so that not every write needs one.
 const SLACK_PART: usize = 256;
 /// Keys make room for what clients hold for a while up to this part of the limit: they would not come back.
@@ -105,6 +107,12 @@ impl MemoryLimit {
         excess - least > self.max.unwrap_or(0) / 2 + OVERRUN
     }
 
+    /// The same where the node could not bear that: by default `maxmemory` is 60 % of it.
+    fn is_overrun_near_limit(&self, excess: usize) -> bool {
+        excess > self.max.unwrap_or(0) / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize
+            && !bugs::active(Bug::OverrunBeyondNode)
+    }
+
     /// Clients wait for more names than the shard may have data. No eviction makes up for that.
     fn is_flooded(&self, of_clients: usize, by: usize) -> bool {
         self.max.is_some_and(|max| of_clients > max.saturating_add(by))
@@ -149,8 +157,9 @@ impl Executor {
         let grow_to = self.memory.max.map_or(0, |max| {
             self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
             // Earlier levels would stop scripts half-way for it.
-            let is_overrun =
-                self.memory.is_overrun(excess) || self.memory.is_flooded(of_clients, OVERRUN);
+            let is_overrun = self.memory.is_overrun(excess)
+                || (is_near_limit() && self.memory.is_overrun_near_limit(excess))
+                || self.memory.is_flooded(of_clients, OVERRUN);
             if is_overrun && self.engine.level() >= 10 {
                 return NO_GROWTH;
             }
@@ -269,6 +278,21 @@ mod tests {
             [limit.excess(1650, 50), limit.excess(3600, 2000), limit.excess(3000, 2000)],
             [50, 100, 0]
         );
+    }
+
+    #[test]
+    fn growth_ends_sooner_on_a_node_that_is_near_its_limit() {
+        for shards in [1, 4] {
+            let limit = MemoryLimit {
+                max: Some((320 << 20) / shards),
+                shards: shards as u64,
+                ..MemoryLimit::default()
+            };
+            assert_eq!(
+                [70, 74].map(|mib| limit.is_overrun_near_limit((mib << 20) / shards)),
+                [false, true]
+            );
+        }
     }
 
     #[test]

@@ -48,8 +48,10 @@ impl Executor {
         let bound = is_bound.then(|| {
             let left =
                 growth_bytes_max().saturating_sub(self.node.memory_bytes / RECORD_SPARES_PART);
-            let used_max = (max + RECORD_BYTES_MIN / 2) as usize;
-            SwellingBound { added_max: left.max(RECORD_BYTES_MIN) as usize, used_max }
+            // All may do so at once, and each node may have a copy of each.
+            let shards = self.memory.shards();
+            let used_max = (max + RECORD_BYTES_MIN / 2 / shards) as usize;
+            SwellingBound { added_max: (left.max(RECORD_BYTES_MIN) / shards) as usize, used_max }
         });
         self.engine.bound_swelling(bound);
         if !is_bound {
