@@ -440,11 +440,13 @@ pub enum Bug {
     LoadingPrimaryStays = 259,
     /// What is let through a full shard ends only a half beyond the limit, which is more than its node has.
     OverrunBeyondNode = 260,
+    /// A backup may be made of a replica whose state is not the majority's.
+    BackupOfOutvoted = 261,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 160] = [
+    const OF_TESTS: [Self; 161] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -605,6 +607,7 @@ impl Bug {
         Self::SwellingUnseen,
         Self::LoadingPrimaryStays,
         Self::OverrunBeyondNode,
+        Self::BackupOfOutvoted,
     ];
 
     /// All others.

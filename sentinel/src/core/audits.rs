@@ -15,9 +15,20 @@ const INDEXES_MAX: usize = 5;
 /// Earlier ones are remembered for so many replicas of each shard, most of which were replaced long ago.
 const OUTVOTED_MAX: usize = 4;
 
-/// The latest digests of each shard: by place in the log, then by raft id.
+/// The latest audits of each shard, by place in the log.
 #[derive(Clone, Debug, Default)]
-pub struct Audits(BTreeMap<ShardId, BTreeMap<Place, Digests>>);
+pub struct Audits {
+    shards: BTreeMap<ShardId, BTreeMap<Place, Audit>>,
+    /// The last replica of each that has led after it was outvoted. Others may have got their state from it.
+    wrong_leaders: BTreeMap<ShardId, RaftId>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Audit {
+    digests: Digests,
+    /// As it was known by then.
+    wrong_leader: Option<RaftId>,
+}
 
 type Digests = BTreeMap<RaftId, Bytes>;
 
@@ -39,10 +50,18 @@ impl Audits {
         if status.digest_index == 0 {
             return;
         }
-        let shard = self.0.entry(status.shard()).or_default();
+        if status.role() == v1::RaftRole::Leader
+            && self.was_outvoted(status.shard(), status.raft_id())
+        {
+            self.wrong_leaders.insert(status.shard(), status.raft_id());
+        }
+        let wrong_leader = self.wrong_leaders.get(&status.shard()).copied();
+        let shard = self.shards.entry(status.shard()).or_default();
         let known = shard.len();
-        let digests = shard.entry((status.recovery, status.digest_index)).or_default();
-        digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
+        let place = (status.recovery, status.digest_index);
+        let audit =
+            shard.entry(place).or_insert_with(|| Audit { wrong_leader, ..Audit::default() });
+        audit.digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
         if shard.len() > known {
             forget_old(shard);
         }
@@ -58,39 +77,44 @@ impl Audits {
         let is_whole = |digests: &Digests| {
             replicas.len() > 1 && replicas.iter().all(|id| digests.contains_key(id))
         };
-        let mut audits =
-            self.0.get(&shard)?.iter().rev().skip_while(|(_, it)| !is_whole(it)).peekable();
+        let mut audits = self
+            .shards
+            .get(&shard)?
+            .iter()
+            .rev()
+            .skip_while(|(_, it)| !is_whole(&it.digests))
+            .peekable();
         let &(&(recovery, index), last) = audits.peek()?;
         // Who has gone since has voted all the same.
         let by_majority =
-            audits.take_while(|(place, _)| place.0 == recovery).find_map(|(place, digests)| {
-                let mut digests = digests.clone();
-                digests.retain(|id, _| {
+            audits.take_while(|(place, _)| place.0 == recovery).find_map(|(place, audit)| {
+                let mut audit = audit.clone();
+                audit.digests.retain(|id, _| {
                     replicas.contains(id) || !bugs::active(Bug::MajorityOfTheLiving)
                 });
                 let odd: Vec<RaftId> =
-                    outvoted(&digests).filter(|id| replicas.contains(id)).collect();
+                    audit.outvoted().filter(|id| replicas.contains(id)).collect();
                 (!odd.is_empty()).then_some(Difference { index: place.1, odd, by_majority: true })
             });
-        by_majority.or_else(|| Difference::among(index, last, replicas, primary))
+        by_majority.or_else(|| Difference::among(index, &last.digests, replicas, primary))
     }
 
     /// Whether it was in any audit since its shard's last recovery. Some may still be heard about the last one.
     pub fn was_outvoted(&self, shard: ShardId, replica: RaftId) -> bool {
-        let Some(audits) = self.0.get(&shard) else { return false };
+        let Some(audits) = self.shards.get(&shard) else { return false };
         let recovery = audits.last_key_value().map_or(0, |(place, _)| place.0);
-        audits.range((recovery, 0)..).any(|(_, digests)| outvoted(digests).any(|id| id == replica))
+        audits.range((recovery, 0)..).any(|(_, audit)| audit.outvoted().any(|id| id == replica))
     }
 }
 
 /// The next audits are of other parts of the state: the last one in which a replica was outvoted stays.
-fn forget_old(audits: &mut BTreeMap<Place, Digests>) {
+fn forget_old(audits: &mut BTreeMap<Place, Audit>) {
     let recovery = audits.last_key_value().map_or(0, |(place, _)| place.0);
     let (mut remembered, mut needless) = (BTreeSet::new(), Vec::new());
-    for (place, digests) in audits.iter().rev().skip(INDEXES_MAX) {
+    for (place, audit) in audits.iter().rev().skip(INDEXES_MAX) {
         let before = remembered.len();
         if place.0 == recovery && before < OUTVOTED_MAX {
-            remembered.extend(outvoted(digests));
+            remembered.extend(audit.outvoted());
         }
         needless.extend((remembered.len() == before).then_some(*place));
     }
@@ -103,9 +127,18 @@ fn majority<'a>(digests: impl Iterator<Item = &'a Bytes> + Clone) -> Option<&'a 
     digests.clone().find(|one| 2 * digests.clone().filter(|other| other == one).count() > all)
 }
 
-fn outvoted(digests: &Digests) -> impl Iterator<Item = RaftId> {
-    let right = majority(digests.values());
-    digests.iter().filter(move |(_, it)| right.is_some_and(|right| right != *it)).map(|(id, _)| *id)
+impl Audit {
+    fn outvoted(&self) -> impl Iterator<Item = RaftId> {
+        let others = self.digests.iter().filter(|(id, _)| Some(**id) != self.wrong_leader);
+        let others = others.map(|(_, digest)| digest);
+        // It decides no tie: who agrees with it there may be its copy.
+        let wrong = self.wrong_leader.and_then(|id| self.digests.get(&id));
+        let right =
+            majority(others.clone()).or_else(|| majority(others.filter(|it| Some(*it) != wrong)));
+        let is_odd =
+            move |digest| self.digests.len() > 2 && right.is_some_and(|right| right != digest);
+        self.digests.iter().filter(move |(_, digest)| is_odd(*digest)).map(|(id, _)| *id)
+    }
 }
 
 impl Difference {
@@ -173,10 +206,32 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_replica_and_its_copy_do_not_outvote_the_right_one() {
+        let verdict = |role: v1::RaftRole| {
+            let mut audits = heard(&[(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y")]);
+            let status =
+                v1::ReplicaStatus { shard: 1, raft_id: 11, digest_index: 7, ..Default::default() };
+            audits.hear(&v1::ReplicaStatus { role: role.into(), ..status.clone() });
+            for (raft_id, digest) in [(11, "x"), (12, "x"), (13, "y")] {
+                let digest = digest.into();
+                audits.hear(&v1::ReplicaStatus {
+                    raft_id,
+                    digest_index: 9,
+                    digest,
+                    ..status.clone()
+                });
+            }
+            audits.difference(ShardId(1), &[11, 12, 13].map(RaftId), RaftId(12))
+        };
+        assert_eq!(verdict(v1::RaftRole::Leader), odd(9, &[11, 12], true));
+        assert_eq!(verdict(v1::RaftRole::Follower), odd(9, &[13], true), "nobody is its copy");
+    }
+
+    #[test]
     fn few_audits_are_remembered_however_many_differ() {
         let all = (1..500).flat_map(|at| [(at, 1, &b"y"[..]), (at, 2, b"y"), (at, at + 2, b"x")]);
         let audits = heard(&all.collect::<Vec<_>>());
-        assert_eq!(audits.0[&ShardId(1)].len(), INDEXES_MAX + OUTVOTED_MAX);
+        assert_eq!(audits.shards[&ShardId(1)].len(), INDEXES_MAX + OUTVOTED_MAX);
     }
 
     #[test]

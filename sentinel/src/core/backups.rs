@@ -135,8 +135,12 @@ impl Conductor {
         if leader.slots_epoch.is_some_and(|it| it < shard.slots_epoch) && !leader.missed_moves {
             return None;
         }
-        let mut nodes: Vec<NodeId> =
-            view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
+        let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
+        let is_right = |replica: &&v1::ReplicaInfo| {
+            !odd.contains(&replica.raft_id()) || bugs::active(Bug::BackupOfOutvoted)
+        };
+        let voters = view.live_voters(shard).map(|(replica, _)| replica);
+        let mut nodes: Vec<NodeId> = voters.filter(is_right).map(v1::ReplicaInfo::node).collect();
         // Followers first, and not all shards from the same node.
         nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id()), *node));
         let attempt = self.attempts.entry(shard.id()).or_default();
@@ -334,6 +338,20 @@ mod tests {
         assert_eq!(metadata.backups().under_way(), None);
         assert_eq!(metadata.backups().all()[0].error, "");
         assert!(conductor.step(ms(9000), metadata.backups(), &view).is_empty());
+    }
+
+    #[test]
+    fn a_replica_that_was_outvoted_stores_nothing() {
+        let (metadata, mut view) = begun();
+        for (raft_id, digest) in [(11, "right"), (12, "odd"), (13, "right")] {
+            let status = v1::ReplicaStatus { shard: SHARD, raft_id, ..Default::default() };
+            view.audits.hear(&v1::ReplicaStatus {
+                digest_index: 7,
+                digest: digest.into(),
+                ..status
+            });
+        }
+        assert_eq!(Conductor::default().step(ms(0), metadata.backups(), &view)[0].node, NodeId(3));
     }
 
     #[test]

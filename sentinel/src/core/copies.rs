@@ -450,10 +450,12 @@ impl Round<'_> {
             self.view.nodes.get(&r.node()).is_none_or(|node| !node.short_of_room)
                 || bugs::active(Bug::ShortCopyStays)
         };
+        let is_right =
+            |r: &v1::ReplicaInfo| !self.view.audits.was_outvoted(shard.id(), r.raft_id());
         // Among equals the next node after the primary's: primaries are spread, and so is that.
         let least = places(shard).min_by_key(|r| {
             let (busiest, turn) = (Reverse(load(r.node())), r.node.wrapping_sub(primary));
-            (fit(r), r.node == primary, has_room(r), alone(r), busiest, turn)
+            (fit(r), r.node == primary, is_right(r), has_room(r), alone(r), busiest, turn)
         });
         let Some(least) = least.filter(|least| least.node != primary) else {
             return Next::Wait("its primary is to go, and hands over first".to_owned());

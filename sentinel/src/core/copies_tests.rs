@@ -285,6 +285,30 @@ fn of_too_many_copies_the_one_goes_whose_disk_is_short() {
 }
 
 #[test]
+fn of_too_many_copies_the_one_goes_that_was_outvoted() {
+    for odd in [12, 13] {
+        let mut cluster = cluster(0);
+        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 2;
+        for raft_id in 11..=13 {
+            let digest = vec![u8::from(raft_id == odd)].into();
+            let status = v1::ReplicaStatus {
+                shard: SHARD,
+                raft_id,
+                digest_index: 7,
+                digest,
+                ..Default::default()
+            };
+            cluster.view.audits.hear(&status);
+        }
+        let changes = cluster.copies.next(Duration::from_secs(1), &cluster.view);
+        assert!(
+            matches!(&changes[..], [Command::GiveUpPlace(it)] if it.raft_id == odd),
+            "{changes:?}"
+        );
+    }
+}
+
+#[test]
 fn fewer_copies_leave_the_nodes_even() {
     let mut cluster = cluster(0);
     let topology = topology_mut(&mut cluster.view);
