@@ -159,6 +159,8 @@ pub(crate) struct Follower {
     pub(crate) raft_id: RaftId,
     pub(crate) node: NodeId,
     pub(crate) online: bool,
+    /// It could take over.
+    pub(crate) is_heir: bool,
     /// The last entry known to be stored there.
     pub(crate) matched: LogIndex,
     /// For how long it has been behind without storing anything new.

@@ -59,7 +59,7 @@ struct Watched {
     late_since: Option<Duration>,
     /// Of the payload that it was seen to unpack.
     payload_bytes: u64,
-    /// Looks in a row at which it loaded its state, and had had no processor since the one before.
+    /// Looks in a row at which it loaded its state, and had hardly had a processor.
     idle_looks: u64,
 }
 
@@ -72,6 +72,8 @@ impl Watched {
 /// A thread, and what the mark says.
 type Doing = (u32, u64);
 const LOADING: Doing = (0, u64::MAX);
+/// Of the processor, in [`LOOKS_UNTIL_HUNG`] looks: a thread that waits may be woken now and then.
+const WAITING_TAKES: Duration = Duration::from_millis(15);
 
 impl Watchdog {
     /// How long an executor has been at the same thing. `doing` changes with each.
@@ -86,10 +88,17 @@ impl Watchdog {
 
     /// For an executor that loads, which takes as long as it takes. Its replica soon writes no log, so nothing else would show a disk that hangs.
     fn load_hangs(&mut self, shard: ShardId, used: Duration) -> bool {
-        let before = self.0.get(&shard).filter(|it| (it.doing, it.since) == (LOADING, used));
-        let idle_looks = before.map_or(0, |it| it.idle_looks + 1);
-        self.0.insert(shard, Watched { idle_looks, ..Watched::new(LOADING, used) });
-        idle_looks >= LOOKS_UNTIL_HUNG
+        if self.spent(shard, LOADING, used) > WAITING_TAKES {
+            self.0.remove(&shard);
+        }
+        self.0.get_mut(&shard).is_some_and(|it| {
+            it.idle_looks += 1;
+            // It hangs until it gets on again, not until the waiting has added up.
+            let hangs = it.idle_looks > LOOKS_UNTIL_HUNG;
+            it.since =
+                if hangs { it.since.max(used.saturating_sub(WAITING_TAKES / 2)) } else { it.since };
+            hangs && !bugs::active(Bug::HungLoadUnseen)
+        })
     }
 
     /// Time for a payload, until its record has ended: like a move, a restore brings large values into an empty shard.
@@ -246,8 +255,10 @@ mod tests {
             (0..50)
                 .find(|look| watchdog.load_hangs(ShardId(1), Duration::from_millis(used_ms(*look))))
         };
-        assert_eq!(looks_until_hung(|look| look / 5), None, "a slow disk");
-        assert_eq!(looks_until_hung(|_| 100), Some(LOOKS_UNTIL_HUNG));
+        assert_eq!(looks_until_hung(|look| 3 * look), None, "a slow disk");
+        assert!(looks_until_hung(|look| 1000 + look).is_some_and(|look| look >= LOOKS_UNTIL_HUNG));
+        assert_eq!(looks_until_hung(|look| 1012 + look), Some(0));
+        assert_eq!(looks_until_hung(|look| 2000 + 100 * look), None);
     }
 
     #[test]

@@ -442,11 +442,15 @@ pub enum Bug {
     OverrunBeyondNode = 260,
     /// A backup may be made of a replica whose state is not the majority's.
     BackupOfOutvoted = 261,
+    /// A command waits for a checkpoint's disk however long that takes.
+    OutletWaitsForEver = 262,
+    /// A disk that hangs while a replica loads its state is not noticed.
+    HungLoadUnseen = 263,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 161] = [
+    const OF_TESTS: [Self; 163] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -608,6 +612,8 @@ impl Bug {
         Self::LoadingPrimaryStays,
         Self::OverrunBeyondNode,
         Self::BackupOfOutvoted,
+        Self::OutletWaitsForEver,
+        Self::HungLoadUnseen,
     ];
 
     /// All others.

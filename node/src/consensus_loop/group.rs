@@ -83,7 +83,7 @@ pub(crate) struct Group {
     pub(super) handle: ShardHandle,
     pending: Pending,
     pacing: Pacing,
-    heirs: Heirs,
+    pub(super) heirs: Heirs,
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
     in_flight: VecDeque<(LogIndex, Bytes)>,
@@ -442,6 +442,7 @@ impl Group {
                 raft_id: peer.raft_id,
                 node: shell.node_of(shared.shard, peer.raft_id),
                 online: peer.active && !peer.snapshot,
+                is_heir: self.is_heir(peer),
                 matched: peer.matched,
                 lag: now.saturating_sub(since),
             });

@@ -343,7 +343,10 @@ impl Group {
         let fit = |peer: &&PeerProgress| {
             peer.raft_id != own && !peer.snapshot && peer.matched.0 + LAG_ENTRIES_MAX >= last
         };
-        let heir = voters.iter().filter(fit).max_by_key(|peer| peer.matched);
+        let heir = voters
+            .iter()
+            .filter(fit)
+            .max_by_key(|peer| (self.heirs.is_fit(peer.raft_id), peer.matched));
         if let Some(heir) = heir.filter(|_| own_short && enough) {
             self.flee(now, heir.raft_id);
         }

@@ -56,6 +56,8 @@ const CLOGGED_MAX: Duration = Duration::from_secs(20);
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// Beside more writers whose checkpoints were given up none is begun: each holds megabytes.
 const HUNG_WRITERS_MAX: usize = 2;
+/// In a row. The sentinels have then had over ten seconds to move the primary.
+const TOO_SLOW_MAX: u32 = 2;
 
 type Answer = tokio::sync::oneshot::Sender<LogIndex>;
 
@@ -83,6 +85,8 @@ pub(super) struct CheckpointJob {
     retry_at: Option<Instant>,
     /// Since the last one that was taken, an operator was told of one that does not load.
     told_unloadable: bool,
+    /// Since then, so many were given up for their disk.
+    too_slow: u32,
     /// Since when one has to wait while the log is long and the disk short of room.
     clogged_since: Option<Instant>,
     changes: u64,
@@ -121,6 +125,7 @@ impl CheckpointJob {
             last_unix_s: clock::wall_ms() / 1000,
             retry_at: pause.map(|pause| clock::instant() + pause),
             told_unloadable: false,
+            too_slow: 0,
             clogged_since: None,
             changes: 0,
             log_bytes: 0,
@@ -415,7 +420,8 @@ impl Executor {
         }
         let index = self.applied;
         self.checkpoint.begun_bytes = self.shared.used_memory.load(Ordering::Relaxed);
-        let (outlet, receiver) = Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes);
+        let (mut outlet, receiver) = Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes);
+        outlet.is_patient = self.checkpoint.too_slow >= TOO_SLOW_MAX;
         let target = Target {
             folder: self.checkpoint.folder.clone(),
             shard: self.shared.shard,
@@ -467,6 +473,7 @@ impl Executor {
     }
 
     fn give_hanging_checkpoint_up(&mut self) {
+        self.checkpoint.too_slow += 1;
         self.end_checkpoint(Err("commands have waited too long for its disk".to_owned()));
     }
 
@@ -493,6 +500,7 @@ impl Executor {
                 self.checkpoint.last_unix_s = clock::wall_ms() / 1000;
                 (self.checkpoint.retry_at, self.checkpoint.told_unloadable) = (None, false);
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
+                self.checkpoint.too_slow = 0;
                 self.checkpoint.let_room_go();
                 self.mark.saved();
                 self.shared.checkpoint_index.store(file.index.0, Ordering::Relaxed);

@@ -222,7 +222,7 @@ impl Executor {
         let online = followers.iter().filter(|follower| follower.online).count();
         let _ = writeln!(text, "replicas_online:{online}\r");
         for (number, follower) in followers.iter().enumerate() {
-            let Follower { raft_id, node, online, matched, lag } = follower;
+            let Follower { raft_id, node, online, matched, lag, .. } = follower;
             let state = if *online { "online" } else { "offline" };
             let (offset, lag) = (matched.0, lag.as_secs());
             let _ = writeln!(

@@ -6,6 +6,7 @@ use crate::shard_shared::ShardShared;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use holdfast_engine::CheckpointOutlet;
 use holdfast_platform::clock;
+use holdfast_proto::bugs::{self, Bug};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ const UNUSED_PART: u64 = 4;
 /// A primary waits no longer in one turn; one without an heir, for one slice. Its log may be on another disk, or fast enough, and then
 /// nobody else sees that it serves nobody.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Nor a follower so many times as long for one slice: it may be needed for a majority.
-const FOLLOWER_TRIES: u32 = 4;
+/// Nobody waits more than so many times as long for one slice: a follower may be needed for a majority.
+const TRIES_MAX: u32 = 4;
 
 #[derive(Clone)]
 pub(super) struct Outlet {
@@ -27,6 +28,8 @@ pub(super) struct Outlet {
     shared: Arc<ShardShared>,
     /// Of the node.
     memory_bytes: u64,
+    /// To give the last ones up has not helped: this primary was not moved, and a new copy may need its checkpoint.
+    pub(super) is_patient: bool,
     waits: Arc<Mutex<Waits>>,
 }
 
@@ -41,7 +44,7 @@ struct Waits {
 impl Outlet {
     pub(super) fn new(shared: Arc<ShardShared>, memory_bytes: u64) -> (Self, Receiver<Slice>) {
         let (slices, receiver) = bounded(SLICES_QUEUED_MAX + 2);
-        (Self { slices, shared, memory_bytes, waits: Arc::default() }, receiver)
+        (Self { slices, shared, memory_bytes, is_patient: false, waits: Arc::default() }, receiver)
     }
 
     /// Not in a simulation, which has no limit, and no thread to wait for.
@@ -65,8 +68,8 @@ impl Outlet {
     /// False: it [hangs](Self::hangs), or the writer has failed and sent why.
     pub(super) fn send(&self, mut slice: Slice) -> bool {
         let mut waits = lock(&self.waits);
-        let has_heir = || self.shared.followers().iter().any(|follower| follower.online);
-        waits.hangs |= waits.spent > PATIENCE && has_heir();
+        let has_heir = || self.shared.followers().iter().any(|follower| follower.is_heir);
+        waits.hangs |= waits.spent > PATIENCE && !self.is_patient && has_heir();
         let mut tries = 0;
         while !waits.hangs {
             let begun = clock::instant();
@@ -74,7 +77,9 @@ impl Outlet {
             waits.spent += clock::since(begun);
             let Err(SendTimeoutError::Timeout(unsent)) = sent else { return sent.is_ok() };
             (slice, tries) = (unsent, tries + 1);
-            waits.hangs = self.shared.is_leader() || tries >= FOLLOWER_TRIES;
+            let is_urgent = self.shared.is_leader() && !self.is_patient;
+            waits.hangs =
+                (is_urgent || tries >= TRIES_MAX) && !bugs::active(Bug::OutletWaitsForEver);
         }
         false
     }
@@ -123,8 +128,10 @@ mod tests {
         };
         assert!(is_sent_after(2 * PATIENCE));
         let (raft_id, node, matched) = (RaftId(2), NodeId(2), LogIndex(0));
-        let follower = Follower { raft_id, node, online: true, matched, lag: Duration::ZERO };
+        let follower =
+            Follower { raft_id, node, online: true, is_heir: true, matched, lag: Duration::ZERO };
         shared.publish_followers(vec![follower]);
+        assert!(Outlet { is_patient: true, ..outlet.clone() }.send(Slice::Bytes(Vec::new())));
         outlet.end_turn();
         assert!(is_sent_after(Duration::ZERO) && !is_sent_after(2 * PATIENCE) && outlet.hangs());
     }

@@ -157,16 +157,17 @@ impl Group {
 
     /// The live voter that has most of the log, and could serve; `None` unless this replica leads such a one.
     fn best_successor(&self) -> Option<RaftId> {
-        let own = self.handle.shared.raft_id;
         let peers = self.replica.progress();
-        let fit = |peer: &&PeerProgress| {
-            peer.raft_id != own
-                && peer.voter
-                && peer.active
-                && !peer.snapshot
-                && self.heirs.is_fit(peer.raft_id)
-        };
-        peers.iter().filter(fit).max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)
+        let heirs = peers.iter().filter(|peer| self.is_heir(peer));
+        heirs.max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)
+    }
+
+    pub(super) fn is_heir(&self, peer: &PeerProgress) -> bool {
+        peer.raft_id != self.handle.shared.raft_id
+            && peer.voter
+            && peer.active
+            && !peer.snapshot
+            && self.heirs.is_fit(peer.raft_id)
     }
 
     pub(super) fn leave_if_loading(&mut self, now: Duration) {
