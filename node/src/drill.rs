@@ -10,6 +10,7 @@ use holdfast_engine::rdb;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, memory};
 use std::cell::Cell;
+use std::io::{self, Read};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -55,9 +56,11 @@ fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
     let manifest = vault.runtime.block_on(vault.store.manifest(cluster_id, backup))?;
     for part in &manifest.shards {
         let name = manifest.object_name(part);
-        let keys = rdb::count_keys(vault.open(&name)?).with_context(|| name.clone())?;
-        ensure!(keys == part.keys, "{name} has {keys} keys, not {}", part.keys);
-        let proof = if fits(part) {
+        let keys = count_keys(vault.open(&name)?, memory::unused).with_context(|| name.clone())?;
+        if let Some(keys) = keys {
+            ensure!(keys == part.keys, "{name} has {keys} keys, not {}", part.keys);
+        }
+        let proof = if keys.is_some() && fits(part) {
             drill::run(vault, &manifest, part, &has_room())?
         } else {
             Proof::TooLarge
@@ -77,6 +80,44 @@ fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// `None`: a value is too large for the memory that is left, and the rest was only read.
+fn count_keys(file: impl Read, unused: impl Fn() -> Option<u64>) -> anyhow::Result<Option<u64>> {
+    // A value is made of its bytes, and so held twice.
+    let unused_min = unused().map_or(0, |unused| unused / 3 * 2);
+    let is_short = || unused().is_some_and(|unused| unused < unused_min);
+    let mut file = Watched { file, is_short, unseen_bytes: 0, was_short: false };
+    match rdb::count_keys(&mut file) {
+        Err(_) if file.was_short => {
+            io::copy(&mut file.file, &mut io::sink()).map(|_| None).map_err(Into::into)
+        }
+        keys => Ok(Some(keys?)),
+    }
+}
+
+/// Fails when memory is short.
+struct Watched<R, F> {
+    file: R,
+    is_short: F,
+    unseen_bytes: usize,
+    was_short: bool,
+}
+
+impl<R: Read, F: Fn() -> bool> Read for Watched<R, F> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        const LOOK_EVERY_BYTES: usize = 256 << 10;
+        if self.unseen_bytes >= LOOK_EVERY_BYTES {
+            (self.unseen_bytes, self.was_short) = (0, (self.is_short)());
+        }
+        if self.was_short {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        let len = out.len().min(LOOK_EVERY_BYTES);
+        let len = self.file.read(&mut out[..len])?;
+        self.unseen_bytes += len;
+        Ok(len)
+    }
+}
+
 /// Generously: values may be compressed in a checkpoint, and this node's replicas must not run short.
 fn fits(part: &ShardPart) -> bool {
     let needed = part.bytes.saturating_mul(8).saturating_add(part.keys.saturating_mul(200));
@@ -93,5 +134,23 @@ fn has_room() -> impl Fn() -> bool {
         }
         next_look.set(now + LOOK_EVERY);
         memory::unused().is_some_and(|unused| unused > reserve)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_takes_much_of_the_memory_is_only_read() {
+        // One string of 4 MiB, without a checksum.
+        let head = b"REDIS0009\0\x01k\x80\0\x40\0\0";
+        let file = [&head[..], &vec![7; 4 << 20], b"\xff", &[0; 8]].concat();
+        let counted = |start: u64| {
+            let (unused, mut rest) = (Cell::new(start), &file[..]);
+            let keys = count_keys(&mut rest, || Some(unused.replace(unused.get() - (256 << 10))));
+            (keys.unwrap(), rest.len())
+        };
+        assert_eq!([counted(100 << 20), counted(8 << 20)], [(Some(1), 0), (None, 0)]);
     }
 }
