@@ -683,4 +683,5 @@ fn a_record_that_takes_far_more_than_it_counts_is_broken_off() {
     assert!(is_torn(0, &each("SADD k# x")) && is_torn(0, &[script.to_owned()]));
     assert!(!is_torn(100 << 20, &each("SADD k# x")), "there is room");
     assert!(!is_torn(0, &each("SETRANGE s# 25000 x")), "that is counted");
+    assert!(!is_torn(0, &each(&format!("SET s# {}", "x".repeat(25_000)))), "and that beforehand");
 }

@@ -143,7 +143,7 @@ impl Engine {
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;
-        self.space.swelling.commands = 0;
+        self.space.swelling.begin_record(self.space.growth.taken);
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {

@@ -9,7 +9,7 @@ use crate::keyspace::Keyspace;
 /// Commands from one look at the memory to the next.
 const LOOK_EVERY: u32 = 16;
 
-/// When a record that takes clearly more than it counts is broken off: both have to be passed.
+/// When a record that takes over twice what it counts is broken off: both have to be passed.
 #[derive(Clone, Copy, Debug)]
 pub struct SwellingBound {
     /// Bytes that the record has added.
@@ -22,9 +22,18 @@ pub struct SwellingBound {
 pub(crate) struct Swelling {
     pub(crate) bound: Option<SwellingBound>,
     /// Of this record.
-    pub(crate) commands: u32,
-    /// Memory and growth at its first look.
-    first: (usize, u64),
+    commands: u32,
+    /// Growth before it: a transaction counts its length before its first command.
+    taken_before: u64,
+    /// Memory at its first look.
+    used_first: usize,
+}
+
+impl Swelling {
+    #[inline]
+    pub(crate) fn begin_record(&mut self, taken: u64) {
+        (self.commands, self.taken_before) = (0, taken);
+    }
 }
 
 impl Keyspace {
@@ -38,12 +47,10 @@ impl Keyspace {
         }
         let (used, taken) = (self.memory(), self.growth.taken);
         if self.swelling.commands == LOOK_EVERY {
-            self.swelling.first = (used, taken);
+            self.swelling.used_first = used;
         }
-        let added = used.saturating_sub(self.swelling.first.0);
-        let counted = taken.saturating_sub(self.swelling.first.1);
-        self.torn |= used > bound.used_max
-            && added > bound.added_max
-            && added as u64 > counted + counted / 8;
+        let added = used.saturating_sub(self.swelling.used_first);
+        let counted = taken.saturating_sub(self.swelling.taken_before);
+        self.torn |= used > bound.used_max && added > bound.added_max && added as u64 / 2 > counted;
     }
 }

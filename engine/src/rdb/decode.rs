@@ -81,7 +81,7 @@ impl<R: Read> Stream<R> {
         self.start = 0;
         self.checked = 0;
         // One huge string must not pin its memory for the rest of the load.
-        if self.buffer.len() > 2 * len.max(self.end).max(KEPT_LEN) {
+        if self.buffer.len() / 2 > len.max(self.end).max(KEPT_LEN) {
             self.buffer.truncate(len.max(self.end).max(READ_LEN));
             self.buffer.shrink_to_fit();
         }

@@ -100,17 +100,21 @@ impl MemoryLimit {
         (used - borne).saturating_sub(max)
     }
 
-    /// Eviction does not keep up, or scripts go on adding beyond the limit.
-    fn is_overrun(&self, excess: usize) -> bool {
+    /// Eviction does not keep up, or scripts go on adding beyond the limit. `is_node_full`: it could not bear much; by default
+    /// `maxmemory` is 60 % of it.
+    fn is_overrun(&self, excess: usize, is_node_full: bool) -> bool {
         let least = self.least_excess.get().map_or(excess, |least| least.min(excess));
         self.least_excess.set(Some(least));
-        excess - least > self.max.unwrap_or(0) / 2 + OVERRUN
-    }
-
-    /// The same where the node could not bear that: by default `maxmemory` is 60 % of it.
-    fn is_overrun_near_limit(&self, excess: usize) -> bool {
-        excess > self.max.unwrap_or(0) / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize
-            && !bugs::active(Bug::OverrunBeyondNode)
+        let max = self.max.unwrap_or(0);
+        let borne = match self.eviction.policy {
+            _ if !is_node_full || bugs::active(Bug::OverrunBeyondNode) => max / 2 + OVERRUN,
+            EvictPolicy::NoEviction => {
+                max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize
+            }
+            // So much is always let in.
+            _ => max / NEAR_OVERRUN_PART + GROWTH_MIN_EVICTING,
+        };
+        excess - least > borne
     }
 
     /// Clients wait for more names than the shard may have data. No eviction makes up for that.
@@ -157,8 +161,7 @@ impl Executor {
         let grow_to = self.memory.max.map_or(0, |max| {
             self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
             // Earlier levels would stop scripts half-way for it.
-            let is_overrun = self.memory.is_overrun(excess)
-                || (is_near_limit() && self.memory.is_overrun_near_limit(excess))
+            let is_overrun = self.memory.is_overrun(excess, is_near_limit())
                 || self.memory.is_flooded(of_clients, OVERRUN);
             if is_overrun && self.engine.level() >= 10 {
                 return NO_GROWTH;
@@ -288,17 +291,15 @@ mod tests {
                 shards: shards as u64,
                 ..MemoryLimit::default()
             };
-            assert_eq!(
-                [70, 74].map(|mib| limit.is_overrun_near_limit((mib << 20) / shards)),
-                [false, true]
-            );
+            let overrun = [900, 0, 70, 74].map(|mib| limit.is_overrun((mib << 20) / shards, true));
+            assert_eq!(overrun, [false, false, false, true]);
         }
     }
 
     #[test]
     fn growth_ends_far_beyond_the_limit_but_not_because_that_was_lowered() {
         let limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
-        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20));
+        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20, false));
         assert_eq!(overrun, [false, false, false, true, false]);
     }
 }

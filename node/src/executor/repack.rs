@@ -45,7 +45,8 @@ pub(super) struct Repack {
     /// The same when the allocator last had to look. Not all that is taken counts as growth.
     looked_at: (u64, u64),
     handed_over: Option<Instant>,
-    failed: Option<Instant>,
+    /// When the last try failed, and what it had taken.
+    failed: Option<(Instant, Duration)>,
     /// In place of what the allocator says, until it is done.
     imagined: Option<Waste>,
 }
@@ -111,7 +112,8 @@ impl Executor {
 
     fn may_be_repacked(&self, waste: Waste) -> bool {
         let rest = if waste == Waste::Dire { DIRE_RETRY_AFTER } else { RETRY_AFTER };
-        let has_rested = self.repack.failed.is_none_or(|at| clock::since(at) >= rest);
+        let has_rested =
+            self.repack.failed.is_none_or(|(at, took)| clock::since(at) >= rest.max(4 * took));
         let fits = self.engine.staged_bytes() as u64 <= self.node.memory_bytes / STAGED_PART;
         // A script on trial lives in the engine, and in no file.
         has_rested && fits && self.trials.is_empty()
@@ -151,7 +153,7 @@ impl Executor {
                 self.node.consensus.send(ToConsensus::Tell(report));
             }
             Err(error) => {
-                self.repack.failed = Some(clock::instant());
+                self.repack.failed = Some((clock::instant(), clock::since(begun)));
                 tracing::error!(%shard, %error, "the replica cannot be repacked");
             }
         }

@@ -74,6 +74,8 @@ impl Executor {
         {
             // Before any of them comes again.
             self.note_memory();
+            // If it is deposed before the decision, it goes on: no checkpoint may have that.
+            self.doubt(place.index);
             self.ask_to_put_off(place);
         }
     }

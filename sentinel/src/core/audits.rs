@@ -19,15 +19,24 @@ const OUTVOTED_MAX: usize = 4;
 #[derive(Clone, Debug, Default)]
 pub struct Audits {
     shards: BTreeMap<ShardId, BTreeMap<Place, Audit>>,
-    /// The last replica of each that has led after it was outvoted. Others may have got their state from it.
-    wrong_leaders: BTreeMap<ShardId, RaftId>,
+    suspicions: BTreeMap<ShardId, Suspicion>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Audit {
     digests: Digests,
-    /// As it was known by then.
-    wrong_leader: Option<RaftId>,
+    /// As it was by then.
+    suspicion: Option<Suspicion>,
+}
+
+/// Who may have got its state from the last replica that was outvoted.
+#[derive(Clone, Debug)]
+struct Suspicion {
+    wrong: RaftId,
+    /// Since then.
+    has_led: bool,
+    /// The last one that had to catch up since then.
+    behind: Option<RaftId>,
 }
 
 type Digests = BTreeMap<RaftId, Bytes>;
@@ -47,22 +56,31 @@ pub struct Difference {
 
 impl Audits {
     pub fn hear(&mut self, status: &v1::ReplicaStatus) {
+        if let Some(suspicion) = self.suspicions.get_mut(&status.shard()) {
+            suspicion.hear(status);
+        }
         if status.digest_index == 0 {
             return;
         }
-        if status.role() == v1::RaftRole::Leader
-            && self.was_outvoted(status.shard(), status.raft_id())
-        {
-            self.wrong_leaders.insert(status.shard(), status.raft_id());
-        }
-        let wrong_leader = self.wrong_leaders.get(&status.shard()).copied();
         let shard = self.shards.entry(status.shard()).or_default();
-        let known = shard.len();
         let place = (status.recovery, status.digest_index);
-        let audit =
-            shard.entry(place).or_insert_with(|| Audit { wrong_leader, ..Audit::default() });
+        let is_new = !shard.contains_key(&place);
+        // All have been heard about the one before.
+        let before = shard.range(..place).next_back().filter(|_| is_new);
+        let outvoted: Vec<RaftId> =
+            before.into_iter().flat_map(|(_, audit)| audit.outvoted()).collect();
+        if let [wrong] = outvoted[..]
+            && self.suspicions.get(&status.shard()).is_none_or(|it| it.wrong != wrong)
+        {
+            self.suspicions
+                .insert(status.shard(), Suspicion { wrong, has_led: false, behind: None });
+        }
+        let suspicion = || self.suspicions.get(&status.shard()).cloned();
+        let audit = shard
+            .entry(place)
+            .or_insert_with(|| Audit { suspicion: suspicion(), ..Audit::default() });
         audit.digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
-        if shard.len() > known {
+        if is_new {
             forget_old(shard);
         }
     }
@@ -127,17 +145,31 @@ fn majority<'a>(digests: impl Iterator<Item = &'a Bytes> + Clone) -> Option<&'a 
     digests.clone().find(|one| 2 * digests.clone().filter(|other| other == one).count() > all)
 }
 
+impl Suspicion {
+    fn hear(&mut self, status: &v1::ReplicaStatus) {
+        if status.raft_id() == self.wrong {
+            self.has_led |= status.role() == v1::RaftRole::Leader;
+        } else if status.catches_up || status.needs_checkpoint {
+            self.behind = Some(status.raft_id());
+        }
+    }
+}
+
 impl Audit {
     fn outvoted(&self) -> impl Iterator<Item = RaftId> {
-        let others = self.digests.iter().filter(|(id, _)| Some(**id) != self.wrong_leader);
-        let others = others.map(|(_, digest)| digest);
-        // It decides no tie: who agrees with it there may be its copy.
-        let wrong = self.wrong_leader.and_then(|id| self.digests.get(&id));
-        let right =
-            majority(others.clone()).or_else(|| majority(others.filter(|it| Some(*it) != wrong)));
-        let is_odd =
-            move |digest| self.digests.len() > 2 && right.is_some_and(|right| right != digest);
-        self.digests.iter().filter(move |(_, digest)| is_odd(*digest)).map(|(id, _)| *id)
+        let right = self.against_copy().or_else(|| majority(self.digests.values()));
+        let odd =
+            self.digests.iter().filter(move |(_, it)| right.is_some_and(|right| right != *it));
+        odd.map(|(id, _)| *id)
+    }
+
+    /// Of three: what the third says, if a wrong replica and what may be its copy agree.
+    fn against_copy(&self) -> Option<&Bytes> {
+        let suspicion =
+            self.suspicion.as_ref().filter(|it| it.has_led && self.digests.len() == 3)?;
+        let wrong = self.digests.get(&suspicion.wrong)?;
+        let agrees = self.digests.get(&suspicion.behind?)? == wrong;
+        self.digests.values().find(|digest| agrees && *digest != wrong)
     }
 }
 
@@ -207,24 +239,21 @@ mod tests {
 
     #[test]
     fn a_wrong_replica_and_its_copy_do_not_outvote_the_right_one() {
-        let verdict = |role: v1::RaftRole| {
-            let mut audits = heard(&[(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y")]);
-            let status =
-                v1::ReplicaStatus { shard: 1, raft_id: 11, digest_index: 7, ..Default::default() };
-            audits.hear(&v1::ReplicaStatus { role: role.into(), ..status.clone() });
+        let verdict = |role: v1::RaftRole, catches_up| {
+            let mut audits = heard(&[(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y"), (8, 11, b"z")]);
+            let status = || v1::ReplicaStatus { shard: 1, ..Default::default() };
+            audits.hear(&v1::ReplicaStatus { raft_id: 11, role: role.into(), ..status() });
+            audits.hear(&v1::ReplicaStatus { raft_id: 12, catches_up, ..status() });
             for (raft_id, digest) in [(11, "x"), (12, "x"), (13, "y")] {
                 let digest = digest.into();
-                audits.hear(&v1::ReplicaStatus {
-                    raft_id,
-                    digest_index: 9,
-                    digest,
-                    ..status.clone()
-                });
+                audits.hear(&v1::ReplicaStatus { raft_id, digest_index: 9, digest, ..status() });
             }
             audits.difference(ShardId(1), &[11, 12, 13].map(RaftId), RaftId(12))
         };
-        assert_eq!(verdict(v1::RaftRole::Leader), odd(9, &[11, 12], true));
-        assert_eq!(verdict(v1::RaftRole::Follower), odd(9, &[13], true), "nobody is its copy");
+        assert_eq!(verdict(v1::RaftRole::Leader, true), odd(9, &[11, 12], true));
+        for (role, catches_up) in [(v1::RaftRole::Follower, true), (v1::RaftRole::Leader, false)] {
+            assert_eq!(verdict(role, catches_up), odd(9, &[13], true), "nobody is its copy");
+        }
     }
 
     #[test]
