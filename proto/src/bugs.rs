@@ -446,11 +446,21 @@ pub enum Bug {
     OutletWaitsForEver = 262,
     /// A disk that hangs while a replica loads its state is not noticed.
     HungLoadUnseen = 263,
+    /// Writes count only the texts that they bring, not the keys and tables that they make.
+    OverheadNotCounted = 264,
+    /// A replica holds replies of any length, whatever its node has left.
+    RepliesBeyondNode = 265,
+    /// Long writes are taken whatever memory is left for their copies.
+    LongWritesBeyondNode = 266,
+    /// A replica that has taken a wrong one's checkpoint votes like any other.
+    CopyOfWrongVotes = 267,
+    /// After a restart a limit that was lowered counts as overrun.
+    OverrunAfterRestart = 268,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 163] = [
+    const OF_TESTS: [Self; 168] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -614,6 +624,11 @@ impl Bug {
         Self::BackupOfOutvoted,
         Self::OutletWaitsForEver,
         Self::HungLoadUnseen,
+        Self::OverheadNotCounted,
+        Self::RepliesBeyondNode,
+        Self::LongWritesBeyondNode,
+        Self::CopyOfWrongVotes,
+        Self::OverrunAfterRestart,
     ];
 
     /// All others.
