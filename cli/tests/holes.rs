@@ -94,6 +94,8 @@ async fn writes_that_swell_end_no_node() {
     client.call(&["CONFIG", "SET", "maxmemory", "60mb"]).await.unwrap();
     for_each(&mut client, 0..500, "redis.call('SADD', '{k}numbers', i)").await;
     for_each(&mut client, 0..SETS, "redis.call('COPY', '{k}numbers', '{k}' .. i)").await;
+    // So that no content tells that they are packed, and nothing is counted for it.
+    client.call(&["CONFIG", "SET", "set-max-intset-entries", "1"]).await.unwrap();
     // Each makes a table of 25 KB, and nearly all are in the log before the first is executed.
     let mut writers = tokio::task::JoinSet::new();
     for first in (0..SETS).step_by(500) {

@@ -305,7 +305,8 @@ fn a_copy_of_a_stream_counts_its_groups() {
     assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
     let value = keys.peek_live(b"s").unwrap().value().to_value();
     let fits = |level| {
-        crate::growth::Growth { taken: 0, limit: 5_000, overdraft: 0 }.add_copy(&value, 0, level)
+        let mut growth = crate::growth::Growth { limit: 5_000, ..Default::default() };
+        growth.add_copy(&value, 0, level, &EncodingLimits::REDIS)
     };
     assert!(fits(4).is_ok() && fits(5).is_err());
 }

@@ -48,21 +48,27 @@ pub(crate) struct Effects {
     pub(crate) list: Vec<Effect>,
     /// Of the list, unless that is empty.
     bytes: usize,
+    /// So many fewer than [`BYTES_MAX`] are told, for want of memory.
+    spared: usize,
 }
 
 impl Effects {
+    pub(crate) fn bound(&mut self, bytes_max: usize) {
+        self.spared = BYTES_MAX.saturating_sub(bytes_max);
+    }
+
     /// Adds an effect that holds about `len` bytes, if there is room.
     fn add(&mut self, len: usize, effect: impl FnOnce() -> Effect) {
         if self.list.is_empty() {
             self.bytes = 0;
         }
-        if self.bytes >= BYTES_MAX {
+        if self.bytes >= BYTES_MAX - self.spared {
             return;
         }
         self.bytes += 2 * size_of::<Effect>() + len;
         // A longer one might fit no frame, and would break its link.
         self.list.extend((len <= BYTES_MAX).then(effect));
-        if self.bytes >= BYTES_MAX {
+        if self.bytes >= BYTES_MAX - self.spared {
             tracing::warn!("a command publishes or changes too much: the rest is not told");
             // Nobody may keep a key of whose change it does not hear.
             self.list.extend(self.watched.keys.then_some(Effect::AllChanged));

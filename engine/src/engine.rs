@@ -14,6 +14,7 @@ use crate::effect::Watched;
 use crate::evict::{self, EvictionConfig, Victim};
 use crate::expire::ExpiryCycle;
 use crate::hash;
+use crate::holding::{Holding, ReplyBounds};
 use crate::keyspace::{DueFields, Keyspace};
 use crate::lane::{Kept, Lanes};
 use crate::migration::Migration;
@@ -33,6 +34,7 @@ pub struct Engine {
     pub(crate) cfg: EngineConfig,
     pub(crate) space: Keyspace,
     pub(crate) lanes: Lanes,
+    pub(crate) holding: Holding,
     pub(crate) migration: Migration,
     /// Cluster time of the last applied batch, milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
@@ -112,6 +114,7 @@ impl Engine {
             cfg,
             space,
             lanes: Lanes::default(),
+            holding: Holding::default(),
             migration: Migration::default(),
             time_ms: 0,
             commands: 0,
@@ -143,7 +146,8 @@ impl Engine {
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
         self.space.searched = 0;
-        self.space.swelling.begin_record(self.space.growth.taken);
+        self.holding.begin_record(out.buf.len());
+        self.space.swelling.begin_record(self.space.growth.of_texts());
         self.space.scripting.queue.look(batch.seed, index);
         let mut position = 0;
         if header.worker == WorkerId::SHARD {
@@ -157,7 +161,7 @@ impl Engine {
                 resp3: header.flags & flags::RESP3 != 0,
                 in_exec: false,
                 out_of_memory: header.flags & flags::OUT_OF_MEMORY != 0
-                    || !self.space.growth.take(body.len()),
+                    || !self.space.growth.take_record(body.len(), self.space.level),
                 no_replicas: header.flags & flags::NO_REPLICAS != 0,
                 seed: batch.seed,
                 index,
@@ -243,6 +247,12 @@ impl Engine {
         self.time_ms
     }
 
+    /// For what is executed from now on. Nothing of the replicated state follows from it.
+    pub fn bound_replies(&mut self, bounds: ReplyBounds) {
+        self.holding.bounds = bounds;
+        self.space.effects.bound(bounds.effects);
+    }
+
     /// The behaviour level of the last applied batch.
     pub fn level(&self) -> u16 {
         self.space.level
@@ -252,6 +262,11 @@ impl Engine {
     /// this count.
     pub fn growth(&self) -> u64 {
         self.space.growth.taken
+    }
+
+    /// The same without what could not be refused beforehand. Only differences mean something, and only until the state is loaded again.
+    pub fn announced_growth(&self) -> u64 {
+        self.space.growth.of_texts()
     }
 
     /// How far ahead of [`Engine::time_ms`] the clock is that people read.

@@ -13,6 +13,8 @@ use proptest::prelude::*;
 mod costs;
 #[path = "eviction_tests.rs"]
 mod eviction;
+#[path = "overhead_tests.rs"]
+mod overhead;
 #[path = "replica_tests.rs"]
 mod replicas;
 #[path = "stream_tests.rs"]

@@ -6,13 +6,15 @@
 //! both are part of the log or follow from it.
 //!
 //! A script or transaction must not fail half-way for what others have under way. So it may overdraw the count, and what
-//! comes behind it is put off until the primary has seen what it really took.
+//! comes behind it is put off until the primary has seen what it really took. So it is with a command's [`overhead`].
 //!
 //! Some commands add memory and are not refused by Redis when it is short: consumers must be able to work a full shard off.
 //! They overdraw as well ([`Growth::tolerate`]), and end only far beyond the limit.
 
+use crate::config::EncodingLimits;
 use crate::error::CommandError;
 use crate::keyspace::Keys;
+use crate::overhead;
 use crate::value::packed::Item;
 use crate::value::stream::Stream;
 use crate::value::stream::group::{Group, Groups};
@@ -25,11 +27,14 @@ pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 /// As the limit of an entry: memory is far beyond `maxmemory`. Nothing is added, and only scripts with `allow-oom` write.
 pub const NO_GROWTH: u64 = 1;
 const OVERDRAFT: u64 = 64 << 20;
+const SHORT_RECORD_MAX: usize = 64 << 10;
 
 /// What an element takes besides its text.
-const ELEMENT: usize = 16;
+pub(crate) const ELEMENT: usize = 16;
 /// What an entry takes while it is pending in a group.
 pub(crate) const PENDING: usize = 4 * ELEMENT;
+/// What a consumer takes besides its name.
+const CONSUMER: usize = 8 * ELEMENT;
 const NUMBER_LEN_MAX: usize = "-9223372036854775808".len();
 
 /// The count. Part of the replicated state and of its audits, but not of its digest: it tells how the data came about.
@@ -41,6 +46,10 @@ pub(crate) struct Growth {
     pub(crate) limit: u64,
     /// And so much more in this record.
     pub(crate) overdraft: u64,
+    /// The present command's [`overhead`], which is counted when it has run.
+    pub(crate) owed: usize,
+    /// All that was counted so since this replica has loaded its state: only differences mean something.
+    pub(crate) of_overhead: u64,
 }
 
 impl Growth {
@@ -55,6 +64,54 @@ impl Growth {
             self.taken = taken;
         }
         fits
+    }
+
+    /// As [`Self::take`], for the body of a record. A short one may overdraw, so that the rest of a burst is put off and not refused:
+    /// much of it may only overwrite, or find keys evicted.
+    #[inline]
+    pub(crate) fn take_record(&mut self, bytes: usize, level: u16) -> bool {
+        if self.take(bytes) {
+            return true;
+        }
+        let overdraws = level >= overhead::LEVEL
+            && bytes <= SHORT_RECORD_MAX
+            && self.limit != NO_GROWTH
+            && !self.is_overdrawn();
+        self.taken += if overdraws { bytes as u64 } else { 0 };
+        overdraws
+    }
+
+    /// The present command has taken so much [`overhead`].
+    #[inline]
+    pub(crate) fn owe(&mut self, bytes: usize) {
+        self.owed += bytes;
+    }
+
+    /// The command has ended.
+    #[inline]
+    pub(crate) fn settle(&mut self, level: u16) {
+        let owed = std::mem::take(&mut self.owed) as u64;
+        if owed > 0 && level >= overhead::LEVEL && !bugs::active(Bug::OverheadNotCounted) {
+            self.taken = self.taken.saturating_add(owed);
+            self.of_overhead = self.of_overhead.wrapping_add(owed);
+        }
+    }
+
+    /// The count without [`Self::of_overhead`].
+    #[inline]
+    pub(crate) fn of_texts(&self) -> u64 {
+        self.taken.wrapping_sub(self.of_overhead)
+    }
+
+    /// How much [`overhead`] a command or transaction may be expected to have.
+    #[inline]
+    pub(crate) fn room_for_overhead(&self, level: u16) -> usize {
+        // Without growth each command is refused by itself, and some are not.
+        if level < overhead::LEVEL || self.limit == NO_GROWTH {
+            usize::MAX
+        } else {
+            self.tolerance(level)
+        }
     }
 
     /// A script or a transaction begins to write; false: it could not go on.
@@ -101,6 +158,7 @@ impl Growth {
         value: &Value,
         freed: usize,
         level: u16,
+        limits: &EncodingLimits,
     ) -> Result<(), CommandError> {
         if self.limit == 0 {
             return Ok(());
@@ -111,7 +169,7 @@ impl Growth {
             Value::Stream(stream) if level >= 5 => beside_entries(stream),
             _ => 0,
         };
-        self.add((content_len(value.into()) + beside).saturating_sub(freed))
+        self.add((stored_len(value.into(), level, limits) + beside).saturating_sub(freed))
     }
 }
 
@@ -120,16 +178,18 @@ pub(crate) fn add_value(
     keys: &mut Keys<'_>,
     key: &[u8],
     value: &Value,
+    limits: &EncodingLimits,
 ) -> Result<(), CommandError> {
     // To look through it costs something, and without a limit nobody wants to know.
     if keys.space().growth.limit == 0 {
         return Ok(());
     }
-    let former =
-        if keys.level() >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
+    let level = keys.level();
+    let stored_len = |value: ValueRef<'_>| stored_len(value, level, limits);
+    let former = if level >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
     // Replicas keep strings in different ways.
-    let freed = former.filter(|former| former.aggregate_len().is_some()).map_or(0, content_len);
-    keys.space().growth.add(content_len(value.into()).saturating_sub(freed))
+    let freed = former.filter(|former| former.aggregate_len().is_some()).map_or(0, stored_len);
+    keys.space().growth.add(stored_len(value.into()).saturating_sub(freed))
 }
 
 /// See [`Growth::tolerate`].
@@ -145,13 +205,13 @@ pub(crate) fn tolerate_elements(keys: &mut Keys<'_>, count: usize) -> Result<(),
 
 /// What a group grows by when it sees this consumer.
 pub(crate) fn of_consumer(group: &Group, name: &[u8]) -> usize {
-    if group.find_consumer(name).is_some() { 0 } else { name.len() + 8 * ELEMENT }
+    if group.find_consumer(name).is_some() { 0 } else { name.len() + CONSUMER }
 }
 
 /// About the bytes of a stream's groups and producers, as they follow from their content alone.
 pub(crate) fn beside_entries(stream: &Stream) -> usize {
     let groups = stream.groups().into_iter().flat_map(Groups::iter).map(|group| {
-        let consumers: usize = group.consumers().map(|it| it.name.len() + 8 * ELEMENT).sum();
+        let consumers: usize = group.consumers().map(|it| it.name.len() + CONSUMER).sum();
         group.name.len() + 16 * ELEMENT + consumers + group.pending_len() * PENDING
     });
     let producers =
@@ -159,6 +219,11 @@ pub(crate) fn beside_entries(stream: &Stream) -> usize {
             name.len() + entries.map(|(entry, _)| 2 * entry.len() + 4 * ELEMENT).sum::<usize>()
         });
     groups.chain(producers).sum()
+}
+
+fn stored_len(value: ValueRef<'_>, level: u16, limits: &EncodingLimits) -> usize {
+    content_len(value)
+        + if level >= overhead::LEVEL { overhead::of_value(value, limits) } else { 0 }
 }
 
 /// About the bytes of a value, as they follow from its content alone.
@@ -185,7 +250,7 @@ mod tests {
 
     #[test]
     fn what_is_refused_does_not_count() {
-        let mut growth = Growth { taken: 10, limit: 100, overdraft: 0 };
+        let mut growth = Growth { taken: 10, limit: 100, ..Growth::default() };
         assert!(growth.take(80) && !growth.take(11) && growth.take(10));
         assert_eq!(growth.taken, 100);
         growth.limit = 0;

@@ -16,9 +16,9 @@ use std::ops::RangeInclusive;
 
 /// Kept replies of one shard together. Workers confirm long ones at once, so this is reached only with clients
 /// that have as much under way at a time.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Replies up to here are kept whatever there is.
-const SHORT_REPLY: usize = 1024;
+pub(crate) const SHORT_REPLY: usize = 1024;
 
 /// A reply kept for the case that its record is sent again. The common ones take no memory of
 /// their own.
@@ -59,17 +59,6 @@ impl Kept {
             }
             Self::Bytes(payload) => out.extend_from_slice(&payload.0),
             Self::Blocked => {}
-        }
-    }
-
-    /// What is kept of a reply when there is too much: that the command was executed. A client is told so if
-    /// the primary dies before the reply has left.
-    fn in_short(self) -> Self {
-        match self {
-            Self::Bytes(payload) if payload.0.len() > SHORT_REPLY => Self::from_bytes(
-                b"-ERR The command was executed, but its reply was lost with the primary\r\n",
-            ),
-            short => short,
         }
     }
 
@@ -173,11 +162,20 @@ impl Lanes {
         admission
     }
 
+    /// What is kept of a reply. If all would take more than `bytes_max`, only that the command was executed: a client is told so if
+    /// the primary dies before the reply has left.
+    #[inline]
+    pub(crate) fn to_keep(&self, reply: &[u8], bytes_max: usize) -> Kept {
+        const LOST: &[u8] =
+            b"-ERR The command was executed, but its reply was lost with the primary\r\n";
+        let fits = reply.len() <= SHORT_REPLY
+            || self.kept + reply.len() <= bytes_max
+            || bugs::active(Bug::KeptRepliesPileUp);
+        Kept::from_bytes(if fits { reply } else { LOST })
+    }
+
     /// Keeps the reply of the record that was just executed.
     pub(crate) fn keep(&mut self, slot: Slot, worker: WorkerId, reply: Kept) {
-        let fits =
-            self.kept + reply.memory() <= KEPT_BYTES_MAX || bugs::active(Bug::KeptRepliesPileUp);
-        let reply = if fits { reply } else { reply.in_short() };
         let memory = reply.memory();
         let lane = self.lane_mut(slot, worker).expect("the record was admitted to its lane");
         if reply == Kept::Blocked {
@@ -191,8 +189,6 @@ impl Lanes {
     /// Keeps the final reply of a command that had blocked.
     pub(crate) fn unblocked(&mut self, slot: Slot, worker: WorkerId, seq: u64, reply: Kept) {
         self.preserve(slot);
-        let reply =
-            if self.kept + reply.memory() > KEPT_BYTES_MAX { reply.in_short() } else { reply };
         let memory = reply.memory();
         let Some(lane) = self.lane_mut(slot, worker) else { return };
         if let Some(blocked) = lane.blocked.iter_mut().find(|blocked| blocked.seq == seq) {
@@ -434,7 +430,8 @@ mod tests {
         let (mut lanes, worker, slot) = (Lanes::default(), WorkerId(7), Slot::default());
         let long = |lanes: &mut Lanes, seq| {
             assert_eq!(lanes.admit(slot, worker, seq, 1), Admission::Execute);
-            lanes.keep(slot, worker, Kept::from_bytes(&vec![b'x'; KEPT_BYTES_MAX / 4]));
+            let kept = lanes.to_keep(&vec![b'x'; KEPT_BYTES_MAX / 4], KEPT_BYTES_MAX);
+            lanes.keep(slot, worker, kept);
         };
         (1..=10).for_each(|seq| long(&mut lanes, seq));
         assert!(lanes.memory() < KEPT_BYTES_MAX * 11 / 10, "{}", lanes.memory());

@@ -49,6 +49,8 @@
 //! | 17 | `PFADD` refuses a sparse value that is longer than any can be; the ids that one command names in a stream have a bound |
 //! | 18 | expiries and evictions name long keys and fields by an `abbreviation` |
 //! | 19 | `SMOVE` to a set that exists, and deadlines that are given to fields, count too, and end far beyond `maxmemory` (`growth`) |
+//! | 20 | new keys, elements and groups count what they take beside their texts, and so does what can no longer be packed (`overhead`) |
+//! | 20 | a short record may overdraw what is allowed to be under way |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -60,7 +62,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 19;
+pub const LEVEL: u16 = 20;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

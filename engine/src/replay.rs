@@ -2,7 +2,7 @@
 
 use crate::checkpoint::CheckpointStep;
 use crate::overdue::Overdue;
-use crate::{Engine, LEVEL, MoveError, Outcomes};
+use crate::{Engine, LEVEL, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
@@ -83,6 +83,7 @@ impl Replay {
     pub fn new(mut engine: Engine) -> Self {
         // Replicas may have left out reads that would take hours.
         engine.heed(Arc::new(Overdue::always()));
+        engine.bound_replies(ReplyBounds::within(0, 1, false));
         Self {
             engine,
             outcomes: Outcomes::new(),

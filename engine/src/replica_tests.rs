@@ -34,6 +34,31 @@ fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
     }
 }
 
+#[test]
+fn a_replica_holds_no_more_replies_than_its_node_has_room_for() {
+    let value = "x".repeat(1 << 20);
+    let [short, roomy] = [0, usize::MAX].map(|left| {
+        let mut client = Client::new();
+        client.engine.bound_replies(crate::ReplyBounds::within(left, 4, false));
+        client.run(&format!("SET v {value}"));
+        for _ in 0..20 {
+            client.all("XREAD BLOCK 0 STREAMS s $");
+        }
+        let woken = client.all(&format!("XADD s 1-1 f {value}"));
+        let served = woken.iter().filter(|answer| answer.2.len() > value.len()).count();
+        let reply = client.exec(&[], &[&["GET v"; 70][..], &["INCR n"]].concat()).remove(0).2;
+        let held = client.out.buf.capacity();
+        // In the same entry.
+        let puts_off = client.engine.space.scripting.queue.puts_off(RecordOp::Exec, b"");
+        let read = client.read(client.time_ms, &format!("MGET{}", " v".repeat(70))).1;
+        let errors = [reply, read].map(|it| it.starts_with("-ERR the command was executed"));
+        ((client.engine.digest(), woken.len(), puts_off), served, errors, held)
+    });
+    assert!(short.0 == roomy.0 && short.0.2, "they stay equal");
+    assert_eq!([(short.1, short.2), (roomy.1, roomy.2)], [(3, [true; 2]), (20, [false; 2])]);
+    assert!(short.3 <= 8 << 20, "{}", short.3);
+}
+
 /// Commands whose effects could depend on layout, encoding or time, if they were wrong.
 fn any_command() -> impl Strategy<Value = String> {
     let key = 0u8..6;
@@ -87,5 +112,6 @@ proptest! {
             }
         }
         prop_assert_eq!(plain.engine.digest(), restored.engine.digest());
+        prop_assert_eq!(plain.engine.growth(), restored.engine.growth());
     }
 }

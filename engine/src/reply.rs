@@ -22,6 +22,9 @@ pub(crate) struct Reply<'a> {
     room: usize,
     /// Bytes that were left out.
     cut: usize,
+    /// The length of `out` beyond which strings are not written, though they count ([`crate::holding`]).
+    held_until: usize,
+    skipped: usize,
 }
 
 /// Where a collection of yet unknown length begins ([`Reply::deferred`]).
@@ -31,12 +34,29 @@ pub(crate) struct Deferred(usize);
 impl<'a> Reply<'a> {
     pub(crate) fn new(out: &'a mut Vec<u8>, resp3: bool) -> Self {
         let start = out.len();
-        Self { out, resp3, start, room: REPLY_BYTES_MAX, cut: 0 }
+        Self {
+            out,
+            resp3,
+            start,
+            room: REPLY_BYTES_MAX,
+            cut: 0,
+            held_until: usize::MAX,
+            skipped: 0,
+        }
     }
 
     /// With less room than [`REPLY_BYTES_MAX`].
     pub(crate) fn within(self, room: usize) -> Self {
         Self { room: room.min(self.room), ..self }
+    }
+
+    pub(crate) fn held_until(self, held_until: usize) -> Self {
+        Self { held_until, ..self }
+    }
+
+    /// Bytes of [`Self::len`] that are not in the output.
+    pub(crate) fn skipped(&self) -> usize {
+        self.skipped
     }
 
     pub(crate) fn has_no_room(&self) -> bool {
@@ -50,7 +70,7 @@ impl<'a> Reply<'a> {
 
     /// Bytes written so far.
     pub(crate) fn len(&self) -> usize {
-        self.out.len() - self.start
+        self.out.len() - self.start + self.skipped
     }
 
     /// With what was left out: the same whatever its room, which replicas may not agree on.
@@ -65,11 +85,16 @@ impl<'a> Reply<'a> {
     /// Drops what the command has replied so far.
     pub(crate) fn reset(&mut self) {
         self.out.truncate(self.start);
-        self.cut = 0;
+        (self.cut, self.skipped) = (0, 0);
     }
 
     /// A whole reply that is encoded already.
     pub(crate) fn raw(&mut self, reply: &[u8]) {
+        // A transaction goes by the text of errors.
+        if self.out.len() + reply.len() > self.held_until && !reply.starts_with(b"-") {
+            self.skipped += reply.len();
+            return;
+        }
         self.out.extend_from_slice(reply);
     }
 
@@ -102,8 +127,16 @@ impl<'a> Reply<'a> {
 
     pub(crate) fn bulk(&mut self, bytes: &[u8]) {
         if self.len() + bytes.len() > self.room {
-            self.cut +=
-                "$\r\n\r\n".len() + itoa::Buffer::new().format(bytes.len()).len() + bytes.len();
+            self.cut += bulk_len(bytes);
+            return;
+        }
+        self.hold(bytes);
+    }
+
+    #[inline]
+    fn hold(&mut self, bytes: &[u8]) {
+        if self.out.len() + bytes.len() > self.held_until {
+            self.skipped += bulk_len(bytes);
             return;
         }
         encode::bulk(self.out, bytes);
@@ -111,7 +144,7 @@ impl<'a> Reply<'a> {
 
     /// An integer as a bulk string.
     pub(crate) fn bulk_int(&mut self, value: i64) {
-        encode::bulk_integer(self.out, value);
+        self.hold(itoa::Buffer::new().format(value).as_bytes());
     }
 
     /// A cursor as a bulk string.
@@ -211,6 +244,10 @@ impl<'a> Reply<'a> {
     pub(crate) fn double(&mut self, value: f64) {
         encode::double(self.out, value, self.resp3);
     }
+}
+
+fn bulk_len(bytes: &[u8]) -> usize {
+    "$\r\n\r\n".len() + itoa::Buffer::new().format(bytes.len()).len() + bytes.len()
 }
 
 #[cfg(test)]

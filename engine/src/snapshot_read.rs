@@ -63,6 +63,7 @@ impl Engine {
         let mut scratch =
             self.scratch.take().unwrap_or_else(|| Box::new(Self::new(self.cfg.clone())));
         scratch.cfg.clone_from(&self.cfg);
+        scratch.bound_replies(self.holding.bounds);
         (scratch.space.level, scratch.space.for_valkey) = (self.space.level, self.space.for_valkey);
         let Some(keys) = scratch.load_values(question.values) else {
             encode::error(out, MALFORMED);

@@ -1,7 +1,7 @@
 //! Records that take many times the memory that they count.
 //!
-//! [`growth`](crate::growth) can count only what is the same on all replicas. What a write really takes depends on how this one
-//! stores its values: `SADD key x` makes a table of 25 KB of 500 packed numbers. So a primary, which executes a record before
+//! [`growth`](crate::growth) can count only what is the same on all replicas, and lets each shard overdraw as if it had its node to itself. What a write
+//! really takes depends on how this replica stores its values: they may be packed under a limit that was lowered since. So a primary, which executes a record before
 //! the others do, goes by its own measure, and breaks a transaction or a script off ([`crate::overdue`]) before that ends its node.
 
 use crate::keyspace::Keyspace;
@@ -45,7 +45,7 @@ impl Keyspace {
         if !self.swelling.commands.is_multiple_of(LOOK_EVERY) {
             return;
         }
-        let (used, taken) = (self.memory(), self.growth.taken);
+        let (used, taken) = (self.memory(), self.growth.of_texts());
         if self.swelling.commands == LOOK_EVERY {
             self.swelling.used_first = used;
         }

@@ -72,7 +72,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        ctx.keys.space().growth.add_copy(&value, counted, level)?;
+        ctx.keys.space().growth.add_copy(&value, counted, level, ctx.limits)?;
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);

@@ -6,7 +6,9 @@ use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
 use crate::keyspace::LiveHash;
 use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
+use crate::overhead::Before;
 use crate::random::Rng;
+use crate::value::ValueRef;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
@@ -45,17 +47,31 @@ fn hmset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
+/// Has `add` put these fields and values into a hash, which is created if need be.
+pub(super) fn add_to<T>(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    texts: &[&[u8]],
+    add: impl FnOnce(&mut Hash) -> T,
+) -> Result<T, CommandError> {
+    let hash = ctx.keys.hash_or_new(key)?;
+    let before = Before::of(ValueRef::Hash(hash), texts.iter().copied(), ctx.limits);
+    let result = add(hash);
+    let overhead = before.grown_to(hash.len());
+    ctx.keys.owe(overhead);
+    Ok(result)
+}
+
 /// Sets all pairs; returns how many fields are new.
 fn set_pairs(ctx: &mut Ctx<'_>, args: &[&[u8]], name: &str) -> Result<usize, CommandError> {
     let (pairs, odd) = args[2..].as_chunks::<2>();
     if !odd.is_empty() {
         return Err(CommandError::Arity(name.to_owned()));
     }
-    let hash = ctx.keys.hash_or_new(args[1])?;
-    let mut added = 0;
-    for [field, value] in pairs {
-        added += usize::from(hash.set(field, value, ctx.limits));
-    }
+    let limits = ctx.limits;
+    let added = add_to(ctx, args[1], &args[2..], |hash| {
+        pairs.iter().filter(|[field, value]| hash.set(field, value, limits)).count()
+    })?;
     ctx.keys.changed_by(args[1], EventClasses::HASH, "hset");
     Ok(added)
 }
@@ -64,7 +80,8 @@ fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let exists =
         hash_without_due(ctx, args[1], args[2])?.is_some_and(|hash| hash.contains(args[2]));
     if !exists {
-        ctx.keys.hash_or_new(args[1])?.set(args[2], args[3], ctx.limits);
+        let limits = ctx.limits;
+        add_to(ctx, args[1], &args[2..], |hash| hash.set(args[2], args[3], limits))?;
         ctx.keys.changed_by(args[1], EventClasses::HASH, "hset");
     }
     ctx.reply.flag(!exists);
@@ -86,14 +103,15 @@ fn hash_without_due<'a>(
 
 /// Sets a field that is not due; it keeps its deadline.
 fn update(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8], value: &[u8]) -> CommandResult {
-    let hash = ctx.keys.hash_or_new(key)?;
-    let deadline =
-        if hash.is_dated() { hash.get_dated(field).and_then(|(_, at)| at) } else { None };
-    hash.set(field, value, ctx.limits);
-    if deadline.is_some() {
-        hash.set_deadline(field, deadline);
-    }
-    Ok(())
+    let limits = ctx.limits;
+    add_to(ctx, key, &[field, value], |hash| {
+        let deadline =
+            if hash.is_dated() { hash.get_dated(field).and_then(|(_, at)| at) } else { None };
+        hash.set(field, value, limits);
+        if deadline.is_some() {
+            hash.set_deadline(field, deadline);
+        }
+    })
 }
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

@@ -7,6 +7,7 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hyperloglog::{self as hll, Corrupted, Union};
+use crate::overhead;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::text;
 
@@ -38,7 +39,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if created {
         *value = hll::empty();
     }
-    let mut changed = created;
+    let (mut changed, len) = (created, value.len());
     let mut result = Ok(());
     let mut adder = hll::Adder::new(args.len() - 2, ctx.limits.hll_sparse_max_bytes);
     for element in &args[2..] {
@@ -53,6 +54,8 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     if changed {
         hll::invalidate(value);
+        let grown = value.len().saturating_sub(len);
+        ctx.keys.owe(grown);
         match result {
             Ok(()) => ctx.keys.changed_by(key, EventClasses::STRING, "pfadd"),
             // Redis tells nobody of what was added before the error. There is no event here either,
@@ -129,12 +132,15 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if created {
         *value = hll::empty();
     }
+    let len = value.len();
     // The union includes this value, so it is not corrupted.
     if any_dense {
         hll::to_dense(value)?;
     }
     hll::raise_to(value, &union, ctx.limits.hll_sparse_max_bytes)?;
     hll::invalidate(value);
+    let grown = value.len().saturating_sub(len);
+    ctx.keys.owe(grown);
     ctx.keys.changed_by(key, EventClasses::STRING, "pfadd");
     ctx.reply.ok();
     Ok(())
@@ -151,6 +157,7 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         hll::to_dense(value)?;
         let registers = hll::dense_registers(value);
         if was_sparse {
+            ctx.keys.owe(overhead::DENSE);
             ctx.keys.modified(key);
         }
         ctx.reply.array(registers.len());
@@ -166,6 +173,7 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     } else if is_option(sub, "TODENSE") {
         hll::to_dense(value)?;
         if was_sparse {
+            ctx.keys.owe(overhead::DENSE);
             ctx.keys.modified(key);
         }
         ctx.reply.flag(was_sparse);

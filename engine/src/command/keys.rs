@@ -111,7 +111,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let free = replace || !ctx.keys.exists(to);
     if free {
         let level = ctx.keys.level();
-        ctx.keys.space().growth.add_copy(&value, 0, level)?;
+        ctx.keys.space().growth.add_copy(&value, 0, level, ctx.limits)?;
         ctx.keys.replace(to, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "copy_to", to);
     }

@@ -51,11 +51,14 @@
 use crate::blocking::{BlockKind, BlockRequest};
 use crate::config::EncodingLimits;
 use crate::error::CommandError;
+use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::Keys;
 use crate::num;
+use crate::overhead::Estimate;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::Scripting;
+use crate::value::PACKED_MAX;
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use std::sync::OnceLock;
 
@@ -211,6 +214,26 @@ impl Registered {
         sub.is_none_or(|sub| !sub.is_logged())
     }
 
+    /// Its [`overhead`](crate::overhead) may be more than can be overdrawn; or its transaction, which has got past its own
+    /// estimate, has used that up.
+    #[inline]
+    fn takes_too_much(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> bool {
+        if self.readonly || !ctx.in_exec && args.len() <= PACKED_MAX || !ctx.keys.clock().apply {
+            return false;
+        }
+        let level = ctx.keys.level();
+        let room = ctx.keys.space().growth.room_for_overhead(level);
+        if Estimate::at_worst(args.len()) <= room {
+            return false;
+        }
+        if room == 0 && self.spec.flags.has(flag::DENYOOM) {
+            return true;
+        }
+        let mut estimate = Estimate::default();
+        estimate.add(&mut ctx.keys, self.spec, args, ctx.limits);
+        estimate.bytes > room
+    }
+
     /// Runs the command; its reply, be it an error, is written.
     pub(crate) fn run(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) {
         let result = if !self.spec.arity_fits(args.len()) {
@@ -222,11 +245,18 @@ impl Registered {
             Err(CommandError::Text("ERR the same large key is named too often"))
         } else if cost::names_too_many_ids(&mut ctx.keys, self.spec, args) {
             Err(CommandError::Text("ERR too many IDs for a stream with so few entries"))
+        } else if self.takes_too_much(ctx, args) {
+            Err(CommandError::Text(OUT_OF_MEMORY))
         } else {
+            // What was inserted outside of commands is not this one's.
+            ctx.keys.space().growth.owed = 0;
             if self.looks_up_elements {
                 ctx.keys.expect_lookups(args[1], args.len() - 1);
             }
-            (self.run)(ctx, args)
+            let result = (self.run)(ctx, args);
+            let level = ctx.keys.level();
+            ctx.keys.space().growth.settle(level);
+            result
         };
         ctx.keys.space().lookups.end_command();
         if let Err(error) = result {

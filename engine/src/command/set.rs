@@ -8,10 +8,11 @@ use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hyperloglog;
+use crate::overhead::Before;
 use crate::random::Rng;
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
-use crate::value::{Aggregate, Value, ValueMut};
+use crate::value::{Aggregate, Value, ValueMut, ValueRef};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -39,13 +40,22 @@ pub(super) const COMMANDS: &[Command] = &[
 // ---- members -------------------------------------------------------------------------------------
 
 fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let set = ctx.keys.set_or_new(args[1])?;
-    let added = args[2..].iter().filter(|member| set.add(member, ctx.limits)).count();
-    if added > 0 {
-        ctx.keys.changed_by(args[1], EventClasses::SET, "sadd");
-    }
+    let added = add_members(ctx, args[1], &args[2..])?;
     ctx.reply.count(added);
     Ok(())
+}
+
+/// Returns how many are new.
+fn add_members(ctx: &mut Ctx<'_>, key: &[u8], members: &[&[u8]]) -> Result<usize, CommandError> {
+    let set = ctx.keys.set_or_new(key)?;
+    let before = Before::of(ValueRef::Set(set), members.iter().copied(), ctx.limits);
+    let added = members.iter().filter(|member| set.add(member, ctx.limits)).count();
+    if added > 0 {
+        let overhead = before.grown_to(set.len());
+        ctx.keys.owe(overhead);
+        ctx.keys.changed_by(key, EventClasses::SET, "sadd");
+    }
+    Ok(added)
 }
 
 fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
@@ -81,9 +91,7 @@ fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             set.remove(member);
         }
         ctx.keys.changed_by(source, EventClasses::SET, "srem");
-        if ctx.keys.set_or_new(target)?.add(member, ctx.limits) {
-            ctx.keys.changed_by(target, EventClasses::SET, "sadd");
-        }
+        add_members(ctx, target, &[member])?;
     }
     ctx.reply.flag(present);
     Ok(())
@@ -288,7 +296,7 @@ fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Com
             Operation::Difference => "sdiffstore",
         };
         let value = Value::Set(set);
-        crate::growth::add_value(&mut ctx.keys, args[1], &value)?;
+        crate::growth::add_value(&mut ctx.keys, args[1], &value, ctx.limits)?;
         ctx.keys.insert(args[1], value, None);
         ctx.keys.notify(EventClasses::SET, event, args[1]);
     }

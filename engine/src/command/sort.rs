@@ -371,7 +371,7 @@ fn store<'a>(
         ctx.keys.delete(key);
     } else {
         let value = Value::List(list);
-        crate::growth::add_value(&mut ctx.keys, key, &value)?;
+        crate::growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::LIST, "sortstore", key);
     }

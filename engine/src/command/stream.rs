@@ -5,6 +5,7 @@ use crate::config::EncodingLimits;
 use crate::digest::Digest;
 use crate::error::CommandError;
 use crate::num::{int_arg, parse_i64};
+use crate::overhead;
 use crate::reply::Reply;
 use crate::value::Aggregate;
 use crate::value::stream::log::{NewId, Trim, TrimUntil};
@@ -368,6 +369,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.keys.account(key);
         return Ok(());
     }
+    let is_new = existing.is_none();
     let id = match existing {
         Some(stream) if stream.log.last_id == StreamId::MAX => {
             return Err(CommandError::Text(
@@ -390,6 +392,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         stream.producers.get_or_insert_default().add(producer, entry, id);
     }
     let trimmed = options.trim.map_or(0, |trim| stream.trim(trim, options.references, level));
+    ctx.keys.owe(overhead::STREAM_PART * (usize::from(is_new) + usize::from(producer.is_some())));
     ctx.keys.modified(key);
     ctx.keys.notify(EventClasses::STREAM, "xadd", key);
     if trimmed > 0 {

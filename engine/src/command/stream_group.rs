@@ -6,6 +6,7 @@ use super::{Command, CommandResult, Ctx, cost, is_option};
 use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
+use crate::overhead;
 use crate::value::Value;
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
@@ -134,11 +135,13 @@ fn create_group(ctx: &mut Ctx<'_>, args: &[&[u8]], entries_read: Option<u64>) ->
     };
     if stream.is_none() {
         ctx.keys.insert(key, Value::Stream(Box::default()), None);
+        ctx.keys.owe(overhead::STREAM_PART);
     }
     let stream = ctx.keys.stream_or_new(key)?;
     if !stream.groups_mut().insert(Group::new(name, id, entries_read)) {
         return Err(CommandError::Text("BUSYGROUP Consumer Group name already exists"));
     }
+    ctx.keys.owe(overhead::GROUP);
     ctx.keys.account(key);
     ctx.keys.notify(EventClasses::STREAM, "xgroup-create", key);
     ctx.reply.ok();
@@ -156,6 +159,8 @@ fn change_consumer(
         stream.groups_mut().get_mut(args[3]).ok_or_else(|| no_group_of(args[2], args[3]))?;
     if is_option(args[1], "CREATECONSUMER") {
         let created = group.create_consumer(args[4], now_ms).is_some();
+        drop(group);
+        ctx.keys.owe(if created { overhead::STREAM_PART } else { 0 });
         ctx.reply.flag(created);
         return Ok(created.then_some("xgroup-createconsumer"));
     }

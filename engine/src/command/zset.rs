@@ -6,8 +6,10 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
 use crate::num::float_arg;
+use crate::overhead::Before;
 use crate::random::Rng;
 use crate::reply::Reply;
+use crate::value::ValueRef;
 use crate::value::packed::Item;
 use crate::value::zset::{Inserted, ZSet};
 use holdfast_proto::events::EventClasses;
@@ -138,6 +140,7 @@ fn add_members(
         return Ok(());
     }
     let zset = ctx.keys.zset_or_new(key)?;
+    let before = Before::of(ValueRef::ZSet(zset), pairs.iter().map(|pair| pair.1), ctx.limits);
     let (mut added, mut moved, mut last) = (0, 0, None);
     for &(given, member) in pairs {
         last = options.new_score(zset.score(member), given)?;
@@ -149,6 +152,10 @@ fn add_members(
         }
     }
     let empty = zset.is_empty();
+    if added > 0 {
+        let overhead = before.grown_to(zset.len());
+        ctx.keys.owe(overhead);
+    }
     if added + moved > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         ctx.keys.changed_by(key, EventClasses::ZSET, event);

@@ -247,7 +247,7 @@ pub(super) fn store(
         ctx.keys.delete(key);
     } else {
         let value = Value::ZSet(zset);
-        crate::growth::add_value(&mut ctx.keys, key, &value)?;
+        crate::growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::ZSET, event, key);
     }

@@ -77,9 +77,10 @@ impl Engine {
             script: false,
         };
         let start = out.len();
+        self.holding.begin_read(start);
         let mut ctx = Ctx {
             keys: self.space.keys(db, clock),
-            reply: Reply::new(out, resp3),
+            reply: Reply::new(out, resp3).held_until(self.holding.end),
             rng: Rng::new(self.read_rng.next(), 0, 0),
             limits: &self.cfg.limits,
             in_exec: false,
@@ -87,6 +88,7 @@ impl Engine {
             blocked: None,
         };
         command.run(&mut ctx, args);
+        self.holding.skipped = ctx.reply.skipped();
         let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
         self.space.end_lookups(&self.cfg.limits);
         if saw_due {
@@ -99,6 +101,7 @@ impl Engine {
             out.truncate(start);
             return ReadOutcome::NotReadOnly;
         }
+        self.holding.end_reply(out, start);
         ReadOutcome::Done
     }
 

@@ -2,13 +2,14 @@
 
 use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
-use crate::command::{self, Ctx, cost};
+use crate::command::{self, Ctx, Registered, cost};
 use crate::growth::OUT_OF_MEMORY;
-use crate::keyspace::{Clock, WATCHED_DEADLINE};
+use crate::keyspace::{Clock, Keys, WATCHED_DEADLINE};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
 use crate::outcome::Outcomes;
 use crate::overdue::LEFT_OUT;
+use crate::overhead::Estimate;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::lengths_in_dump;
@@ -162,6 +163,7 @@ impl Engine {
         self.space.scripting.whole =
             header.op != RecordOp::Command || header.flags & flags::LONG != 0;
         let mut start = out.buf.len();
+        self.holding.begin_reply(start);
         let request = if header.flags & flags::REFUSED != 0 {
             let text = std::str::from_utf8(body).ok().filter(|text| !text.is_empty());
             Reply::new(&mut out.buf, place.resp3).error(text.unwrap_or(OUT_OF_ROOM));
@@ -195,7 +197,9 @@ impl Engine {
             return out.finish(worker, tag, AnswerStatus::Busy, start);
         }
         let Some(mut request) = request else {
-            self.lanes.keep(slot, worker, Kept::from_bytes(&out.buf[start..]));
+            self.holding.end_reply(&mut out.buf, start);
+            let kept = self.lanes.to_keep(&out.buf[start..], self.holding.bounds.kept);
+            self.lanes.keep(slot, worker, kept);
             return out.finish(worker, tag, AnswerStatus::Reply, start);
         };
         out.buf.truncate(start);
@@ -264,7 +268,7 @@ impl Engine {
         let clock = Clock { now_ms, applied_ms: now_ms, apply: !is_read, script: false };
         let mut ctx = Ctx {
             keys: self.space.keys(place.db, clock),
-            reply,
+            reply: reply.held_until(self.holding.end),
             rng,
             limits: &self.cfg.limits,
             in_exec: place.in_exec,
@@ -275,6 +279,7 @@ impl Engine {
             self.overdue.note_read();
         }
         command.run(&mut ctx, args);
+        self.holding.skipped += ctx.reply.skipped();
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
         if self.space.level >= 5 {
             self.space.scripting.queue.replied(len, alike);
@@ -336,6 +341,7 @@ impl Engine {
         };
         if !self.space.growth.allow_overdraft(self.space.level)
             && exec.commands.iter().any(is_script)
+            || self.takes_too_much(place.db, &exec)
         {
             reply.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
             return Some(());
@@ -355,7 +361,7 @@ impl Engine {
             if self.space.torn {
                 return Some(());
             }
-            let before = out.len();
+            let (before, skipped) = (out.len(), self.holding.skipped);
             place.position = *position;
             *position += 1;
             match self.selected(args) {
@@ -371,7 +377,8 @@ impl Engine {
             let too_long = out[before..]
                 .strip_prefix(b"-")
                 .is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));
-            room = if too_long { 0 } else { room.saturating_sub(out.len() - before) };
+            let len = out.len() - before + self.holding.skipped - skipped;
+            room = if too_long { 0 } else { room.saturating_sub(len) };
         }
         self.overdue.end();
         if room == 0 {
@@ -385,23 +392,50 @@ impl Engine {
     }
 
     /// Writes cannot be left out, so what is sure to take too long is not begun.
-    fn repeats_too_much(&mut self, mut db: u16, exec: &ExecBody<'_>) -> bool {
+    fn repeats_too_much(&mut self, db: u16, exec: &ExecBody<'_>) -> bool {
         if exec.commands.len() <= 2 {
             return false;
         }
+        let mut repeats = cost::Repeats::default();
+        self.preview(db, exec, |keys, command, args| {
+            if command.stores_combined {
+                repeats.add(keys, command.spec, args);
+            }
+        });
+        repeats.are_too_many()
+    }
+
+    /// Nor is what may run out of memory half-way for its [`overhead`](crate::overhead).
+    fn takes_too_much(&mut self, db: u16, exec: &ExecBody<'_>) -> bool {
+        let room = self.space.growth.room_for_overhead(self.space.level);
+        if exec.commands.iter().map(|args| Estimate::at_worst(args.len())).sum::<usize>() <= room {
+            return false;
+        }
+        let (mut estimate, limits) = (Estimate::default(), self.cfg.limits.clone());
+        self.preview(db, exec, |keys, command, args| {
+            estimate.add(keys, command.spec, args, &limits)
+        });
+        estimate.bytes > room
+    }
+
+    /// Shows a transaction's commands with the data as they are before the first.
+    fn preview<'a>(
+        &mut self,
+        mut db: u16,
+        exec: &ExecBody<'a>,
+        mut visit: impl FnMut(&mut Keys<'_>, &Registered, &[&'a [u8]]),
+    ) {
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
-        let mut repeats = cost::Repeats::default();
         for args in &exec.commands {
             match command::lookup(args[0], self.space.level) {
-                Some(command) if command.stores_combined && command.spec.arity_fits(args.len()) => {
-                    repeats.add(&mut self.space.keys(db, clock), command.spec, args);
+                Some(command) if command.spec.arity_fits(args.len()) => {
+                    visit(&mut self.space.keys(db, clock), command, args);
                 }
                 Some(_) => {}
                 None => db = self.selected(args).and_then(Result::ok).unwrap_or(db),
             }
         }
-        repeats.are_too_many()
     }
 
     /// SELECT, which only means something inside EXEC: elsewhere the record names the database.

@@ -3,7 +3,6 @@
 use super::{Engine, Place};
 use crate::blocking::{BlockKind, Waiter, WaiterName};
 use crate::keyspace::Clock;
-use crate::lane::Kept;
 use crate::outcome::Outcomes;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
@@ -13,12 +12,11 @@ use holdfast_proto::slot::Slot;
 use std::collections::BTreeSet;
 
 /// Of the record whose changes waiters are served with.
-#[derive(Clone, Copy)]
 struct Turn {
     seed: u64,
     index: u32,
-    /// The length of the output beyond which waiters get an error: any number of them may read one long entry.
-    full_at: usize,
+    /// Bytes of their replies. Beyond the longest reply the others get an error: any number of them may read one long entry.
+    replied: usize,
 }
 
 impl Engine {
@@ -83,9 +81,7 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let full_at =
-            if self.space.level >= 5 { out.buf.len() + REPLY_BYTES_MAX } else { usize::MAX };
-        let turn = Turn { seed, index, full_at };
+        let turn = &mut Turn { seed, index, replied: 0 };
         if let Some(order) = self.space.waiters.take_resumed()
             && let Some(waiter) = self.space.waiters.get(order)
         {
@@ -138,7 +134,7 @@ impl Engine {
         &mut self,
         order: u64,
         kind: Option<BlockKind>,
-        Turn { seed, index, full_at }: Turn,
+        turn: &mut Turn,
         position: &mut u32,
         out: &mut Outcomes,
     ) -> bool {
@@ -155,12 +151,13 @@ impl Engine {
             in_exec: false,
             out_of_memory: false,
             no_replicas: false,
-            seed,
-            index,
+            seed: turn.seed,
+            index: turn.index,
             position: *position,
         };
         let start = out.buf.len();
-        if start > full_at {
+        self.holding.begin_reply(start);
+        if turn.replied > REPLY_BYTES_MAX && self.space.level >= 5 {
             Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
         } else if let Some(request) = self.execute_command(place, &waiter.command, &mut out.buf) {
             if request.look_again_ms != waiter.request.look_again_ms {
@@ -169,6 +166,8 @@ impl Engine {
             out.buf.truncate(start);
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
+        turn.replied += out.buf.len() - start + self.holding.skipped;
+        self.holding.end_reply(&mut out.buf, start);
         self.space.waiters.remove(order);
         self.answer_waiter(&waiter, start, out);
         false
@@ -177,7 +176,8 @@ impl Engine {
     /// Keeps and sends the final reply of a blocked command, which stands from `start` on.
     pub(crate) fn answer_waiter(&mut self, waiter: &Waiter, start: usize, out: &mut Outcomes) {
         let WaiterName { worker, slot, seq } = waiter.name;
-        self.lanes.unblocked(slot, worker, seq, Kept::from_bytes(&out.buf[start..]));
+        let kept = self.lanes.to_keep(&out.buf[start..], self.holding.bounds.kept);
+        self.lanes.unblocked(slot, worker, seq, kept);
         out.finish(worker, waiter.tag, AnswerStatus::Reply, start);
     }
 }

@@ -5,6 +5,7 @@ use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
 use crate::evict::Access;
 use crate::hash;
+use crate::overhead;
 use crate::table::Keyed;
 use crate::value::hash::Hash;
 use crate::value::list::List;
@@ -236,6 +237,12 @@ impl Keys<'_> {
         }
     }
 
+    /// The command has taken so much [`overhead`].
+    #[inline]
+    pub(crate) fn owe(&mut self, bytes: usize) {
+        self.space.growth.owe(bytes);
+    }
+
     /// The whole entry, without counting and without touching its access time.
     pub(crate) fn peek_entry(&mut self, key: &[u8]) -> Option<&Entry> {
         self.peek(key)?;
@@ -387,6 +394,7 @@ impl Keys<'_> {
         let (config, random) = self.space.use_of_key();
         let Some(entry) = self.space.entry_to_change(self.db, slot, hash, key) else {
             let expire_at = if let NewExpiry::At(at) = expire { Some(at) } else { None };
+            self.owe(overhead::KEY);
             return self.insert_new_hashed(slot, hash, Entry::new_string(key, bytes, expire_at));
         };
         let old = entry.expire_at();
@@ -528,6 +536,9 @@ impl Keys<'_> {
     fn remove_quietly(&mut self, key: &[u8]) -> Access {
         let (slot, hash) = self.place(key);
         let old = self.space.remove_entry(self.db, slot, hash, key);
+        if old.is_none() {
+            self.owe(overhead::KEY);
+        }
         let now_s = (self.clock.now_ms / 1000) as u32;
         old.map_or_else(|| Access::NEW.at(now_s), |entry| entry.access())
     }
@@ -586,6 +597,7 @@ macro_rules! typed {
                 if self.get_mut(key).is_none() {
                     let entry = Entry::new(key, Value::$Type(Default::default()), None);
                     self.insert_new(entry);
+                    self.owe(overhead::KEY + overhead::COLLECTION);
                     self.notify(EventClasses::NEW, "new", key);
                 }
                 if self.space.lookups.is_wide {

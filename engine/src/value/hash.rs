@@ -374,6 +374,15 @@ impl Hash {
         }
     }
 
+    /// Whether fields have deadlines: unlike [`Hash::is_dated`] the same on all replicas.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        match &self.0 {
+            Repr::Packed(_) => false,
+            Repr::Dated(dated) => dated.deadlines.iter().any(|&at| at != NEVER),
+            Repr::Table(fields) => fields.deadlines.as_ref().is_some_and(|it| it.count > 0),
+        }
+    }
+
     /// No field is due before. [`NEVER`]: none has a deadline.
     pub(crate) fn earliest_ms(&self) -> u64 {
         match &self.0 {

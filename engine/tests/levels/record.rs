@@ -64,6 +64,7 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
     };
     primary.delete_long_names();
     primary.overrun();
+    primary.unpack();
     let mut checkpoint = None;
     for number in 0..commands {
         primary.next_command();
@@ -170,7 +171,30 @@ impl Primary {
             self.grow_to = grow_to;
             self.end_entry();
         }
-        self.grow_to = 0;
+        // Without a limit not everything is counted, and the count is part of what is noted.
+        self.grow_to = u64::MAX;
+    }
+
+    /// Values that cannot be packed any more count for that.
+    fn unpack(&mut self) {
+        let numbers = |count, text: &str| -> String {
+            (0..count).map(|number| format!(" {number}{text}")).collect()
+        };
+        let long = "x".repeat(65);
+        for command in [
+            format!("SADD {{06S}}numbers{}", numbers(200, "")),
+            "SADD {06S}numbers x".to_owned(),
+            format!("ZADD {{06S}}scored{}", numbers(128, "").replace(' ', " 0 ")),
+            "ZADD {06S}scored 0 x".to_owned(),
+            "COPY {06S}scored {06S}copy".to_owned(),
+            format!("HSET {{06S}}fields{}", numbers(20, " v")),
+            format!("HSET {{06S}}fields 0 {long}"),
+            format!("HSET {{06S}}fields 1 {long}"),
+        ] {
+            let args = command.split(' ').map(Vec::from).collect();
+            self.add_of_client(RecordOp::Command, encoded(&args));
+        }
+        self.end_entry();
     }
 
     fn move_slots(&mut self, action: Action, slots_epoch: u64) {

@@ -1,0 +1,94 @@
+//! How much of its replies a replica holds.
+//!
+//! A short request can have a reply of half a gigabyte, every replica makes it, and after a restart all shards of a node do so at once.
+//! What a reply is *for the log* (its length, whether it is too long) is the same on all replicas. Whether its bytes are written down
+//! is each one's own affair, and goes by what its node has left: if they are not, an error takes its place.
+
+use crate::lane::{KEPT_BYTES_MAX, SHORT_REPLY};
+use crate::reply::Reply;
+use holdfast_proto::bugs::{self, Bug};
+
+const NOT_HELD: &str =
+    "ERR the command was executed, but its reply is too long for the memory that its node has left";
+
+/// Whatever is left: to lose what a command has taken out is worse than to come near the limit.
+const ANSWERED_MIN: usize = 64 << 20;
+/// The same for replies that are of use only if the primary fails.
+const SPARE_MIN: usize = 4 << 20;
+const EFFECTS_MIN: usize = 32 << 20;
+
+/// Bytes that a replica holds at most.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplyBounds {
+    /// Of one read.
+    read: usize,
+    /// Of one record, with those of the waiters that it serves.
+    record: usize,
+    /// Of all records since the outcomes were cleared.
+    entry: usize,
+    /// For records that are sent again.
+    pub(crate) kept: usize,
+    /// Of what one record or read tells others.
+    pub(crate) effects: usize,
+}
+
+impl ReplyBounds {
+    /// For one of so many shards on a node that has `left` bytes. `is_awaited`: clients get its replies, unless it fails.
+    pub fn within(left: usize, shards: usize, is_awaited: bool) -> Self {
+        let left = if bugs::active(Bug::RepliesBeyondNode) { usize::MAX } else { left };
+        // They are held twice, and all shards may replay at once.
+        let spare = (left / 4 / shards.max(1)).max(SPARE_MIN);
+        Self {
+            read: (left / 4 * 3).max(ANSWERED_MIN),
+            // A link gets a copy, and some of it is kept.
+            record: (left / 3).max(ANSWERED_MIN),
+            entry: if is_awaited { usize::MAX } else { spare },
+            kept: spare.min(KEPT_BYTES_MAX),
+            effects: (left / 4).max(EFFECTS_MIN),
+        }
+    }
+}
+
+impl Default for ReplyBounds {
+    fn default() -> Self {
+        Self::within(usize::MAX, 1, true)
+    }
+}
+
+/// What is held of the present reply.
+#[derive(Debug, Default)]
+pub(crate) struct Holding {
+    pub(crate) bounds: ReplyBounds,
+    /// The length of the output at which the present record has had its share.
+    record_end: usize,
+    /// The same for the present reply: a short one is always held.
+    pub(crate) end: usize,
+    /// Bytes of it that were not written.
+    pub(crate) skipped: usize,
+}
+
+impl Holding {
+    #[inline]
+    pub(crate) fn begin_record(&mut self, at: usize) {
+        self.record_end = at.saturating_add(self.bounds.record).min(self.bounds.entry);
+    }
+
+    #[inline]
+    pub(crate) fn begin_reply(&mut self, at: usize) {
+        (self.end, self.skipped) = (self.record_end.max(at + SHORT_REPLY), 0);
+    }
+
+    #[inline]
+    pub(crate) fn begin_read(&mut self, at: usize) {
+        (self.end, self.skipped) = (at.saturating_add(self.bounds.read), 0);
+    }
+
+    /// Puts an error in the place of what stands from `start` on, unless that is whole.
+    #[inline]
+    pub(crate) fn end_reply(&mut self, out: &mut Vec<u8>, start: usize) {
+        if self.skipped > 0 {
+            out.truncate(start);
+            Reply::new(out, false).error(NOT_HELD);
+        }
+    }
+}
