@@ -6,10 +6,13 @@
 //! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
 //! allocated per request.
 
+use crate::allocator::{Admission, LONG_WRITE_BYTES, admit_long_write};
 use crate::links::{self, Link, Replies};
 use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
-use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, refused};
+use crate::records::{
+    CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, put_refusal, refused,
+};
 use crate::script_kill;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -35,6 +38,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+
+/// The error for a write that a node has no memory to take just now.
+pub const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that its node has left: it is held four times on its way";
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
@@ -427,6 +433,23 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
         }
+        let mut refusal = BytesMut::new();
+        if record.len() >= LONG_WRITE_BYTES && stage.handle.shared.is_leader() {
+            let header = RecordHeader::decode(record)?;
+            match admit_long_write((header.worker, header.slot, header.seq), record.len()) {
+                Admission::Now => {}
+                Admission::Later => {
+                    self.refusals.refresh(&self.node.links);
+                    self.refusals.answer(self.worker, header.tag, AnswerStatus::Busy, &[]);
+                    return Ok(());
+                }
+                Admission::Never => {
+                    let header = RecordHeader { flags: header.flags & !flags::LONG, ..header };
+                    put_refusal(&header, TOO_LONG_FOR_MEMORY, &mut refusal);
+                }
+            }
+        }
+        let record = if refusal.is_empty() { record } else { &refusal[..] };
         if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0) {
             let record = Bytes::copy_from_slice(record);
             stage.handle.executor.send(ToExecutor::LongScript(record));

@@ -2,9 +2,11 @@
 
 mod blocks;
 pub(crate) mod bursts;
+mod long_writes;
 mod pressure;
 
 pub use blocks::Allocator;
+pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
 pub(crate) use pressure::{
     Waste, growth_bytes_max, is_near_limit, note_repacked, waiting_bytes_max, waste,
 };
@@ -12,6 +14,7 @@ pub(crate) use pressure::{
 use crate::lock::lock;
 use holdfast_platform::memory::Pool;
 use holdfast_platform::{clock, random};
+use long_writes::{LongWrites, WriteName};
 use pressure::{Level, Pressure};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -119,6 +122,17 @@ pub(crate) fn look() {
     if let Some(watch) = WATCH.get() {
         lock(watch).look();
     }
+}
+
+/// For a write of so many bytes, which the process holds once already.
+pub(crate) fn admit_long_write(name: WriteName, bytes: usize) -> Admission {
+    static LET_IN: Mutex<LongWrites> = Mutex::new(LongWrites::new());
+    if WATCH.get().is_none() {
+        return Admission::Now;
+    }
+    // Not by the watch: that is held while the heap is trimmed.
+    let left = Level::of(&Pool::find()).growth_bytes_max();
+    lock(&LET_IN).admit(clock::monotonic(), name, bytes as u64, left)
 }
 
 fn watch_now_and_then(watch: &Mutex<Watch>) -> ! {

@@ -95,7 +95,7 @@ impl Level {
         self.thousandths() >= 800
     }
 
-    fn growth_bytes_max(self) -> u64 {
+    pub(super) fn growth_bytes_max(self) -> u64 {
         let left = (self.limit / 16 * 15).saturating_sub(self.taken);
         left.max(self.limit / 32).max(GROWTH_BYTES_MIN)
     }

@@ -39,6 +39,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// Later its state has had a life of its own, and a difference is no sign that its source was wrong.
+const COPY_TOLD_FOR: Duration = Duration::from_secs(60);
 /// Entries proposed and not yet committed; beyond that writes gather into larger entries. One
 /// entry on its way and one being written keep log, network and executor busy; more only make
 /// entries smaller and every write dearer.
@@ -126,6 +128,10 @@ pub(crate) struct Group {
     seen: Seen,
     aftermath: Aftermath,
     scrubs: Scrubs,
+    /// Who has offered it a checkpoint last.
+    offered_by: RaftId,
+    /// Whose checkpoint it has taken, and when: audits need to know.
+    copy_of: Option<(RaftId, Duration)>,
     catch_up: CatchUp,
     backlog_reported: Option<Duration>,
     /// Orders that are done when something happens.
@@ -187,6 +193,8 @@ impl Group {
             last_decision: None,
             seen: Seen::default(),
             aftermath: Aftermath::default(),
+            offered_by: RaftId(0),
+            copy_of: None,
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             catch_up: CatchUp::new(clock::monotonic()),
             backlog_reported: None,
@@ -683,6 +691,7 @@ impl Group {
             self.handle.executor.send(ToExecutor::ReadsFailed(failed));
         }
         if let Some(install) = out.install.take() {
+            self.offered_by = install.from;
             let leader = shell.node_of(shard, install.from);
             let (index, term) = (install.meta.index, install.meta.term);
             shell.event(HostEvent::Install { shard, leader, index, term });
@@ -845,13 +854,18 @@ impl Group {
 
     /// The checkpoint that the replica awaited is durable here.
     pub(crate) fn fetched(&mut self, now: Duration, index: LogIndex) {
-        if let Err(error) = self.replica.install_snapshot(now, index) {
-            tracing::info!(shard = %self.shard(), %index, %error, "checkpoint not installed");
+        match self.replica.install_snapshot(now, index) {
+            Ok(()) => self.copy_of = Some((self.offered_by, now)),
+            Err(error) => {
+                tracing::info!(shard = %self.shard(), %index, %error, "checkpoint not installed");
+            }
         }
     }
 
     fn publish_status(&self) {
         let mut status = self.replica.status();
+        let copy_of = self.copy_of.filter(|(_, at)| clock::monotonic() < *at + COPY_TOLD_FOR);
+        status.copy_of = copy_of.map_or(0, |(source, _)| source.0);
         status.catches_up = !status.serving && !self.catch_up.is_over();
         self.handle.shared.publish_status(status);
     }

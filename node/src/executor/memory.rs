@@ -12,7 +12,7 @@ use crate::allocator::{growth_bytes_max, is_near_limit};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
-use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Victim};
+use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, ReplyBounds, Victim};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
@@ -60,6 +60,9 @@ pub(super) struct MemoryLimit {
     code_room: Cell<usize>,
     /// Since this limit holds. It is not for writes to suffer if it was lowered.
     least_excess: Cell<Option<usize>>,
+    /// What a replica has found when it was opened is not for them to suffer either, unless the log says so.
+    was_overrun: bool,
+    found_excess: Cell<usize>,
     /// Bytes that the data may take for now: the limit, or what the node has room for.
     ceiling: Cell<usize>,
 }
@@ -102,7 +105,8 @@ impl MemoryLimit {
 
     /// Eviction does not keep up, or scripts go on adding beyond the limit. `is_node_full`: it could not bear much; by default
     /// `maxmemory` is 60 % of it.
-    fn is_overrun(&self, excess: usize, is_node_full: bool) -> bool {
+    /// `is_serving`: otherwise it may have begun without data, long after the limit was lowered.
+    fn is_overrun(&self, excess: usize, is_node_full: bool, is_serving: bool) -> bool {
         let least = self.least_excess.get().map_or(excess, |least| least.min(excess));
         self.least_excess.set(Some(least));
         let max = self.max.unwrap_or(0);
@@ -114,7 +118,22 @@ impl MemoryLimit {
             // So much is always let in.
             _ => max / NEAR_OVERRUN_PART + GROWTH_MIN_EVICTING,
         };
-        excess - least > borne
+        let mut found = self.found_excess.get().min(excess);
+        if !is_serving && !bugs::active(Bug::OverrunAfterRestart) {
+            if self.was_overrun {
+                found = found.min(excess.saturating_sub(borne + 1));
+            } else if excess - least.max(found) > borne {
+                // Not all of it: the primary may have been about to say so.
+                found = excess - borne / 2;
+            }
+        }
+        self.found_excess.set(found);
+        excess - least.max(found) > borne
+    }
+
+    /// An entry with this limit of growth is applied.
+    pub(super) fn note_entry(&mut self, grow_to: u64) {
+        self.was_overrun = grow_to == NO_GROWTH;
     }
 
     /// Clients wait for more names than the shard may have data. No eviction makes up for that.
@@ -144,6 +163,8 @@ impl Executor {
         self.memory.proposed = former.proposed;
         if self.memory.max == former.max {
             self.memory.least_excess = former.least_excess;
+            self.memory.found_excess = former.found_excess;
+            self.memory.was_overrun = former.was_overrun;
         }
         self.engine.set_eviction(self.memory.eviction);
         self.limit_code();
@@ -156,13 +177,20 @@ impl Executor {
         self.engine.heed(Arc::clone(&self.shared.overdue));
     }
 
+    /// `is_awaited`: what comes next was proposed by this primary.
+    pub(super) fn bound_replies(&mut self, is_awaited: bool) {
+        let (left, shards) = (growth_bytes_max() as usize, self.memory.shards() as usize);
+        self.engine.bound_replies(ReplyBounds::within(left, shards, is_awaited));
+    }
+
     /// Says how much what is proposed from now on may add.
     fn limit_growth(&self, used: usize, excess: usize, of_clients: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
             self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
             // Earlier levels would stop scripts half-way for it.
-            let is_overrun = self.memory.is_overrun(excess, is_near_limit())
-                || self.memory.is_flooded(of_clients, OVERRUN);
+            let is_overrun =
+                self.memory.is_overrun(excess, is_near_limit(), self.shared.is_serving())
+                    || self.memory.is_flooded(of_clients, OVERRUN);
             if is_overrun && self.engine.level() >= 10 {
                 return NO_GROWTH;
             }
@@ -291,15 +319,29 @@ mod tests {
                 shards: shards as u64,
                 ..MemoryLimit::default()
             };
-            let overrun = [900, 0, 70, 74].map(|mib| limit.is_overrun((mib << 20) / shards, true));
+            let overrun =
+                [900, 0, 70, 74].map(|mib| limit.is_overrun((mib << 20) / shards, true, true));
             assert_eq!(overrun, [false, false, false, true]);
         }
     }
 
     #[test]
+    fn a_lowered_limit_is_no_overrun_after_a_restart() {
+        let after_restart = |grow_to| {
+            let mut limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
+            limit.is_overrun(0, false, false);
+            limit.is_overrun(500 << 20, false, false);
+            limit.note_entry(grow_to);
+            limit.is_overrun(500 << 20, false, false);
+            [500, 560].map(|mib| limit.is_overrun(mib << 20, false, true))
+        };
+        assert_eq!([after_restart(7), after_restart(NO_GROWTH)], [[false, true], [true; 2]]);
+    }
+
+    #[test]
     fn growth_ends_far_beyond_the_limit_but_not_because_that_was_lowered() {
         let limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
-        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20, false));
+        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20, false, true));
         assert_eq!(overrun, [false, false, false, true, false]);
     }
 }

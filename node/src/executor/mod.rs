@@ -14,6 +14,7 @@ mod holds;
 mod info;
 mod memory;
 mod moves;
+mod one_by_one;
 mod outlet;
 mod publish;
 mod reads;
@@ -196,6 +197,7 @@ impl Executor {
 
     /// Handles what came, then does what time demands.
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
+        self.bound_replies(self.primary);
         self.mark.turn();
         self.effort.begin_turn();
         let begun = self.checkpoint.is_running().then(clock::instant);
@@ -419,6 +421,8 @@ impl Executor {
         if sets_aside(&entry.data) {
             return self.heed(entry);
         }
+        let is_awaited = self.primary && entry.term == self.shared.term();
+        let _pass = if is_awaited { None } else { self.wait_for_other_shards(&entry.data) };
         let reached = self.shared.begin_entry(entry.index);
         self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
         self.mark.enter(entry.index, reached);
@@ -448,6 +452,8 @@ impl Executor {
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
         let goes_first = self.primary && long_from.is_some();
         let may_swell = self.bound_swelling(entry.term, goes_first);
+        self.bound_replies(is_awaited);
+        self.memory.note_entry(batch.grow_to);
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
         for position in 0..batch.count {
             lookahead.advance(&self.engine);

@@ -67,7 +67,7 @@ impl Executor {
             return;
         }
         self.swelling.next_look = Some(now + LOOK_EVERY);
-        let (used, growth) = (self.engine.memory_used(), self.engine.growth());
+        let (used, growth) = (self.engine.memory_used(), self.engine.announced_growth());
         if self.swelling.is_too_much(used, growth, self.memory.ceiling())
             && !self.aside.is_put_off(place)
             && !self.aside.is_suspect(place.index)
