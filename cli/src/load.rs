@@ -8,6 +8,7 @@ use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::FileKey;
+use holdfast_node::TOO_LONG_FOR_MEMORY;
 use holdfast_proto::resp::reply::Value;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -346,7 +347,7 @@ async fn store(
     target.check_claim().await.map_err(Trouble::Lasting)?;
     if batch.keys[0].value.len() > VALUE_BYTES_MAX {
         *database = batch.database;
-        return store_in_pieces(target, connection, existing, batch).await;
+        return store_in_pieces(target, connection, existing, batch.database, &batch.keys[0]).await;
     }
     let select = *database != batch.database;
     if select {
@@ -360,10 +361,17 @@ async fn store(
         connection.push(&words[..if existing == Existing::Go { 6 } else { 5 }]);
     }
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
-    let mut stored = Ok(());
+    let (mut stored, mut too_long) = (Ok(()), None);
     for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
             Value::Error(text) if existing == Existing::Stay && text.starts_with(b"BUSYKEY") => {}
+            // Only a batch's last key is long.
+            Value::Error(text)
+                if text == TOO_LONG_FOR_MEMORY.as_bytes()
+                    && key.is_some_and(|key| key.value.len() >= PIECE_BYTES) =>
+            {
+                too_long = key;
+            }
             Value::Error(text) => {
                 let error = match key {
                     Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
@@ -374,7 +382,10 @@ async fn store(
             _ => continue,
         }
     }
-    stored
+    stored?;
+    let Some(key) = too_long else { return Ok(()) };
+    // A node needs less memory for that.
+    store_in_pieces(target, connection, existing, batch.database, key).await
 }
 
 /// The pieces gather as a list under the key's own name, where `RESTORE … JOIN` finds them. The payload's checksum
@@ -383,10 +394,10 @@ async fn store_in_pieces(
     target: &Target,
     connection: &mut Connection,
     existing: Existing,
-    batch: &Batch,
+    database: u32,
+    Key { name, expires_ms, value }: &Key,
 ) -> Result<(), Trouble> {
-    let Key { name, expires_ms, value } = &batch.keys[0];
-    ask(connection, name, &[b"SELECT", batch.database.to_string().as_bytes()]).await?;
+    ask(connection, name, &[b"SELECT", database.to_string().as_bytes()]).await?;
     if existing == Existing::Stay && is_taken(connection, name, &value[..PIECE_BYTES]).await? {
         return Ok(());
     }
