@@ -5,6 +5,7 @@
 
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -25,18 +26,20 @@ pub struct Audits {
 #[derive(Clone, Debug, Default)]
 struct Audit {
     digests: Digests,
+    /// The first of them that led when it was heard.
+    primary: Option<RaftId>,
     /// As it was by then.
     suspicion: Option<Suspicion>,
 }
 
-/// Who may have got its state from the last replica that was outvoted.
+/// The last replica that was found to differ, and who has got its state since.
 #[derive(Clone, Debug)]
 struct Suspicion {
     wrong: RaftId,
-    /// Since then.
-    has_led: bool,
-    /// The last one that had to catch up since then.
-    behind: Option<RaftId>,
+    /// The primary, if only those two were heard.
+    right: Option<RaftId>,
+    /// The last few.
+    copies: Vec<RaftId>,
 }
 
 type Digests = BTreeMap<RaftId, Bytes>;
@@ -56,8 +59,8 @@ pub struct Difference {
 
 impl Audits {
     pub fn hear(&mut self, status: &v1::ReplicaStatus) {
-        if let Some(suspicion) = self.suspicions.get_mut(&status.shard()) {
-            suspicion.hear(status);
+        if status.copy_of != 0 && !bugs::active(Bug::CopyOfWrongVotes) {
+            self.note_copy(status.shard(), status.raft_id(), RaftId(status.copy_of));
         }
         if status.digest_index == 0 {
             return;
@@ -67,22 +70,66 @@ impl Audits {
         let is_new = !shard.contains_key(&place);
         // All have been heard about the one before.
         let before = shard.range(..place).next_back().filter(|_| is_new);
-        let outvoted: Vec<RaftId> =
-            before.into_iter().flat_map(|(_, audit)| audit.outvoted()).collect();
-        if let [wrong] = outvoted[..]
-            && self.suspicions.get(&status.shard()).is_none_or(|it| it.wrong != wrong)
+        if let Some((_, audit)) = before
+            && audit.digests.len() > 2
+            && let Entry::Occupied(former) = self.suspicions.entry(status.shard())
+            && former.get().right.is_some()
+            && former.get().copies.is_empty()
         {
-            self.suspicions
-                .insert(status.shard(), Suspicion { wrong, has_led: false, behind: None });
+            // The third is back with a state of its own: a majority will tell.
+            former.remove();
+        }
+        if let Some(new) = before.and_then(|(_, audit)| audit.suspect())
+            && self.suspicions.get(&status.shard()).is_none_or(|it| it.wrong != new.wrong)
+            && new.holds(shard)
+        {
+            self.suspicions.insert(status.shard(), new);
         }
         let suspicion = || self.suspicions.get(&status.shard()).cloned();
         let audit = shard
             .entry(place)
             .or_insert_with(|| Audit { suspicion: suspicion(), ..Audit::default() });
-        audit.digests.entry(status.raft_id()).or_insert_with(|| status.digest.clone());
+        if let Entry::Vacant(vote) = audit.digests.entry(status.raft_id()) {
+            vote.insert(status.digest.clone());
+            let leads = status.role() == v1::RaftRole::Leader;
+            audit.primary = audit.primary.or_else(|| leads.then(|| status.raft_id()));
+        }
         if is_new {
             forget_old(shard);
         }
+    }
+
+    /// A copy replays the log from its checkpoint on, so it may vote in audits from before anything was suspected.
+    fn note_copy(&mut self, shard: ShardId, copy: RaftId, source: RaftId) {
+        let Some(audits) = self.shards.get_mut(&shard) else { return };
+        if let Entry::Occupied(mut known) = self.suspicions.entry(shard)
+            && known.get().wrong != source
+            && !known.get().copies.contains(&source)
+        {
+            // Whatever it had is gone.
+            known.get_mut().copies.retain(|id| *id != copy);
+            if known.get().wrong == copy {
+                known.remove();
+            }
+        }
+        let known = self.suspicions.get(&shard).cloned();
+        // Its primary may have failed before the next audit.
+        let fresh = audits.values().rev().filter_map(Audit::suspect).filter(|it| it.holds(audits));
+        let Some(mut suspicion) = known.into_iter().chain(fresh).find(|it| it.wrong == source)
+        else {
+            return;
+        };
+        if suspicion.copies.contains(&copy) {
+            return;
+        }
+        if suspicion.copies.len() == OUTVOTED_MAX {
+            suspicion.copies.remove(0);
+        }
+        suspicion.copies.push(copy);
+        for audit in audits.values_mut().filter(|it| !it.digests.contains_key(&copy)) {
+            audit.suspicion = Some(suspicion.clone());
+        }
+        self.suspicions.insert(shard, suspicion);
     }
 
     /// Judges by the last audit that all of these replicas took part in, or by an earlier one in which some were outvoted.
@@ -146,12 +193,10 @@ fn majority<'a>(digests: impl Iterator<Item = &'a Bytes> + Clone) -> Option<&'a 
 }
 
 impl Suspicion {
-    fn hear(&mut self, status: &v1::ReplicaStatus) {
-        if status.raft_id() == self.wrong {
-            self.has_led |= status.role() == v1::RaftRole::Leader;
-        } else if status.catches_up || status.needs_checkpoint {
-            self.behind = Some(status.raft_id());
-        }
+    /// Not on the word of a primary that was outvoted itself.
+    fn holds(&self, audits: &BTreeMap<Place, Audit>) -> bool {
+        self.right
+            .is_none_or(|right| !audits.values().flat_map(Audit::outvoted).any(|id| id == right))
     }
 }
 
@@ -163,13 +208,26 @@ impl Audit {
         odd.map(|(id, _)| *id)
     }
 
-    /// Of three: what the third says, if a wrong replica and what may be its copy agree.
+    /// The one replica that differs, by those who were heard.
+    fn suspect(&self) -> Option<Suspicion> {
+        let (odd, right): (Vec<RaftId>, _) = match self.primary {
+            Some(primary) if self.digests.len() == 2 => {
+                let odd = self.digests.iter().filter(|(_, it)| **it != self.digests[&primary]);
+                (odd.map(|(id, _)| *id).collect(), Some(primary))
+            }
+            _ => (self.outvoted().collect(), None),
+        };
+        let [wrong] = odd[..] else { return None };
+        Some(Suspicion { wrong, right, copies: Vec::new() })
+    }
+
+    /// Of three: what the third says, if a wrong replica and its copy agree.
     fn against_copy(&self) -> Option<&Bytes> {
-        let suspicion =
-            self.suspicion.as_ref().filter(|it| it.has_led && self.digests.len() == 3)?;
+        let suspicion = self.suspicion.as_ref().filter(|_| self.digests.len() == 3)?;
         let wrong = self.digests.get(&suspicion.wrong)?;
-        let agrees = self.digests.get(&suspicion.behind?)? == wrong;
-        self.digests.values().find(|digest| agrees && *digest != wrong)
+        let agrees = suspicion.copies.iter().any(|copy| self.digests.get(copy) == Some(wrong));
+        let (third, digest) = self.digests.iter().find(|(_, digest)| *digest != wrong)?;
+        (agrees && suspicion.right.is_none_or(|right| right == *third)).then_some(digest)
     }
 }
 
@@ -237,23 +295,55 @@ mod tests {
         assert_eq!([11, 12].map(|id| audits.was_outvoted(ShardId(1), RaftId(id))), [true, false]);
     }
 
+    /// 13 leads, and 11 differs from it in the audit at 7. Then 12 says whose copy it is, and the others come to these audits.
+    fn verdict(voters: &[u64], copy_of: u64, later: &[u64]) -> Option<Difference> {
+        let mut audits = Audits::default();
+        let status = |raft_id, digest_index, digest: &'static str| v1::ReplicaStatus {
+            shard: 1,
+            raft_id,
+            digest_index,
+            digest: digest.into(),
+            ..Default::default()
+        };
+        for &id in voters {
+            let role = if id == 13 { v1::RaftRole::Leader } else { v1::RaftRole::Follower };
+            let digest = if id == 11 { "x" } else { "y" };
+            audits.hear(&v1::ReplicaStatus { role: role.into(), ..status(id, 7, digest) });
+        }
+        later.iter().for_each(|&index| audits.hear(&status(11, index, "x")));
+        for &index in [7].iter().chain(later) {
+            audits.hear(&v1::ReplicaStatus { copy_of, ..status(12, index, "x") });
+        }
+        later.iter().for_each(|&index| audits.hear(&status(13, index, "y")));
+        audits.difference(ShardId(1), &[11, 12, 13].map(RaftId), RaftId(12))
+    }
+
     #[test]
     fn a_wrong_replica_and_its_copy_do_not_outvote_the_right_one() {
-        let verdict = |role: v1::RaftRole, catches_up| {
-            let mut audits = heard(&[(7, 11, b"x"), (7, 12, b"y"), (7, 13, b"y"), (8, 11, b"z")]);
-            let status = || v1::ReplicaStatus { shard: 1, ..Default::default() };
-            audits.hear(&v1::ReplicaStatus { raft_id: 11, role: role.into(), ..status() });
-            audits.hear(&v1::ReplicaStatus { raft_id: 12, catches_up, ..status() });
-            for (raft_id, digest) in [(11, "x"), (12, "x"), (13, "y")] {
-                let digest = digest.into();
-                audits.hear(&v1::ReplicaStatus { raft_id, digest_index: 9, digest, ..status() });
+        for voters in [&[11, 12, 13][..], &[11, 13]] {
+            assert_eq!(verdict(voters, 11, &[8, 9]), odd(9, &[11, 12], true));
+            for copy_of in [0, 13] {
+                assert_eq!(verdict(voters, copy_of, &[8, 9]), odd(9, &[13], true), "no copy of it");
             }
-            audits.difference(ShardId(1), &[11, 12, 13].map(RaftId), RaftId(12))
-        };
-        assert_eq!(verdict(v1::RaftRole::Leader, true), odd(9, &[11, 12], true));
-        for (role, catches_up) in [(v1::RaftRole::Follower, true), (v1::RaftRole::Leader, false)] {
-            assert_eq!(verdict(role, catches_up), odd(9, &[13], true), "nobody is its copy");
         }
+        assert_eq!(verdict(&[11, 13], 11, &[]), odd(7, &[11, 12], true), "it replays that audit");
+    }
+
+    #[test]
+    fn a_primary_that_was_outvoted_casts_no_suspicion() {
+        let mut audits = Audits::default();
+        let votes = [(7, 11, "x"), (7, 12, "y"), (7, 13, "y"), (8, 11, "x"), (8, 12, "y")];
+        let later = [(9, 12, "y"), (9, 13, "y"), (9, 11, "x")];
+        for (digest_index, raft_id, digest) in votes.into_iter().chain(later) {
+            let leads = raft_id == if digest_index < 9 { 11 } else { 12 };
+            let role = if leads { v1::RaftRole::Leader } else { v1::RaftRole::Follower }.into();
+            let copy_of = if (digest_index, raft_id) == (9, 13) { 12 } else { 0 };
+            let status =
+                v1::ReplicaStatus { shard: 1, raft_id, role, copy_of, ..Default::default() };
+            audits.hear(&v1::ReplicaStatus { digest_index, digest: digest.into(), ..status });
+        }
+        let replicas = [11, 12, 13].map(RaftId);
+        assert_eq!(audits.difference(ShardId(1), &replicas, RaftId(12)), odd(9, &[11], true));
     }
 
     #[test]
