@@ -8,7 +8,6 @@ use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::AuditPosition;
 use holdfast_platform::{clock, faults};
-use holdfast_proto::ids::LogIndex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -60,18 +59,20 @@ impl Executor {
         self.audits.given_up = true;
     }
 
-    pub(super) fn audit(&mut self, index: LogIndex, body: &[u8]) {
+    /// The digest is to be published when the entry ends. Audits that have waited may share one, and of the digests for one
+    /// index the sentinels would hear the first from one replica and the last from another.
+    pub(super) fn audit(&mut self, body: &[u8]) -> Option<[u8; 16]> {
         let from = AuditPosition::from_bytes(body);
         let elements = body.get(12..).and_then(<[u8]>::first_chunk::<4>);
-        let Some((from, elements)) = from.zip(elements) else { return };
+        let (from, elements) = from.zip(elements)?;
         faults::strike(b"audit", || true);
         let begun = clock::instant();
         let (digest, next) = self.engine.audit(from, u32::from_le_bytes(*elements) as usize);
         self.audits.took = clock::since(begun);
-        self.shared.publish_audit(index, digest);
         self.audits.next = next.unwrap_or_default();
         self.audits.own += 1;
         self.audits.proposed = None;
+        Some(digest)
     }
 }
 

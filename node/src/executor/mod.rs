@@ -103,6 +103,7 @@ pub(crate) struct Executor {
     mark: Mark,
     aside: Aside,
     effort: Effort,
+    opened: Instant,
     /// While it stands still before an entry.
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
@@ -156,6 +157,7 @@ impl Executor {
             ),
             aside: Self::open_mark(&mark, applied),
             effort: Effort::new(log_end),
+            opened: clock::instant(),
             hurried_until: mark.hurried_until(applied, log_end),
             mark,
             kept: None,
@@ -443,7 +445,7 @@ impl Executor {
         }
         self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
         let mut at = BATCH_HEADER_LEN;
-        let mut ordinal = 0;
+        let (mut ordinal, mut audited) = (0, None);
         let is_in_rest = self.aside.is_in_rest(entry.index);
         let entered = clock::instant();
         let mut clock = entered;
@@ -522,7 +524,7 @@ impl Executor {
                         self.mark.pauses.pause_expiry(batch.time_ms);
                     }
                     RecordOp::Audit if treatment.refuses(position) => self.give_up_audits(),
-                    RecordOp::Audit => self.audit(entry.index, body),
+                    RecordOp::Audit => audited = self.audit(body).or(audited),
                     _ => {}
                 }
             } else if header.op == RecordOp::Command {
@@ -536,6 +538,9 @@ impl Executor {
                 self.slot_usage.command(header.slot, body.len(), || clock - begun);
                 self.slot_usage.reply(header.slot, self.outcomes.buf.len() - replied);
             }
+        }
+        if let Some(digest) = audited {
+            self.shared.publish_audit(entry.index, digest);
         }
         self.engine.bound_swelling(None);
         self.effort.end_entry(clock - entered);

@@ -1,4 +1,4 @@
-//! Scripts and transactions that a small node applies late are applied one by one, whatever their shards.
+//! Scripts and transactions that a small node replays are applied one by one, whatever their shards.
 //!
 //! Each may take hundreds of megabytes for a moment, which nothing counts. A node that has borne them as they came, one after the other, would not
 //! when its shards replay them all at once; and it would replay them at each start.
@@ -9,13 +9,15 @@ use crate::lock::lock;
 use holdfast_engine::{may_run_script, replay};
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 /// A node that has so much left for each shard lets them go on side by side.
 const AMPLE_BYTES: u64 = 512 << 20;
 /// A follower that keeps up does not wait: it may have to lead at any moment.
 const LATE_MS: u64 = 500;
+/// Nor does one that has been open for so long: under a load that takes several processors it would never catch up.
+const REPLAY_MAX: Duration = Duration::from_secs(300);
 /// A script that never ends must not hold up the other shards for as long as that takes to find out.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -23,38 +25,58 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 static TURNSTILE: Turnstile = Turnstile::new();
 
 struct Turnstile {
-    /// When the one that is inside went in.
-    taken_at: Mutex<Option<Duration>>,
-    left: Condvar,
+    tickets: Mutex<Tickets>,
+    moved: Condvar,
+}
+
+/// Each has its turn: one that replays many short transactions would be back before the others have woken.
+struct Tickets {
+    next: u64,
+    /// The one whose turn it is, and since when.
+    served: (u64, Duration),
 }
 
 /// Others wait until this is dropped, or has been held for too long.
 pub(super) struct Pass<'a> {
     turnstile: &'a Turnstile,
-    taken_at: Duration,
+    ticket: u64,
 }
 
 impl Turnstile {
     const fn new() -> Self {
-        Self { taken_at: Mutex::new(None), left: Condvar::new() }
+        let tickets = Mutex::new(Tickets { next: 0, served: (0, Duration::ZERO) });
+        Self { tickets, moved: Condvar::new() }
     }
 
     fn enter(&self, held_max: Duration) -> Pass<'_> {
-        let mut taken_at = lock(&self.taken_at);
-        while let Some(wait) =
-            taken_at.and_then(|at| (at + held_max).checked_sub(clock::monotonic()))
-        {
-            let waited = self.left.wait_timeout(taken_at, wait);
-            taken_at = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
+        let mut tickets = lock(&self.tickets);
+        let ticket = tickets.next;
+        tickets.next += 1;
+        while tickets.served.0 < ticket {
+            match (tickets.served.1 + held_max).checked_sub(clock::monotonic()) {
+                Some(wait) => {
+                    let waited = self.moved.wait_timeout(tickets, wait);
+                    tickets = waited.unwrap_or_else(PoisonError::into_inner).0;
+                }
+                None => self.serve_next(&mut tickets),
+            }
         }
-        Pass { turnstile: self, taken_at: *taken_at.insert(clock::monotonic()) }
+        tickets.served.1 = clock::monotonic();
+        Pass { turnstile: self, ticket }
+    }
+
+    fn serve_next(&self, tickets: &mut Tickets) {
+        tickets.served = (tickets.served.0 + 1, clock::monotonic());
+        self.moved.notify_all();
     }
 }
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        lock(&self.turnstile.taken_at).take_if(|at| *at == self.taken_at);
-        self.turnstile.left.notify_all();
+        let mut tickets = lock(&self.turnstile.tickets);
+        if tickets.served.0 == self.ticket {
+            self.turnstile.serve_next(&mut tickets);
+        }
     }
 }
 
@@ -65,9 +87,12 @@ impl Executor {
         if shards == 1 || growth_bytes_max() / shards >= AMPLE_BYTES || !self.effort.is_in_turn() {
             return None;
         }
+        if clock::since(self.opened) >= REPLAY_MAX {
+            return None;
+        }
         let (batch, records) = replay::records(0, entry).ok()?;
         let moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
-        let waits = clock::wall_ms().abs_diff(moment_ms) >= LATE_MS
+        let waits = (self.node.clock.unix_us() / 1000).abs_diff(moment_ms) >= LATE_MS
             && records.flatten().any(|record| may_run_script(record.header.op, record.body))
             && !bugs::active(Bug::RepliesBeyondNode);
         waits.then(|| TURNSTILE.enter(WAIT_MAX))
@@ -99,6 +124,6 @@ mod tests {
         let first = turnstile.enter(Duration::ZERO);
         let _second = turnstile.enter(Duration::from_millis(2));
         drop(first);
-        assert!(lock(&turnstile.taken_at).is_some());
+        assert_eq!(lock(&turnstile.tickets).served.0, 1);
     }
 }
