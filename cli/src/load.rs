@@ -362,16 +362,17 @@ async fn store(
     }
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
     let (mut stored, mut too_long) = (Ok(()), None);
+    let is_there = |error: &[u8]| existing == Existing::Stay && error.starts_with(b"BUSYKEY");
     for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
-            Value::Error(text) if existing == Existing::Stay && text.starts_with(b"BUSYKEY") => {}
-            // Only a batch's last key is long.
+            // Only a batch's last key is long. What is there may be the pieces of an attempt that was cut off.
             Value::Error(text)
-                if text == TOO_LONG_FOR_MEMORY.as_bytes()
-                    && key.is_some_and(|key| key.value.len() >= PIECE_BYTES) =>
+                if key.is_some_and(|key| key.value.len() >= PIECE_BYTES)
+                    && (text == TOO_LONG_FOR_MEMORY.as_bytes() || is_there(&text)) =>
             {
                 too_long = key;
             }
+            Value::Error(text) if is_there(&text) => {}
             Value::Error(text) => {
                 let error = match key {
                     Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
