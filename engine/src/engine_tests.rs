@@ -617,6 +617,12 @@ fn a_payload_may_come_in_pieces() {
     );
     assert_eq!(run(&[b"RESTORE", b"k", b"0", &payload[9..], b"REPLACE", b"JOIN"]), "+OK\r\n");
     assert_eq!(run(&[b"GET", b"k"]), "$12\r\na long value\r\n");
+    // Pieces end anywhere, also within the footer.
+    for at in 0..=payload.len() {
+        run(&[b"RPUSH", b"j", &payload[..at / 2], b"", &payload[at / 2..at]]);
+        assert_eq!(run(&[b"RESTORE", b"j", b"0", &payload[at..], b"REPLACE", b"JOIN"]), "+OK\r\n");
+        assert_eq!(run(&[b"GETDEL", b"j"]), "$12\r\na long value\r\n");
+    }
 }
 
 // ---- accounts and determinism --------------------------------------------------------------------------

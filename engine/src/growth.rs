@@ -66,6 +66,14 @@ impl Growth {
         fits
     }
 
+    /// [`Self::take`] refuses more than this.
+    pub(crate) fn room(&self) -> usize {
+        if self.limit == 0 || bugs::active(Bug::GrowthNotCounted) {
+            return usize::MAX;
+        }
+        self.limit.saturating_add(self.overdraft).saturating_sub(self.taken) as usize
+    }
+
     /// As [`Self::take`], for the body of a record. A short one may overdraw, so that the rest of a burst is put off and not refused:
     /// much of it may only overwrite, or find keys evicted.
     #[inline]
@@ -185,11 +193,24 @@ pub(crate) fn add_value(
         return Ok(());
     }
     let level = keys.level();
-    let stored_len = |value: ValueRef<'_>| stored_len(value, level, limits);
+    let freed = freed_by_storing(keys, key, limits);
+    keys.space().growth.add(stored_len(value.into(), level, limits).saturating_sub(freed))
+}
+
+/// [`add_value`] refuses a collection whose [`content_len`] is more than this. It need not be made then.
+pub(crate) fn room_for_value(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) -> usize {
+    match keys.space().growth.room() {
+        usize::MAX => usize::MAX,
+        room => room.saturating_add(freed_by_storing(keys, key, limits)),
+    }
+}
+
+fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) -> usize {
+    let level = keys.level();
     let former = if level >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
     // Replicas keep strings in different ways.
-    let freed = former.filter(|former| former.aggregate_len().is_some()).map_or(0, stored_len);
-    keys.space().growth.add(stored_len(value.into()).saturating_sub(freed))
+    let former = former.filter(|former| former.aggregate_len().is_some());
+    former.map_or(0, |former| stored_len(former, level, limits))
 }
 
 /// See [`Growth::tolerate`].

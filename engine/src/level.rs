@@ -51,6 +51,8 @@
 //! | 19 | `SMOVE` to a set that exists, and deadlines that are given to fields, count too, and end far beyond `maxmemory` (`growth`) |
 //! | 20 | new keys, elements and groups count what they take beside their texts, and so does what can no longer be packed (`overhead`) |
 //! | 20 | a short record may overdraw what is allowed to be under way |
+//! | 21 | a script is stopped if the reply of one of its commands is longer than all that it may hold; `RESTORE` does not unpack what there is no room for, and with `JOIN` uses its list up |
+//! | 21 | a library may hold little more than its code while it is loaded; `string.rep` and `gsub` make no more than may be held; the payload of `RESTORE` counts once |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -62,7 +64,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 20;
+pub const LEVEL: u16 = 21;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

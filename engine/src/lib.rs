@@ -66,5 +66,7 @@ pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use overdue::Overdue;
-pub use script::{BusyScript, Kill, Lender, Lent, Trial, may_run_script, reads_by_script};
+pub use script::{
+    BusyScript, Kill, Lender, Lent, Trial, may_run_script, may_take_much, reads_by_script,
+};
 pub use swelling::SwellingBound;

@@ -248,9 +248,10 @@ impl<'a> Estimate<'a> {
     ) {
         let expected = self.value(keys, key, KEY + COLLECTION);
         let value = keys.peek_live(key).map_or(empty, |entry| entry.value());
+        // It is gone through for the first text that converts it, and not for millions more.
+        let texts = if expected.is_converted { &[] } else { texts };
         let mut before = Before::of(value, texts.iter().copied(), limits);
         before.len += expected.added;
-        before.is_unpacked &= !expected.is_converted;
         expected.is_converted |= before.is_unpacked;
         expected.added += count;
         self.bytes += before.grown_to(before.len + count);

@@ -176,3 +176,19 @@ fn nor_is_a_command_with_too_many_elements_begun() {
     assert!(client.run(&command).starts_with("-OOM"));
     assert_eq!(client.engine.key_count(0), 0);
 }
+
+#[test]
+fn a_payload_counts_once() {
+    let mut rng = crate::random::Rng::new(1, 0, 0);
+    let noise: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next().to_le_bytes()).collect();
+    let payload = crate::rdb::payload::write(crate::value::ValueRef::Str(&noise), 0, false);
+    let (mut client, mut body) = (Client::new(), Vec::new());
+    client.grow_to = 3 << 19;
+    holdfast_proto::resp::encode::command(
+        &mut body,
+        [&b"RESTORE"[..], b"k", b"0", &payload].into_iter(),
+    );
+    let header = client.header(RecordOp::Command, client.next);
+    assert_eq!(client.send(header, &body).remove(0).2, "+OK\r\n");
+    assert!(payload.len() > noise.len() * 3 / 4 && client.engine.growth() >= noise.len() as u64);
+}

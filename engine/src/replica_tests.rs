@@ -59,6 +59,19 @@ fn a_replica_holds_no_more_replies_than_its_node_has_room_for() {
     assert!(short.3 <= 8 << 20, "{}", short.3);
 }
 
+#[test]
+fn nor_more_of_long_errors_or_of_scores() {
+    let errors = ["EVAL return{err=string.rep('x',1000000)} 0"; 20];
+    for commands in [&errors[..], &["ZRANDMEMBER z -1000000 WITHSCORES"]] {
+        let mut client = Client::new();
+        client.engine.bound_replies(crate::ReplyBounds::within(0, 4, false));
+        client.run("ZADD z 1.5e-300 m");
+        let reply = client.exec(&[], &[commands, &["INCR n"]].concat()).remove(0).2;
+        assert!(reply.starts_with("-ERR the command was executed"), "{reply:.99}");
+        assert!(client.out.buf.capacity() <= 8 << 20, "{}", client.out.buf.capacity());
+    }
+}
+
 /// Commands whose effects could depend on layout, encoding or time, if they were wrong.
 fn any_command() -> impl Strategy<Value = String> {
     let key = 0u8..6;

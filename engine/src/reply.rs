@@ -11,6 +11,9 @@ pub(crate) const REPLY_BYTES_MAX: usize = FRAME_LEN_MAX - 1024;
 /// In place of such a reply.
 pub(crate) const TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
 
+/// Bytes of an error that are written whatever the room: a script can return one of any length.
+const ERROR_HELD: usize = 512;
+
 /// Writes one command's reply. Every method appends one RESP value (or the header of one whose
 /// elements the caller appends next).
 #[derive(Debug)]
@@ -22,7 +25,7 @@ pub(crate) struct Reply<'a> {
     room: usize,
     /// Bytes that were left out.
     cut: usize,
-    /// The length of `out` beyond which strings are not written, though they count ([`crate::holding`]).
+    /// The length of `out` beyond which strings and doubles are not written, though they count ([`crate::holding`]).
     held_until: usize,
     skipped: usize,
 }
@@ -90,12 +93,14 @@ impl<'a> Reply<'a> {
 
     /// A whole reply that is encoded already.
     pub(crate) fn raw(&mut self, reply: &[u8]) {
-        // A transaction goes by the text of errors.
-        if self.out.len() + reply.len() > self.held_until && !reply.starts_with(b"-") {
-            self.skipped += reply.len();
-            return;
-        }
-        self.out.extend_from_slice(reply);
+        let held = match reply {
+            _ if self.out.len() + reply.len() <= self.held_until => reply.len(),
+            // A transaction goes by how errors begin.
+            [b'-', ..] => reply.len().min(ERROR_HELD),
+            _ => 0,
+        };
+        self.out.extend_from_slice(&reply[..held]);
+        self.skipped += reply.len() - held;
     }
 
     pub(crate) fn ok(&mut self) {
@@ -242,7 +247,12 @@ impl<'a> Reply<'a> {
 
     /// A double: a RESP3 double, or a bulk string with the same digits.
     pub(crate) fn double(&mut self, value: f64) {
+        let start = self.out.len();
         encode::double(self.out, value, self.resp3);
+        if self.out.len() > self.held_until {
+            self.skipped += self.out.len() - start;
+            self.out.truncate(start);
+        }
     }
 }
 

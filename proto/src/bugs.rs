@@ -456,11 +456,17 @@ pub enum Bug {
     CopyOfWrongVotes = 267,
     /// After a restart a limit that was lowered counts as overrun.
     OverrunAfterRestart = 268,
+    /// `SORT` copies all that its patterns name, and a command of a script may have the longest reply.
+    ResultsGathered = 269,
+    /// All shards of a small node replay their scripts at the same time.
+    ReplaysAllAtOnce = 270,
+    /// An entry that took much memory for a moment is replayed at each start until the log is long.
+    PeakStaysInLog = 271,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 168] = [
+    const OF_TESTS: [Self; 171] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -629,6 +635,9 @@ impl Bug {
         Self::LongWritesBeyondNode,
         Self::CopyOfWrongVotes,
         Self::OverrunAfterRestart,
+        Self::ResultsGathered,
+        Self::ReplaysAllAtOnce,
+        Self::PeakStaysInLog,
     ];
 
     /// All others.

@@ -222,13 +222,13 @@ pub(super) fn are_many_draws(draws: usize, len: usize, is_table: bool) -> bool {
     draws >= len || draws > 2 && !is_table
 }
 
-/// `count` picks that may repeat; fewer if these are too long for a reply already.
-pub(super) fn repeated(count: usize, mut pick: impl FnMut() -> Vec<u8>) -> Vec<Vec<u8>> {
-    let (mut picks, mut bytes) = (Vec::new(), 0);
-    while picks.len() < count && bytes <= REPLY_BYTES_MAX {
-        let picked = pick();
-        bytes += picked.len();
-        picks.push(picked);
+/// Has `count` picks that may repeat replied one by one, each of which tells its length: together they may be far more than the
+/// value. Returns how many there were: fewer if these are too long for a reply already.
+pub(super) fn repeated(count: usize, mut reply_pick: impl FnMut() -> usize) -> usize {
+    let (mut picks, mut bytes) = (0, 0);
+    while picks < count && bytes <= REPLY_BYTES_MAX {
+        bytes += reply_pick();
+        picks += 1;
     }
     picks
 }

@@ -3,10 +3,17 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
+use crate::growth::OUT_OF_MEMORY;
 use crate::num::int_arg;
+use crate::overdue::Overdue;
 use crate::rdb::{self, kind, payload};
-use crate::value::packed::IntText;
+use crate::value::Value;
+use crate::value::list::{End, List};
+use crate::value::packed::{IntText, Item};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("dump", dump), Command::new("restore", restore)];
@@ -42,24 +49,13 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
-    let ahead_ms = ctx.keys.clock_ahead_ms();
-    let mut joined = if options.join { pieces(ctx, key)? } else { Vec::new() };
-    let counted = joined.len();
-    let payload = if options.join {
-        joined.extend_from_slice(payload);
-        &joined
-    } else {
-        payload
-    };
-    // A transaction or script could earn time faster than it spends it.
-    let overdue = ctx.keys.space().overdue.clone().filter(|_| !ctx.in_exec);
-    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(payload.len()));
     let level = ctx.keys.level();
-    let value =
-        payload::read_at_level(payload, ahead_ms, ctx.limits, level).map_err(payload_error)?;
-    if payload[0] == kind::STREAM_LISTPACKS_5 && level < 2 {
-        return Err(CommandError::Text("ERR Bad data format"));
-    }
+    let (value, counted) = match options.join {
+        // It was counted with its command.
+        false if level >= 21 => (unpack(ctx, payload)?, payload.len()),
+        false => (unpack(ctx, payload)?, 0),
+        true => join(ctx, key, payload)?,
+    };
     let now_ms = ctx.keys.now_ms();
     let expire_at = match ttl {
         0 => None,
@@ -81,14 +77,88 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-/// The elements of a list, one behind the other.
-fn pieces(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Vec<u8>, CommandError> {
-    let mut joined = Vec::new();
-    for piece in ctx.keys.list(key)?.into_iter().flat_map(|list| list.iter()) {
-        joined.extend_from_slice(piece.bytes(&mut IntText::new()));
+fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
+    let (ahead_ms, level) = (ctx.keys.clock_ahead_ms(), ctx.keys.level());
+    let (room, overdue) = (unpack_room(ctx).saturating_add(payload.len()), overdue(ctx));
+    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(payload.len()));
+    let value = payload::read_at_level(payload, ahead_ms, ctx.limits, level, room)
+        .map_err(payload_error)?;
+    if payload[0] == kind::STREAM_LISTPACKS_5 && level < 2 {
+        return Err(CommandError::Text("ERR Bad data format"));
     }
-    ctx.keys.charge(joined.len());
-    Ok(joined)
+    Ok(value)
+}
+
+/// The value, and the bytes of the list. Once the checksum fits, the list is used up as it is read, whatever comes of it: a node
+/// may have no room for the value twice.
+fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), CommandError> {
+    let counted = visit_pieces(ctx, key, |_| {})?;
+    ctx.keys.charge(counted);
+    let (ahead_ms, level) = (ctx.keys.clock_ahead_ms(), ctx.keys.level());
+    let (room, overdue) = (unpack_room(ctx).saturating_add(counted + last.len()), overdue(ctx));
+    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(counted + last.len()));
+    let mut check = payload::Check::new(counted + last.len());
+    visit_pieces(ctx, key, |piece| check.add(piece))?;
+    check.add(last);
+    let body = check.end().map_err(payload_error)?;
+    let pieces: Box<dyn Iterator<Item = Vec<u8>>> =
+        if level < 21 || bugs::active(Bug::ResultsGathered) {
+            Box::new(ctx.keys.list(key)?.into_iter().flat_map(List::iter).map(Item::to_vec))
+        } else if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
+            ctx.keys.notify(EventClasses::GENERIC, "del", key);
+            Box::new(std::iter::from_fn(move || list.pop(End::Front)))
+        } else {
+            Box::new(std::iter::empty())
+        };
+    let payload = Pieces { rest: pieces, present: Cursor::default() }.chain(last);
+    let value = body.read(payload, ahead_ms, ctx.limits, level, room).map_err(payload_error)?;
+    Ok((value, counted))
+}
+
+/// What compressed strings may come to: a longer value would be refused, after it had taken its memory.
+fn unpack_room(ctx: &mut Ctx<'_>) -> usize {
+    /// What a packed value may take in a file beyond what it counts.
+    const PACKING_BYTES: usize = 1 << 20;
+    if ctx.keys.level() < 21 || bugs::active(Bug::ResultsGathered) {
+        return usize::MAX;
+    }
+    ctx.keys.space().growth.room().saturating_add(PACKING_BYTES)
+}
+
+/// Who gives a payload its time. A transaction or script could earn that faster than it spends it.
+fn overdue(ctx: &mut Ctx<'_>) -> Option<Arc<Overdue>> {
+    ctx.keys.space().overdue.clone().filter(|_| !ctx.in_exec)
+}
+
+/// Shows the elements of a list, and returns their bytes.
+fn visit_pieces(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    mut visit: impl FnMut(&[u8]),
+) -> Result<usize, CommandError> {
+    let (mut text, mut bytes) = (IntText::new(), 0);
+    for piece in ctx.keys.list(key)?.into_iter().flat_map(|list| list.iter()) {
+        let piece = piece.bytes(&mut text);
+        visit(piece);
+        bytes += piece.len();
+    }
+    Ok(bytes)
+}
+
+/// One behind the other. Each is freed when it has been read.
+struct Pieces<I> {
+    rest: I,
+    present: Cursor<Vec<u8>>,
+}
+
+impl<I: Iterator<Item = Vec<u8>>> Read for Pieces<I> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.present.position() == self.present.get_ref().len() as u64 {
+            let Some(next) = self.rest.next() else { return Ok(0) };
+            self.present = Cursor::new(next);
+        }
+        self.present.read(into)
+    }
 }
 
 fn payload_error(error: rdb::Error) -> CommandError {
@@ -99,6 +169,7 @@ fn payload_error(error: rdb::Error) -> CommandError {
         rdb::Error::NotSupported(what) => {
             CommandError::Owned(format!("ERR restoring {what} is not supported yet"))
         }
+        rdb::Error::NoRoom => CommandError::Text(OUT_OF_MEMORY),
         rdb::Error::Io(_) | rdb::Error::Truncated | rdb::Error::Corrupt(_) => {
             CommandError::Text("ERR Bad data format")
         }

@@ -8,6 +8,7 @@ use crate::keyspace::LiveHash;
 use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
 use crate::overhead::Before;
 use crate::random::Rng;
+use crate::reply::Reply;
 use crate::value::ValueRef;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
@@ -281,34 +282,47 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         return Ok(());
     };
-    let fields = if len == 0 { Vec::new() } else { random_fields(hash, len, picks, &mut ctx.rng) };
     let nested = with_values && ctx.reply.is_resp3();
-    ctx.reply.array(fields.len() * if with_values && !nested { 2 } else { 1 });
-    for field in &fields {
+    let width = if with_values && !nested { 2 } else { 1 };
+    let write = |reply: &mut Reply<'_>, field: &[u8]| {
         if nested {
-            ctx.reply.array(2);
+            reply.array(2);
         }
-        ctx.reply.bulk(field);
+        reply.bulk(field);
         if with_values {
-            ctx.reply.item_or_null(hash.get(field));
+            reply.item_or_null(hash.get(field));
         }
-    }
-    ctx.keys.charge(fields.len());
+    };
+    let picked = match picks {
+        Picks::Repeated(count) if len > 0 => {
+            let draw = Draw::new(hash, len, count);
+            ctx.reply.array(count * width);
+            repeated(count, || {
+                let field = draw.one(&mut ctx.rng);
+                write(&mut ctx.reply, &field);
+                field.len()
+            })
+        }
+        Picks::Distinct(count) | Picks::Repeated(count) => {
+            let fields = distinct_fields(hash, len, count, &mut ctx.rng);
+            ctx.reply.array(fields.len() * width);
+            fields.iter().for_each(|field| write(&mut ctx.reply, field));
+            fields.len()
+        }
+    };
+    ctx.keys.charge(picked);
     Ok(())
 }
 
-fn random_fields(hash: LiveHash<'_>, len: usize, picks: Picks, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
-    if matches!(picks, Picks::Distinct(count) if count >= len) {
+fn distinct_fields(hash: LiveHash<'_>, len: usize, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
+    if len == 0 {
+        return Vec::new();
+    }
+    if count >= len {
         return hash.pairs().map(|(field, _)| field.to_vec()).collect();
     }
     let draw = Draw::new(hash, len, count);
-    match picks {
-        Picks::Distinct(count) => {
-            super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
-        }
-        Picks::Repeated(count) => repeated(count, || draw.one(rng)),
-    }
+    super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
 }
 
 fn candidates(hash: LiveHash<'_>) -> Candidates {

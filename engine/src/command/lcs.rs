@@ -34,7 +34,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let lengths = Lengths::new(&a, &b)?;
     if options.len {
-        ctx.reply.count(lengths.at(a.len(), b.len()));
+        ctx.reply.count(lengths.len);
     } else if options.index {
         reply_matches(ctx, &options, &lengths, &a, &b);
     } else {
@@ -80,7 +80,7 @@ fn reply_matches(ctx: &mut Ctx<'_>, options: &Options, lengths: &Lengths, a: &[u
         }
     }
     reply.bulk(b"len");
-    reply.count(lengths.at(a.len(), b.len()));
+    reply.count(lengths.len);
 }
 
 impl Options {
@@ -105,37 +105,41 @@ impl Options {
     }
 }
 
-/// Lengths of the common subsequence of every pair of prefixes.
+/// What the lengths of the common subsequence of every pair of prefixes come to. A table of them would take half a gigabyte for
+/// strings of 11 KB.
 struct Lengths {
-    table: Vec<u32>,
-    width: usize,
+    /// Of the whole strings.
+    len: usize,
+    /// For each pair of last bytes, a bit: more is left without that of the first string than without that of the second.
+    drops_first: Vec<u64>,
 }
 
 impl Lengths {
     fn new(a: &[u8], b: &[u8]) -> Result<Self, CommandError> {
-        let width = b.len() + 1;
-        let cells = (a.len() + 1).checked_mul(width).filter(|cells| cells * 4 <= STRING_LEN_MAX);
-        let Some(cells) = cells else {
+        let cells = (a.len() + 1).checked_mul(b.len() + 1);
+        if cells.is_none_or(|cells| cells * 4 > STRING_LEN_MAX) {
             return Err(CommandError::Text(
                 "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
             ));
-        };
-        let mut lengths = Self { table: vec![0; cells], width };
-        for (i, x) in a.iter().enumerate() {
-            for (j, y) in b.iter().enumerate() {
-                let len = if x == y {
-                    lengths.at(i, j) + 1
-                } else {
-                    lengths.at(i, j + 1).max(lengths.at(i + 1, j))
-                };
-                lengths.table[(i + 1) * width + j + 1] = len as u32;
+        }
+        let mut drops_first = vec![0; (a.len() * b.len()).div_ceil(64)];
+        // No length is beyond that of the shorter string, which has less than 12 KB.
+        let mut row = vec![0u16; if a.is_empty() { 0 } else { b.len() }];
+        let mut cell = 0;
+        for x in a {
+            let (mut diagonal, mut left) = (0, 0);
+            for (y, len) in b.iter().zip(&mut row) {
+                let above = *len;
+                drops_first[cell / 64] |= u64::from(above > left) << (cell % 64);
+                *len = if x == y { diagonal + 1 } else { above.max(left) };
+                (diagonal, left, cell) = (above, *len, cell + 1);
             }
         }
-        Ok(lengths)
+        Ok(Self { len: row.last().copied().unwrap_or(0).into(), drops_first })
     }
 
-    fn at(&self, i: usize, j: usize) -> usize {
-        self.table[i * self.width + j] as usize
+    fn drops_first(&self, cell: usize) -> bool {
+        self.drops_first[cell / 64] >> (cell % 64) & 1 == 1
     }
 
     /// Runs of one longest common subsequence, the last first: which one, of several, is Redis's
@@ -152,7 +156,7 @@ impl Lengths {
                     }
                     _ => found.push(Match { a: i..i + 1, b: j..j + 1 }),
                 }
-            } else if self.at(i - 1, j) > self.at(i, j - 1) {
+            } else if self.drops_first((i - 1) * b.len() + j - 1) {
                 i -= 1;
             } else {
                 j -= 1;

@@ -10,6 +10,7 @@ use crate::error::CommandError;
 use crate::hyperloglog;
 use crate::overhead::Before;
 use crate::random::Rng;
+use crate::reply::Reply;
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
 use crate::value::{Aggregate, Value, ValueMut, ValueRef};
@@ -224,27 +225,51 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.bulk(&set.random(&mut ctx.rng));
         return Ok(());
     };
-    let members = random_members(set, picks, &mut ctx.rng, by_content);
-    ctx.reply.array(members.len());
-    members.iter().for_each(|member| ctx.reply.bulk(member));
-    ctx.keys.charge(members.len());
+    let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content);
+    ctx.keys.charge(picked);
     Ok(())
 }
 
-fn random_members(set: &Set, picks: Picks, rng: &mut Rng, by_content: bool) -> Vec<Vec<u8>> {
-    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
-    if matches!(picks, Picks::Distinct(count) if count >= set.len()) {
+/// Returns how many members were picked.
+fn reply_random(
+    reply: &mut Reply<'_>,
+    set: &Set,
+    picks: Picks,
+    rng: &mut Rng,
+    by_content: bool,
+) -> usize {
+    let count = match picks {
+        Picks::Distinct(count) => {
+            let members = distinct_members(set, count, rng, by_content);
+            reply.array(members.len());
+            members.iter().for_each(|member| reply.bulk(member));
+            return members.len();
+        }
+        Picks::Repeated(count) => count,
+    };
+    let draw = drawing(set, count);
+    reply.array(count);
+    repeated(count, || {
+        let member = draw(rng);
+        reply.bulk(&member);
+        member.len()
+    })
+}
+
+fn distinct_members(set: &Set, count: usize, rng: &mut Rng, by_content: bool) -> Vec<Vec<u8>> {
+    if count >= set.len() {
         return set.members(by_content).map(Item::to_vec).collect();
     }
+    distinct(count, set.len(), rng, drawing(set, count), || set.candidates())
+}
+
+/// What draws a member, so many times.
+fn drawing(set: &Set, draws: usize) -> impl Fn(&mut Rng) -> Vec<u8> {
     // The same picks either way.
-    let all = are_many_draws(count, set.len(), set.is_table()).then(|| set.candidates());
-    let draw = |rng: &mut Rng| match &all {
+    let all = are_many_draws(draws, set.len(), set.is_table()).then(|| set.candidates());
+    move |rng| match &all {
         Some(all) => all.choose(rng).to_vec(),
         None => set.random(rng),
-    };
-    match picks {
-        Picks::Distinct(_) => distinct(count, set.len(), rng, draw, || set.candidates()),
-        Picks::Repeated(_) => repeated(count, || draw(rng)),
     }
 }
 

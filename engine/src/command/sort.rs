@@ -2,15 +2,21 @@
 
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth;
+use crate::hash;
 use crate::keyspace::Keys;
 use crate::num::{int_arg, parse_f64};
 use crate::reply::REPLY_BYTES_MAX;
 use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
 use crate::value::{PACKED_MAX, Value, ValueRef};
+use foldhash::fast::FixedState;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::ops::Range;
+use std::rc::Rc;
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("sort", sort), Command::new("sort_ro", sort_ro)];
@@ -76,6 +82,24 @@ impl Lookups {
         }
         keys.charge(REPLY_BYTES_MAX);
         Err(CommandError::Text("ERR the values that the patterns name are too long together"))
+    }
+}
+
+/// What a BY pattern has named. The elements of a list may all be the same, so each text is kept once.
+struct Texts(HashSet<Rc<[u8]>, FixedState>);
+
+impl Texts {
+    fn new() -> Self {
+        Self(HashSet::with_hasher(FixedState::with_seed(hash::current_seed())))
+    }
+
+    fn keep(&mut self, text: &[u8]) -> Rc<[u8]> {
+        let known = self.0.get(text).filter(|_| !bugs::active(Bug::ResultsGathered));
+        known.cloned().unwrap_or_else(|| {
+            let kept: Rc<[u8]> = text.into();
+            self.0.insert(Rc::clone(&kept));
+            kept
+        })
     }
 }
 
@@ -199,7 +223,10 @@ impl<'a> Options<'a> {
             lookups.check(keys)?;
             // All are looked up before one is refused: which keys that are due a command deletes must
             // not depend on the order of a table.
-            let weights = weights.into_iter().collect::<Result<Vec<_>, _>>()?;
+            if weights.iter().any(|weight| weight.is_nan()) {
+                let text = "ERR One or more scores can't be converted into double";
+                return Err(CommandError::Text(text));
+            }
             return Ok(self.arranged(elements, |a, b| {
                 weights[a].partial_cmp(&weights[b]).unwrap_or(Ordering::Equal)
             }));
@@ -208,7 +235,10 @@ impl<'a> Options<'a> {
             return Ok(self.arranged(elements, |_, _| Ordering::Equal));
         };
         // A key that is missing comes first.
-        let texts: Vec<_> = all.map(|at| lookups.get(keys, pattern, elements.get(at))).collect();
+        let mut texts = Texts::new();
+        let texts: Vec<_> = all
+            .map(|at| lookups.get(keys, pattern, elements.get(at)).map(|text| texts.keep(&text)))
+            .collect();
         lookups.check(keys)?;
         Ok(self.arranged(elements, |a, b| texts[a].cmp(&texts[b])))
     }
@@ -233,20 +263,15 @@ impl<'a> Options<'a> {
         order
     }
 
-    /// The number by which an element is compared.
-    fn number(
-        &self,
-        keys: &mut Keys<'_>,
-        element: &[u8],
-        lookups: &mut Lookups,
-    ) -> Result<f64, CommandError> {
+    /// The number by which an element is compared; NaN if there is none.
+    fn number(&self, keys: &mut Keys<'_>, element: &[u8], lookups: &mut Lookups) -> f64 {
         let number = match self.by {
             None => weight(element),
             Some(pattern) => {
                 lookups.get(keys, pattern, element).map_or(Some(0.0), |text| weight(&text))
             }
         };
-        number.ok_or(CommandError::Text("ERR One or more scores can't be converted into double"))
+        number.unwrap_or(f64::NAN)
     }
 }
 
@@ -355,23 +380,31 @@ fn store<'a>(
     get: &[&[u8]],
     lookups: &mut Lookups,
 ) -> CommandResult {
-    let mut list = List::new();
+    let (mut list, limits) = (List::new(), ctx.limits);
+    let mut room = Some(growth::room_for_value(&mut ctx.keys, key, limits));
+    let mut push = |text: &[u8]| {
+        room = room.and_then(|room| room.checked_sub(text.len() + growth::ELEMENT));
+        if room.is_some() || bugs::active(Bug::ResultsGathered) {
+            list.push(End::Back, text, limits);
+        }
+    };
+    // To the end in any case: look-ups delete keys that are due, and scripts pay for them.
     for element in chosen {
         if get.is_empty() {
-            list.push(End::Back, element, ctx.limits);
+            push(element);
         }
         for pattern in get {
-            let value = lookups.get(&mut ctx.keys, pattern, element).unwrap_or_default();
-            list.push(End::Back, &value, ctx.limits);
+            push(&lookups.get(&mut ctx.keys, pattern, element).unwrap_or_default());
         }
         lookups.check(&mut ctx.keys)?;
     }
+    room.ok_or(CommandError::Text(growth::OUT_OF_MEMORY))?;
     let len = list.len();
     if len == 0 {
         ctx.keys.delete(key);
     } else {
         let value = Value::List(list);
-        crate::growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
+        growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::LIST, "sortstore", key);
     }

@@ -319,7 +319,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     };
     let ranks = random_ranks(zset.len(), picks, &mut ctx.rng);
     reply_scored(&mut ctx.reply, ranks.len(), with_scores, |write| {
-        for (member, score) in ranks.iter().filter_map(|&rank| zset.get(rank)) {
+        for (member, score) in ranks.filter_map(|rank| zset.get(rank)) {
             write(member, score);
         }
     });
@@ -327,11 +327,17 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 /// Ranks are the same for every encoding, so members are drawn by them.
-fn random_ranks(len: usize, picks: Picks, rng: &mut Rng) -> Vec<usize> {
+fn random_ranks(
+    len: usize,
+    picks: Picks,
+    rng: &mut Rng,
+) -> Box<dyn ExactSizeIterator<Item = usize> + '_> {
     match picks {
-        Picks::Distinct(count) if count >= len => (0..len).collect(),
-        Picks::Distinct(count) => super::collection::distinct_below(count, len, rng),
-        Picks::Repeated(count) => (0..count).map(|_| rng.below(len)).collect(),
+        Picks::Distinct(count) if count >= len => Box::new(0..len),
+        Picks::Distinct(count) => {
+            Box::new(super::collection::distinct_below(count, len, rng).into_iter())
+        }
+        Picks::Repeated(count) => Box::new((0..count).map(move |_| rng.below(len))),
     }
 }
 

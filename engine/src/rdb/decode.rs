@@ -134,6 +134,37 @@ impl<R: Read> Source for Stream<R> {
     }
 }
 
+/// So many bytes of a [`Stream`].
+pub(crate) struct Part<R> {
+    stream: Stream<R>,
+    left: usize,
+}
+
+impl<R: Read> Part<R> {
+    pub(crate) fn new(reader: R, len: usize) -> Self {
+        Self { stream: Stream::new(reader), left: len }
+    }
+
+    fn pass(&mut self, len: usize) -> Result<&mut Stream<R>, Error> {
+        self.left = self.left.checked_sub(len).ok_or(Error::Truncated)?;
+        Ok(&mut self.stream)
+    }
+}
+
+impl<R: Read> Source for Part<R> {
+    fn take(&mut self, len: usize) -> Result<&[u8], Error> {
+        self.pass(len)?.take(len)
+    }
+
+    fn take_owned(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+        self.pass(len)?.take_owned(len)
+    }
+
+    fn remaining(&self) -> Option<usize> {
+        Some(self.left)
+    }
+}
+
 /// A length, or one of the special forms of a string that share its first byte.
 enum Head {
     Length(u64),
@@ -149,6 +180,8 @@ pub(crate) struct Decoder<S> {
     pub(crate) is_own: bool,
     /// The behaviour level, which says what is taken.
     pub(crate) level: u16,
+    /// Bytes that compressed strings may still make together: up to 88 times what they take.
+    pub(crate) unpack_room: usize,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
 }
@@ -160,6 +193,7 @@ impl<S: Source> Decoder<S> {
             clock_ahead_ms: 0,
             is_own: false,
             level: crate::LEVEL,
+            unpack_room: usize::MAX,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
         }
@@ -193,8 +227,22 @@ impl<S: Source> Decoder<S> {
     }
 
     /// The same for the value of a key, of which a field of `BITFIELD` may begin in the last byte allowed.
-    pub(crate) fn string_value(&mut self) -> Result<&[u8], Error> {
-        self.string_within(STRING_LEN_MAX + if self.level < 13 { 0 } else { 8 })
+    /// A long one is not held twice.
+    pub(crate) fn string_value(&mut self) -> Result<Cow<'_, [u8]>, Error> {
+        let len_max = STRING_LEN_MAX + if self.level < 13 { 0 } else { 8 };
+        let head = self.head()?;
+        match head {
+            Head::Length(len) if len > KEPT_LEN as u64 && !self.is_own => {
+                return self.source.take_owned(string_len(len, len_max)?).map(Cow::Owned);
+            }
+            Head::Special(3) => {}
+            _ => return self.string_after(head, len_max).map(Cow::Borrowed),
+        }
+        if self.compressed(len_max)?.len() <= KEPT_LEN {
+            return Ok(Cow::Borrowed(&self.scratch));
+        }
+        self.scratch.shrink_to_fit();
+        Ok(Cow::Owned(std::mem::take(&mut self.scratch)))
     }
 
     /// The same for a node of a list or stream, which may hold several of the longest strings.
@@ -284,6 +332,7 @@ impl<S: Source> Decoder<S> {
     fn compressed(&mut self, len_max: usize) -> Result<&[u8], Error> {
         let packed_len = string_len(self.length()?, len_max)?;
         let len = string_len(self.length()?, len_max)?;
+        self.unpack_room = self.unpack_room.checked_sub(len).ok_or(Error::NoRoom)?;
         self.scratch.clear();
         // One huge string must not pin its memory for the rest of the load.
         self.scratch.shrink_to(READ_LEN);

@@ -150,6 +150,9 @@ pub enum Error {
     /// Well-formed, but of a kind that the engine does not have.
     #[error("{0} are not supported yet")]
     NotSupported(&'static str),
+    /// It unpacks to more than its reader has room for.
+    #[error("too long for the memory")]
+    NoRoom,
 }
 
 /// A little-endian signed integer of 1 to 8 bytes.

@@ -1,12 +1,13 @@
 //! The payload of DUMP and RESTORE: one value, the version, and the checksum of both.
 
-use super::decode::{Decoder, Slice};
+use super::decode::{Decoder, Part, Slice, Source};
 use super::encode::StringWriter;
 use super::{
     DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known, kind, value,
 };
 use crate::config::EncodingLimits;
 use crate::value::{Value, ValueRef};
+use std::io::Read;
 
 /// The payload of a value. Where moments of the clock stand in it, the clock is so far ahead; where Valkey's
 /// format differs from Redis's, it may be asked for.
@@ -39,30 +40,91 @@ pub(crate) fn read(
     clock_ahead_ms: i64,
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
-    read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL)
+    read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL, usize::MAX)
 }
 
-/// The same under a behaviour level.
+/// The same under a behaviour level. [`Error::NoRoom`] if what is compressed in it is longer than `unpack_room`.
 pub(crate) fn read_at_level(
     payload: &[u8],
     clock_ahead_ms: i64,
     limits: &EncodingLimits,
     level: u16,
+    unpack_room: usize,
 ) -> Result<Value, Error> {
-    let body_len = payload.len().checked_sub(DUMP_FOOTER_LEN).ok_or(Error::Checksum)?;
-    let (checked, crc) = payload.split_last_chunk::<8>().ok_or(Error::Checksum)?;
-    let (body, version) = checked.split_at(body_len);
-    let version = u16::from_le_bytes([version[0], version[1]]);
-    if !is_known(version) {
-        return Err(Error::Version(version.into()));
+    let mut check = Check::new(payload.len());
+    check.add(payload);
+    let body = check.end()?;
+    body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, level, unpack_room)
+}
+
+/// Looks at the footer of a payload that may come in pieces.
+pub(crate) struct Check {
+    len: usize,
+    seen: usize,
+    crc: u64,
+    footer: Vec<u8>,
+}
+
+impl Check {
+    /// `len`: of all pieces together.
+    pub(crate) fn new(len: usize) -> Self {
+        Self { len, seen: 0, crc: 0, footer: Vec::new() }
     }
-    if crc64::update(0, checked) != u64::from_le_bytes(*crc) {
-        return Err(Error::Checksum);
+
+    pub(crate) fn add(&mut self, piece: &[u8]) {
+        let of_body = self.len.saturating_sub(DUMP_FOOTER_LEN + self.seen).min(piece.len());
+        self.crc = crc64::update(self.crc, &piece[..of_body]);
+        self.footer.extend_from_slice(&piece[of_body..]);
+        self.seen += piece.len();
     }
-    // Bytes after the value are ignored, as Redis does.
-    let mut input = Decoder::new(Slice(body));
-    input.clock_ahead_ms = clock_ahead_ms;
-    input.level = level;
-    let kind = kind::of_version(input.byte()?, version);
-    value::read(kind, &mut input, limits)
+
+    /// [`Error::Version`] or [`Error::Checksum`] if the footer does not fit.
+    pub(crate) fn end(self) -> Result<Body, Error> {
+        let len = self.len.checked_sub(DUMP_FOOTER_LEN).ok_or(Error::Checksum)?;
+        let (version, crc) = self.footer.split_first_chunk::<2>().ok_or(Error::Checksum)?;
+        let body = Body { len, version: u16::from_le_bytes(*version) };
+        if !is_known(body.version) {
+            return Err(Error::Version(body.version.into()));
+        }
+        let is_whole = crc64::update(self.crc, version).to_le_bytes() == crc;
+        is_whole.then_some(body).ok_or(Error::Checksum)
+    }
+}
+
+/// Of a payload whose footer fits.
+#[derive(Clone, Copy)]
+pub(crate) struct Body {
+    len: usize,
+    version: u16,
+}
+
+impl Body {
+    /// As [`read_at_level`], of the payload that was checked.
+    pub(crate) fn read(
+        self,
+        payload: impl Read,
+        clock_ahead_ms: i64,
+        limits: &EncodingLimits,
+        level: u16,
+        unpack_room: usize,
+    ) -> Result<Value, Error> {
+        self.read_from(Part::new(payload, self.len), clock_ahead_ms, limits, level, unpack_room)
+    }
+
+    /// Bytes after the value are ignored, as Redis does.
+    fn read_from(
+        self,
+        body: impl Source,
+        clock_ahead_ms: i64,
+        limits: &EncodingLimits,
+        level: u16,
+        unpack_room: usize,
+    ) -> Result<Value, Error> {
+        let mut input = Decoder::new(body);
+        input.clock_ahead_ms = clock_ahead_ms;
+        input.level = level;
+        input.unpack_room = unpack_room;
+        let kind = kind::of_version(input.byte()?, self.version);
+        value::read(kind, &mut input, limits)
+    }
 }

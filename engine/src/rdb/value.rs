@@ -17,6 +17,7 @@ use crate::value::seen::Seen;
 use crate::value::set::Set;
 use crate::value::zset::{Inserted, ZSet};
 use crate::value::{Value, ValueRef};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// The type byte under which a value is written.
@@ -274,7 +275,12 @@ pub(crate) fn read<S: Source>(
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
     let value = match kind {
-        kind::STRING => return Ok(Value::from_bytes(input.string_value()?)),
+        kind::STRING => {
+            return Ok(match input.string_value()? {
+                Cow::Borrowed(bytes) => Value::from_bytes(bytes),
+                Cow::Owned(long) => Value::Str(long),
+            });
+        }
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             Value::List(read_list(kind, input, limits)?)
         }

@@ -280,7 +280,7 @@ fn a_node_may_be_longer_than_a_string() {
     let mut body = vec![kind::STREAM_LISTPACKS_3, 1];
     string(&StreamId::MIN.to_bytes(), &mut body);
     super::super::encode::length(600 << 20, &mut body);
-    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level);
+    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level, usize::MAX);
     assert!(matches!(read(4), Err(Error::Corrupt(_))) && matches!(read(5), Err(Error::Truncated)));
 }
 
@@ -288,7 +288,7 @@ fn a_node_may_be_longer_than_a_string() {
 fn the_longest_string_that_bitfield_makes_is_read() {
     let mut body = vec![kind::STRING];
     super::super::encode::length((512 << 20) + 8, &mut body);
-    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level);
+    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level, usize::MAX);
     assert!(matches!(read(12), Err(Error::Corrupt(_))));
     assert!(matches!(read(13), Err(Error::Truncated)));
 }
@@ -311,7 +311,7 @@ fn the_latest_deadline_of_a_field_outlasts_a_step_of_the_clock() {
     string(b"value", &mut body);
     let value = read_body(&body).unwrap();
     let written = payload::write(reference(&value), 5000, false);
-    let again = payload::read_at_level(&written, 5000, &REDIS, 12).unwrap();
+    let again = payload::read_at_level(&written, 5000, &REDIS, 12, usize::MAX).unwrap();
     assert_eq!(digest_of(&again), digest_of(&value));
 }
 

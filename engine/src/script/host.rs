@@ -5,14 +5,14 @@ use super::busy::BusyScript;
 use super::library;
 use super::meter::{Meter, Stop};
 use super::shebang::Flags;
-use super::vm::{Bounds, Raised};
+use super::vm::{Bounds, MEMORY_MAX, Raised};
 use crate::command::{self, Ctx, cost};
 use crate::config::EncodingLimits;
 use crate::engine::NO_REPLICAS;
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::placement::Placement;
@@ -302,9 +302,11 @@ impl Host {
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }
+        let is_bounded = meter.level() >= 21 && !bugs::active(Bug::ResultsGathered);
+        let room = if is_bounded { MEMORY_MAX } else { REPLY_BYTES_MAX };
         let mut ctx = Ctx {
             keys,
-            reply: Reply::new(&mut self.reply, self.resp3),
+            reply: Reply::new(&mut self.reply, self.resp3).within(room).held_until(room),
             rng,
             limits: &self.limits,
             in_exec: true,
@@ -314,6 +316,9 @@ impl Host {
         command.run(&mut ctx, args);
         self.saw_due |= ctx.keys.saw_due();
         self.charged = std::mem::take(&mut ctx.keys.space().charged);
+        if is_bounded && self.reply.get(1..).is_some_and(|it| it.starts_with(TOO_LONG.as_bytes())) {
+            meter.overflow();
+        }
         if meter.level() >= 17 {
             // If that was too much, the caller is told by its own charge.
             let _ = meter.charge(cost::of_reply(spec, args, &self.reply));

@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// `LUA_IDSIZE`.
 const NAME_LEN: usize = 60;
-/// `LUA_OUTOFWORK`, `LUA_ORDERED`.
+/// `LUA_OUTOFWORK`, `LUA_OUTOFMEMORY`, `LUA_ORDERED`.
 const OUT_OF_WORK: u8 = 1;
+const OUT_OF_MEMORY: u8 = 2;
 const ORDERED: u8 = 3;
 /// `LUA_BUGUNPACK` and the following.
 const BUGS: [(Bug, u8); 3] =
@@ -190,6 +191,11 @@ impl Meter {
         self.raw().left as u64
     }
 
+    /// Bytes that the script may hold.
+    pub(super) fn held_max(&self) -> usize {
+        self.raw().held_max
+    }
+
     /// Instructions used since the script began.
     pub(super) fn used(&self) -> u64 {
         self.budget.load(Ordering::Relaxed).saturating_sub(self.left())
@@ -279,12 +285,19 @@ impl Meter {
         let _ = self.run_out();
     }
 
+    /// Ends the script here, for it would hold more than it may.
+    pub(super) fn overflow(&self) {
+        // SAFETY: as in `raw`.
+        unsafe { (*self.raw.as_ptr()).stopped = OUT_OF_MEMORY };
+        let _ = self.run_out();
+    }
+
     /// Why the script is ending, if it is.
     pub(super) fn stopped(&self) -> Option<Stop> {
         let raw = self.raw();
         match raw.stopped {
             0 if raw.left > 0 => None,
-            2 => Some(Stop::Memory),
+            OUT_OF_MEMORY => Some(Stop::Memory),
             ORDERED => Some(Stop::Order),
             _ => Some(Stop::Work),
         }

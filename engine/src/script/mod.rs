@@ -59,7 +59,7 @@ pub(crate) use cache::Cache;
 pub(crate) use library::{Function, Libraries, lengths_in_dump};
 use meter::Meter;
 use queue::Queue;
-pub use queue::{may_run_script, reads_by_script};
+pub use queue::{may_run_script, may_take_much, reads_by_script};
 use trial::{FIRST, Turns};
 pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;

@@ -106,6 +106,29 @@ pub fn may_run_script(op: RecordOp, body: &[u8]) -> bool {
         || op == RecordOp::Command && is_one_of(body, &["eval", "evalsha", "fcall"])
 }
 
+/// Those, and commands that compile code or make whole values of others: each may take far more memory for a moment than it leaves.
+pub fn may_take_much(op: RecordOp, body: &[u8]) -> bool {
+    const MAKING: &[&str] = &[
+        "bitop",
+        "copy",
+        "function",
+        "georadius",
+        "georadiusbymember",
+        "geosearchstore",
+        "restore",
+        "script",
+        "sdiffstore",
+        "sinterstore",
+        "sort",
+        "sunionstore",
+        "zdiffstore",
+        "zinterstore",
+        "zrangestore",
+        "zunionstore",
+    ];
+    may_run_script(op, body) || op == RecordOp::Command && is_one_of(body, MAKING)
+}
+
 /// Again and again, so not what takes out what only long requests bring in. What is put off goes with its client, and
 /// one that waits for a reply is still there.
 fn may_reply_long(op: RecordOp, body: &[u8]) -> bool {

@@ -26,6 +26,12 @@ pub(super) fn library(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     Ok(library)
 }
 
+/// It is held twice before anything looks at the script's memory.
+fn result_max(shared: &Shared) -> usize {
+    let meter = &shared.meter;
+    if meter.level() < 21 { RESULT_MAX } else { RESULT_MAX.min(meter.held_max()) }
+}
+
 fn raise(lua: &Lua, problem: Problem) -> Error {
     match problem {
         Problem::Pattern(text) => error_at_caller(lua, text),
@@ -142,7 +148,7 @@ fn rep(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<MultiValue
     let text = string_arg(lua, args, 1, "rep")?;
     let count = usize::try_from(integer_arg(lua, args, 2, "rep")?).unwrap_or(0);
     let text = text.as_bytes();
-    let len = text.len().checked_mul(count).filter(|len| *len <= RESULT_MAX);
+    let len = text.len().checked_mul(count).filter(|len| *len <= result_max(shared));
     let len = len.ok_or_else(|| error_at_caller(lua, "resulting string too large"))?;
     shared.meter.charge(len as u64 / BYTES_PER_INSTRUCTION)?;
     let repeated = if len == 0 { Vec::new() } else { text.repeat(count) };
@@ -209,15 +215,15 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
                 continue;
             }
             match bytes.next() {
-                Some(b'0') => append(&mut out, &text[start..end]),
+                Some(b'0') => append(shared, &mut out, &text[start..end]),
                 Some(digit) if digit.is_ascii_digit() => {
                     shared.charge_from(7, 4)?;
                     let index = usize::from(digit - b'1');
                     let capture = matcher.capture_or_whole(index, start, end);
                     match capture.map_err(|problem| raise(lua, problem))? {
-                        Capture::Text(text) => append(&mut out, text),
+                        Capture::Text(text) => append(shared, &mut out, text),
                         Capture::Position(position) => {
-                            append(&mut out, position.to_string().as_bytes());
+                            append(shared, &mut out, position.to_string().as_bytes());
                         }
                     }
                 }
@@ -226,7 +232,7 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
                 None => out.push(0),
             }
         }
-        if out.len() > RESULT_MAX {
+        if out.len() > result_max(shared) {
             return Err(error_at_caller(lua, "resulting string too large"));
         }
         Ok(())
@@ -242,8 +248,8 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
 }
 
 /// Nothing is added to a result that is too long already: one replacement can name a long match a million times.
-fn append(out: &mut Vec<u8>, text: &[u8]) {
-    if out.len() <= RESULT_MAX {
+fn append(shared: &Shared, out: &mut Vec<u8>, text: &[u8]) {
+    if out.len() <= result_max(shared) {
         out.extend_from_slice(text);
     }
 }

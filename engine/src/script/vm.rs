@@ -7,6 +7,7 @@ use super::host::{Failure, Host, Registered};
 use super::library;
 use super::meter::{self, Meter, Stop};
 use super::trial::{self, Turns};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
 use mlua::{ChunkMode, Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use std::collections::BTreeMap;
@@ -265,14 +266,20 @@ impl Vm {
         self.compile(sha, code, LIBRARY_SOURCE)
             .map_err(|text| format!("Error compiling function: {text}"))?;
         super::json::reset(&self.shared.json);
-        self.shared.meter.begin(budget, MEMORY_MAX, None, None);
+        let is_bounded = self.shared.meter.level() >= 21 && !bugs::active(Bug::ResultsGathered);
+        let memory = if is_bounded { memory_to_load(code.len()) } else { MEMORY_MAX };
+        self.shared.meter.begin(budget, memory, None, None);
         self.shared.host().registering_room = room;
         let registered = self.run_library(sha, code);
         self.shared.host().registering_room = None;
         let failure = self.shared.host().failure.take();
-        if self.shared.meter.end().is_some() {
+        if let Some(stop) = self.shared.meter.end() {
             self.spoiled = true;
-            return Err("Error registering functions: FUNCTION LOAD timeout".to_owned());
+            return Err(if is_bounded && stop == Stop::Memory {
+                format!("Error registering functions: loading may hold {memory} bytes of memory")
+            } else {
+                "Error registering functions: FUNCTION LOAD timeout".to_owned()
+            });
         }
         let problem = match registered {
             Ok(Some(registered)) if registered.is_empty() => {
@@ -422,6 +429,11 @@ impl Vm {
         }
         Ok(table)
     }
+}
+
+/// What a library of so many bytes may hold while it registers its functions: all shards of a node do that at once.
+fn memory_to_load(code_len: usize) -> usize {
+    ((4 << 20) + 2 * code_len).min(MEMORY_MAX)
 }
 
 /// The error of a script that was ended.

@@ -184,3 +184,21 @@ fn a_short_library_cannot_register_megabytes() {
         );
     }
 }
+
+#[test]
+fn a_library_holds_little_while_it_is_loaded() {
+    for (kilobytes, expected) in [(1000, "a"), (100_000, "loading may hold")] {
+        let code = format!(
+            "#!lua name=a\nlocal t,s={{}},('x'):rep(1000) for i=1,{kilobytes} do t[i]=s..i end \
+             redis.register_function('f', function() return #t end)"
+        );
+        let reply = Logged::new().call(&[b"FUNCTION", b"LOAD", code.as_bytes()]);
+        assert_eq!(reply.is_error(), kilobytes > 1000, "{}", shown(&reply));
+        assert!(shown(&reply).contains(expected), "{}", shown(&reply));
+    }
+    for making in ["('x'):rep(1e8)", "('x'):rep(1e4):gsub('.', ('y'):rep(1e4))"] {
+        let code = format!("#!lua name=a\nlocal s={making}");
+        let reply = shown(&Logged::new().call(&[b"FUNCTION", b"LOAD", code.as_bytes()]));
+        assert!(reply.contains("resulting string too large"), "{reply}");
+    }
+}
