@@ -90,5 +90,4 @@ pub use allocator::{Allocator, Heap, tune_allocator};
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
 pub use identity::DataDirError;
-pub use link_server::TOO_LONG_FOR_MEMORY;
 pub use node::{Bound, Node, Source, run};

@@ -40,7 +40,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 /// The error for a write that a node has no memory to take just now.
-pub const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that its node has left: it is held four times on its way";
+const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that its node has left: it is held four times on its way";
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;

@@ -8,7 +8,7 @@ mod pressure;
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
 pub(crate) use pressure::{
-    Waste, growth_bytes_max, is_near_limit, note_repacked, waiting_bytes_max, waste,
+    Waste, growth_bytes_max, is_near_limit, limit_bytes, note_repacked, waiting_bytes_max, waste,
 };
 
 use crate::lock::lock;
@@ -57,6 +57,18 @@ fn bytes_in_holes() -> u64 {
     }
     #[cfg(not(target_env = "gnu"))]
     0
+}
+
+/// What this thread has got from the system since it began, by its page faults. A huge page counts like a small one.
+#[allow(unsafe_code)]
+pub(crate) fn bytes_touched() -> u64 {
+    // SAFETY: all zeros are a valid value of plain numbers, and the call writes only to that.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage
+    };
+    usage.ru_minflt as u64 * rustix::param::page_size() as u64
 }
 
 /// For every kind of process, before it has threads. By default glibc follows the largest block that was ever freed,

@@ -23,6 +23,9 @@ const GROWTH_BYTES_MIN: u64 = 32 << 20;
 /// See [`waiting_bytes_max`].
 static WAITING_BYTES_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
 
+/// See [`limit_bytes`].
+static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// How near to its limit a process is whose heap has many holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Waste {
@@ -58,6 +61,12 @@ pub(crate) fn waiting_bytes_max() -> u64 {
 /// What may be added at once, whatever `maxmemory` leaves: there is no repacking within an entry of the log.
 pub(crate) fn growth_bytes_max() -> u64 {
     GROWTH_BYTES_MAX.load(Ordering::Relaxed)
+}
+
+/// The memory that the process may take, if that is watched.
+#[inline]
+pub(crate) fn limit_bytes() -> Option<u64> {
+    Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
 }
 
 /// After a trimming.
@@ -147,6 +156,7 @@ impl Pressure {
         let waiting = if is_short { level.limit / 64 } else { u64::MAX };
         WAITING_BYTES_MAX.store(waiting, Ordering::Relaxed);
         GROWTH_BYTES_MAX.store(level.growth_bytes_max(), Ordering::Relaxed);
+        LIMIT_BYTES.store(level.limit, Ordering::Relaxed);
         if !level.is_high() {
             HAS_HOLES.store(false, Ordering::Relaxed);
         }

@@ -93,6 +93,9 @@ pub(super) struct CheckpointJob {
     log_bytes: u64,
     /// What applying the entries since the last one has taken.
     pub(super) replay: Duration,
+    /// One of them had a peak of memory; and one before the last checkpoint.
+    has_peak: bool,
+    had_peak: bool,
     save_points: Option<SavePoints>,
     earmark: Arc<Earmark>,
     /// What the ones that failed since the last were to free.
@@ -130,6 +133,8 @@ impl CheckpointJob {
             changes: 0,
             log_bytes: 0,
             replay: Duration::ZERO,
+            has_peak: false,
+            had_peak: false,
             save_points: None,
             earmark: Arc::new(Earmark::new(room)),
             unsaved_log_bytes: 0,
@@ -177,6 +182,11 @@ impl CheckpointJob {
     pub(super) fn count(&mut self, records: u64, log_bytes: u64) {
         self.changes += records;
         self.log_bytes += log_bytes;
+    }
+
+    /// See [`super::peaks`].
+    pub(super) fn note_peak(&mut self) {
+        self.has_peak = !bugs::active(Bug::PeakStaysInLog);
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -241,6 +251,7 @@ impl CheckpointJob {
 
     fn count_anew(&mut self) {
         (self.changes, self.log_bytes, self.replay) = (0, 0, Duration::ZERO);
+        self.had_peak = std::mem::take(&mut self.has_peak);
     }
 
     /// Ends a checkpoint under way; its file disappears with the writer.
@@ -291,9 +302,14 @@ impl CheckpointJob {
         let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
         let has_halved =
             self.last_bytes.0.saturating_sub(used_memory) >= HALVED_BYTES_MIN.max(used_memory);
+        // Peaks that come again and again do not have one follow the other.
+        let hides_peak = self.has_peak
+            && (!self.had_peak || clock::since(self.last_end) >= replay_max)
+            && self.expected_len(used_memory) <= room.left_for_checkpoints();
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
+            || hides_peak
             || (has_halved && !bugs::active(Bug::HalvedDataKept))
             || (room.is_short()
                 && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
@@ -548,6 +564,20 @@ mod tests {
         assert!(!is_short(&job, 6000, 3000), "the file is shorter than the memory");
         assert!(is_short(&job, 6001, 3000));
         assert!(!is_short(&job, 100, 1500), "the data have expired");
+    }
+
+    #[test]
+    fn one_follows_a_peak_if_it_fits_but_not_each_peak_at_once() {
+        let room = Arc::new(Room::imagined(16_000, 1000));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        room.note_left(8000);
+        job.note_peak();
+        assert!(job.is_due(100, &room) && !job.is_due(9000, &room));
+        job.count_anew();
+        job.note_peak();
+        // Never reached.
+        job.last_end += Duration::from_secs(3600);
+        assert!(!job.is_due(100, &room));
     }
 
     #[test]

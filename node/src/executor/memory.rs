@@ -68,6 +68,10 @@ pub(super) struct MemoryLimit {
 }
 
 impl MemoryLimit {
+    pub(super) fn max(&self) -> Option<usize> {
+        self.max
+    }
+
     pub(super) fn is_evicting(&self) -> bool {
         self.proposed.is_some()
     }

@@ -16,6 +16,7 @@ mod memory;
 mod moves;
 mod one_by_one;
 mod outlet;
+mod peaks;
 mod publish;
 mod reads;
 mod repack;
@@ -57,6 +58,8 @@ use holdfast_proto::v1;
 use holds::Holds;
 use memory::MemoryLimit;
 use moves::Moves;
+use one_by_one::Replay;
+use peaks::Peaks;
 use reads::Reads;
 use repack::Repack;
 use slot_usage::SlotUsage;
@@ -103,7 +106,7 @@ pub(crate) struct Executor {
     mark: Mark,
     aside: Aside,
     effort: Effort,
-    opened: Instant,
+    replay: Option<Replay>,
     /// While it stands still before an entry.
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
@@ -124,6 +127,7 @@ pub(crate) struct Executor {
     slowlog: Slowlog,
     slot_usage: SlotUsage,
     checkpoint: CheckpointJob,
+    peaks: Peaks,
     repack: Repack,
     swelling: Swelling,
     settings: ClusterSettings,
@@ -157,7 +161,7 @@ impl Executor {
             ),
             aside: Self::open_mark(&mark, applied),
             effort: Effort::new(log_end),
-            opened: clock::instant(),
+            replay: Some(Replay::new(log_end)),
             hurried_until: mark.hurried_until(applied, log_end),
             mark,
             kept: None,
@@ -178,6 +182,7 @@ impl Executor {
             duties: Duties::default(),
             audits: Audits::default(),
             memory: MemoryLimit::default(),
+            peaks: Peaks::default(),
             repack: Repack::default(),
             swelling: Swelling::default(),
             slowlog: Slowlog::default(),
@@ -378,6 +383,7 @@ impl Executor {
                 }
                 treatment => self.apply_with_care(&entry, treatment),
             }
+            self.let_other_shards_go(entry.index);
             if self.stopped || self.lost {
                 return;
             }
@@ -389,6 +395,7 @@ impl Executor {
             // The next record has as long as it had on the primary, where it may have come in a turn of its own.
             if entries.len() > 0 {
                 self.publish_memory();
+                self.look_for_passed_excess();
                 if self.effort.is_in_turn() {
                     self.look_at_waste();
                 }
@@ -398,6 +405,7 @@ impl Executor {
             }
         }
         self.checkpoint.replay += clock::since(begun);
+        self.look_for_passed_excess();
         self.publish();
         // Who has made room may use it as soon as the answer is there.
         self.note_memory();
@@ -424,7 +432,7 @@ impl Executor {
             return self.heed(entry);
         }
         let is_awaited = self.primary && entry.term == self.shared.term();
-        let _pass = if is_awaited { None } else { self.wait_for_other_shards(&entry.data) };
+        self.wait_for_other_shards(&entry.data, is_awaited);
         let reached = self.shared.begin_entry(entry.index);
         self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
         self.mark.enter(entry.index, reached);
@@ -449,6 +457,7 @@ impl Executor {
         let is_in_rest = self.aside.is_in_rest(entry.index);
         let entered = clock::instant();
         let mut clock = entered;
+        self.peaks.begin_entry(entered, || self.engine.memory_used());
         let is_open = |index| self.shared.backlog.is_open(index);
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
@@ -544,6 +553,9 @@ impl Executor {
         }
         self.engine.bound_swelling(None);
         self.effort.end_entry(clock - entered);
+        if self.peaks.end_entry(clock - entered, || self.engine.memory_used()) {
+            self.checkpoint.note_peak();
+        }
         if long_from.is_some_and(|from| clock >= from) {
             self.doubt(entry.index);
         }

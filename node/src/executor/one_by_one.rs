@@ -1,4 +1,4 @@
-//! Scripts and transactions that a small node replays are applied one by one, whatever their shards.
+//! Scripts, transactions, `SORT` and the like that a small node replays are applied one by one, whatever their shards.
 //!
 //! Each may take hundreds of megabytes for a moment, which nothing counts. A node that has borne them as they came, one after the other, would not
 //! when its shards replay them all at once; and it would replay them at each start.
@@ -6,15 +6,16 @@
 use super::Executor;
 use crate::allocator::growth_bytes_max;
 use crate::lock::lock;
-use holdfast_engine::{may_run_script, replay};
+use holdfast_engine::{may_take_much, replay};
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::LogIndex;
 use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A node that has so much left for each shard lets them go on side by side.
 const AMPLE_BYTES: u64 = 512 << 20;
-/// A follower that keeps up does not wait: it may have to lead at any moment.
+/// A follower that has once kept up does not wait any more: it may have to lead at any moment.
 const LATE_MS: u64 = 500;
 /// Nor does one that has been open for so long: under a load that takes several processors it would never catch up.
 const REPLAY_MAX: Duration = Duration::from_secs(300);
@@ -37,7 +38,7 @@ struct Tickets {
 }
 
 /// Others wait until this is dropped, or has been held for too long.
-pub(super) struct Pass<'a> {
+struct Pass<'a> {
     turnstile: &'a Turnstile,
     ticket: u64,
 }
@@ -80,22 +81,60 @@ impl Drop for Pass<'_> {
     }
 }
 
+impl Pass<'_> {
+    fn is_valid(&self) -> bool {
+        lock(&self.turnstile.tickets).served.0 == self.ticket
+    }
+}
+
+/// Of a replica that has not caught up since it was opened.
+pub(super) struct Replay {
+    opened: Instant,
+    /// Of its log then.
+    end: LogIndex,
+    pass: Option<Pass<'static>>,
+}
+
+impl Replay {
+    pub(super) fn new(end: LogIndex) -> Self {
+        Self { opened: clock::instant(), end, pass: None }
+    }
+}
+
 impl Executor {
-    /// Before an entry that another primary has written.
-    pub(super) fn wait_for_other_shards(&self, entry: &[u8]) -> Option<Pass<'static>> {
-        let shards = self.memory.shards();
-        if shards == 1 || growth_bytes_max() / shards >= AMPLE_BYTES || !self.effort.is_in_turn() {
-            return None;
-        }
-        if clock::since(self.opened) >= REPLAY_MAX {
-            return None;
-        }
-        let (batch, records) = replay::records(0, entry).ok()?;
+    /// Before an entry. `is_awaited`: this primary has written it.
+    pub(super) fn wait_for_other_shards(&mut self, entry: &[u8], is_awaited: bool) {
+        let Some(opened) = self.replay.as_ref().map(|replay| replay.opened) else { return };
+        let Ok((batch, records)) = replay::records(0, entry) else { return };
         let moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
-        let waits = (self.node.clock.unix_us() / 1000).abs_diff(moment_ms) >= LATE_MS
-            && records.flatten().any(|record| may_run_script(record.header.op, record.body))
-            && !bugs::active(Bug::RepliesBeyondNode);
-        waits.then(|| TURNSTILE.enter(WAIT_MAX))
+        let is_late = (self.node.clock.unix_us() / 1000).abs_diff(moment_ms) >= LATE_MS;
+        if is_awaited || !is_late || clock::since(opened) >= REPLAY_MAX {
+            self.replay = None;
+            return;
+        }
+        let shards = self.memory.shards();
+        let waits = shards > 1
+            && growth_bytes_max() / shards < AMPLE_BYTES
+            && self.effort.is_in_turn()
+            && (self.is_beyond_share()
+                || records.flatten().any(|record| may_take_much(record.header.op, record.body)))
+            && !bugs::active(Bug::ReplaysAllAtOnce);
+        if let Some(replay) = self.replay.as_mut().filter(|_| waits)
+            && !replay.pass.as_ref().is_some_and(Pass::is_valid)
+        {
+            replay.pass = Some(TURNSTILE.enter(WAIT_MAX));
+        }
+    }
+
+    /// After an entry. A shard that has more than its share goes on alone: the node may have borne that only of one at a time,
+    /// and the entries that free it are to come.
+    pub(super) fn let_other_shards_go(&mut self, index: LogIndex) {
+        let Some(replay) = self.replay.as_ref().filter(|replay| replay.pass.is_some()) else {
+            return;
+        };
+        if index >= replay.end || !self.is_beyond_share() {
+            self.replay.iter_mut().for_each(|replay| replay.pass = None);
+        }
     }
 }
 
