@@ -8,8 +8,8 @@ use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::FileKey;
-use holdfast_node::TOO_LONG_FOR_MEMORY;
 use holdfast_proto::resp::reply::Value;
+use holdfast_proto::slot::Slot;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -20,9 +20,10 @@ const CONNECTIONS: usize = 4;
 /// What one connection sends before it reads the answers.
 const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_KEYS: usize = 1000;
-/// A longer value goes in pieces; a command could not have more than 512 MiB.
-pub(crate) const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
-const PIECE_BYTES: usize = 8 * 1024 * 1024;
+/// A longer value goes in pieces of this length: a small proxy would cut its connections off, and a small node has no room for its copies.
+pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Those of a load that is broken off go by themselves.
+const PIECES_LIVE_MS: &[u8] = b"900000";
 /// A cluster that does not serve for so long is given up.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// A failover is over before that, and not worth a word.
@@ -297,6 +298,10 @@ impl Trouble {
     fn of(reply: &[u8], error: anyhow::Error) -> Self {
         if passes(reply) { Self::Passing(error) } else { Self::Lasting(error) }
     }
+
+    fn about(key: &[u8], reply: &[u8]) -> Self {
+        Self::of(reply, anyhow!("key {:?}: {}", lossy(key), lossy(reply)))
+    }
 }
 
 async fn work(
@@ -307,9 +312,9 @@ async fn work(
 ) -> anyhow::Result<Option<Instant>> {
     let (mut connection, mut cut) = (None, None);
     while let Some(batch) = batches.recv().await {
-        let (begun, mut is_said) = (Instant::now(), false);
+        let (begun, mut is_said, mut attempts) = (Instant::now(), false, Vec::new());
         loop {
-            match store(&target, existing, number, &mut connection, &batch).await {
+            match store(&target, existing, number, &mut connection, &batch, &mut attempts).await {
                 Ok(()) => break,
                 Err(Trouble::Lasting(error)) => return Err(error),
                 Err(Trouble::Passing(error)) if begun.elapsed() >= OUTAGE_MAX => {
@@ -336,6 +341,7 @@ async fn store(
     number: usize,
     kept: &mut Option<(Connection, u32)>,
     batch: &Batch,
+    attempts: &mut Vec<Vec<u8>>,
 ) -> Result<(), Trouble> {
     let (connection, database) = match kept {
         Some(kept) => kept,
@@ -347,7 +353,9 @@ async fn store(
     target.check_claim().await.map_err(Trouble::Lasting)?;
     if batch.keys[0].value.len() > VALUE_BYTES_MAX {
         *database = batch.database;
-        return store_in_pieces(target, connection, existing, batch.database, &batch.keys[0]).await;
+        let key = &batch.keys[0];
+        ask(connection, &key.name, &[b"SELECT", database.to_string().as_bytes()]).await?;
+        return store_in_pieces(target, connection, existing, key, attempts).await;
     }
     let select = *database != batch.database;
     if select {
@@ -361,17 +369,10 @@ async fn store(
         connection.push(&words[..if existing == Existing::Go { 6 } else { 5 }]);
     }
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
-    let (mut stored, mut too_long) = (Ok(()), None);
+    let mut stored = Ok(());
     let is_there = |error: &[u8]| existing == Existing::Stay && error.starts_with(b"BUSYKEY");
     for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
-            // Only a batch's last key is long. What is there may be the pieces of an attempt that was cut off.
-            Value::Error(text)
-                if key.is_some_and(|key| key.value.len() >= PIECE_BYTES)
-                    && (text == TOO_LONG_FOR_MEMORY.as_bytes() || is_there(&text)) =>
-            {
-                too_long = key;
-            }
             Value::Error(text) if is_there(&text) => {}
             Value::Error(text) => {
                 let error = match key {
@@ -383,67 +384,139 @@ async fn store(
             _ => continue,
         }
     }
-    stored?;
-    let Some(key) = too_long else { return Ok(()) };
-    // A node needs less memory for that.
-    store_in_pieces(target, connection, existing, batch.database, key).await
+    stored
 }
 
-/// The pieces gather as a list under the key's own name, where `RESTORE … JOIN` finds them. The payload's checksum
-/// says whether each came once.
+/// Clients may be at work, so the value gets its key only when it is whole. `attempts`: the names under which pieces were
+/// sent so far. Each has its own, for what was sent over a lost connection may still be executed.
 async fn store_in_pieces(
     target: &Target,
     connection: &mut Connection,
     existing: Existing,
-    database: u32,
-    Key { name, expires_ms, value }: &Key,
+    key: &Key,
+    attempts: &mut Vec<Vec<u8>>,
 ) -> Result<(), Trouble> {
-    ask(connection, name, &[b"SELECT", database.to_string().as_bytes()]).await?;
-    if existing == Existing::Stay && is_taken(connection, name, &value[..PIECE_BYTES]).await? {
+    let (name, pieces) = (&key.name[..], &name_of_pieces(&key.name, attempts.len())[..]);
+    attempts.push(pieces.to_vec());
+    // Its own too: an earlier run may have been broken off.
+    for left in &*attempts {
+        ask(connection, name, &[b"DEL", left]).await?;
+    }
+    let is_there = ask(connection, name, &[b"EXISTS", name]).await? != Value::Integer(0);
+    if is_there && existing == Existing::Stay {
         return Ok(());
     }
-    ask(connection, name, &[b"DEL", name]).await?;
-    let joined = async {
-        for piece in value.chunks(PIECE_BYTES) {
-            ask(connection, name, &[b"RPUSH", name, piece]).await?;
-            target.check_claim().await.map_err(Trouble::Lasting)?;
-        }
-        let expires = expires_ms.to_string();
-        ask(
-            connection,
-            name,
-            &[b"RESTORE", name, expires.as_bytes(), b"", b"ABSTTL", b"REPLACE", b"JOIN"],
-        )
-        .await
-    };
-    let joined = joined.await;
-    if let Err(Trouble::Lasting(_)) = joined {
-        target.check_claim().await.map_err(Trouble::Lasting)?;
-        ask(connection, name, &[b"DEL", name]).await?;
+    let mut stored = join(target, connection, key, pieces).await;
+    target.check_claim().await.map_err(Trouble::Lasting)?;
+    if stored.is_ok() {
+        stored = give_name(connection, existing, key, pieces).await;
     }
-    joined.map(drop)
+    if let Err(Trouble::Lasting(_)) = stored {
+        ask(connection, name, &[b"DEL", pieces]).await?;
+    }
+    stored
 }
 
-/// Whether a key exists, and is not the pieces of an attempt that was cut off.
-async fn is_taken(connection: &mut Connection, key: &[u8], first: &[u8]) -> Result<bool, Trouble> {
-    Ok(match ask(connection, key, &[b"TYPE", key]).await?.as_bytes() {
-        Some(b"none") => false,
-        Some(b"list") => {
-            ask(connection, key, &[b"LINDEX", key, b"0"]).await?.as_bytes() != Some(first)
+/// The pieces gather as a list, where `RESTORE … JOIN` finds them. The payload's checksum says whether each came once.
+async fn join(
+    target: &Target,
+    connection: &mut Connection,
+    Key { name, value, .. }: &Key,
+    pieces: &[u8],
+) -> Result<(), Trouble> {
+    let expire: &[&[u8]] = &[b"PEXPIRE", pieces, PIECES_LIVE_MS];
+    ask_at_once(connection, name, &[&[b"RPUSH", pieces, b""], expire]).await?;
+    for (count, piece) in (2..).zip(value.chunks(VALUE_BYTES_MAX)) {
+        if ask(connection, name, &[b"RPUSH", pieces, piece]).await? != Value::Integer(count) {
+            let error = anyhow!("key {:?}: its pieces were evicted: raise maxmemory", lossy(name));
+            return Err(Trouble::Lasting(error));
         }
-        _ => true,
+        ask(connection, name, expire).await?;
+        target.check_claim().await.map_err(Trouble::Lasting)?;
+    }
+    let words: [&[u8]; 6] = [b"RESTORE", pieces, PIECES_LIVE_MS, b"", b"REPLACE", b"JOIN"];
+    ask(connection, name, &words).await.map(drop)
+}
+
+/// If the value is gone by now, it is as if it had expired or been evicted under its key.
+async fn give_name(
+    connection: &mut Connection,
+    existing: Existing,
+    Key { name, expires_ms, .. }: &Key,
+    pieces: &[u8],
+) -> Result<(), Trouble> {
+    let expires = expires_ms.to_string();
+    let expire: &[&[u8]] = match expires_ms {
+        0 => &[b"PERSIST", pieces],
+        _ => &[b"PEXPIREAT", pieces, expires.as_bytes()],
+    };
+    let commands: [&[&[u8]]; 4] =
+        [&[b"UNLINK", name], expire, &[b"RENAMENX", pieces, name], &[b"UNLINK", pieces]];
+    let first = usize::from(existing == Existing::Stay);
+    ask_at_once(connection, name, &commands[first..]).await
+}
+
+/// As a transaction. That a key is not there is no error.
+async fn ask_at_once(
+    connection: &mut Connection,
+    key: &[u8],
+    commands: &[&[&[u8]]],
+) -> Result<(), Trouble> {
+    ask(connection, key, &[b"MULTI"]).await?;
+    for words in commands {
+        if let Err(trouble) = ask(connection, key, words).await {
+            ask(connection, key, &[b"DISCARD"]).await?;
+            return Err(trouble);
+        }
+    }
+    let Value::Array(replies) = ask(connection, key, &[b"EXEC"]).await? else {
+        return Err(Trouble::about(key, b"EXEC answers no list"));
+    };
+    replies.iter().try_for_each(|reply| match reply {
+        Value::Error(text) if text != b"ERR no such key".as_slice() => {
+            Err(Trouble::about(key, text))
+        }
+        _ => Ok(()),
     })
+}
+
+/// In the key's slot, with a co-location rule for its prefix or without: no rule has a blank.
+fn name_of_pieces(key: &[u8], attempt: usize) -> Vec<u8> {
+    let slot = Slot::of_key(key);
+    let mut name = [key, format!(" holdfast-pieces:{attempt}:").as_bytes()].concat();
+    let stem = name.len();
+    // One in 16,384 fits.
+    for number in 0u64.. {
+        name.truncate(stem);
+        name.extend_from_slice(number.to_string().as_bytes());
+        if Slot::of_key(&name) == slot {
+            break;
+        }
+    }
+    name
 }
 
 async fn ask(connection: &mut Connection, key: &[u8], words: &[&[u8]]) -> Result<Value, Trouble> {
     match connection.call(words).await.map_err(|error| Trouble::Passing(error.into()))? {
-        Value::Error(text) => {
-            Err(Trouble::of(&text, anyhow!("key {:?}: {}", lossy(key), lossy(&text))))
-        }
+        Value::Error(text) => Err(Trouble::about(key, &text)),
         reply => Ok(reply),
     }
 }
 
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_gather_under_another_name_in_the_same_slot() {
+        for key in [&b""[..], b"plain", b"a{tag}b", b"open{", b"{}empty", b"\xff}{"] {
+            let name = name_of_pieces(key, 0);
+            assert!(name.len() > key.len() && name.starts_with(key));
+            assert_eq!(Slot::of_key(&name), Slot::of_key(key));
+        }
+    }
 }

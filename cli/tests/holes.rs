@@ -1,13 +1,17 @@
-//! What deleted values leave in the heap does not take a node beyond its memory.
+//! Nothing takes a node beyond its memory: not what deleted values leave in the heap, nor what short commands make.
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters;
+use crate::content::Redis;
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
+use holdfast_engine::rdb::crc64;
 use holdfast_proto::resp::reply::Value;
+use holdfast_proto::slot::Slot;
 use rustix::process::Signal;
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const LIMIT_MIB: u64 = 310;
@@ -121,4 +125,156 @@ async fn writes_that_swell_end_no_node() {
     assert_eq!(found, Value::Integer(added as i64));
     let peaks: Vec<_> = nodes.iter().copied().map(peak_mib).collect();
     assert!(added < 3000 && peaks.iter().all(|peak| *peak < LIMIT_MIB), "{added} added, {peaks:?}");
+}
+
+/// Of one copy, on a node of [`LIMIT_MIB`].
+async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
+    let limit = LIMIT_MIB.to_string();
+    let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
+    Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
+}
+
+/// Of a string of about that length, compressed 88 times.
+fn dump_of_zeros(len: u32) -> Vec<u8> {
+    let runs = len / 264;
+    let packed = [&[0, 0][..], &[0xe0, 0xff, 0].repeat(runs as usize)].concat();
+    let length = |it: u32| [&[0x80][..], &it.to_be_bytes()].concat();
+    let lengths = [packed.len() as u32, 1 + runs * 264].map(length).concat();
+    let body = [&[0, 0xc3][..], &lengths, &packed, &[9, 0]].concat();
+    [&body[..], &crc64::update(0, &body).to_le_bytes()].concat()
+}
+
+#[tokio::test]
+async fn short_requests_with_long_results_end_no_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let (node, mut client) = (cluster.pids("node")[0], cluster.connect().await.unwrap());
+    let long = "x".repeat(1 << 20);
+    let many = |word: &str| format!(" {word}").repeat(400);
+    let script = "return#redis.call('MGET',unpack(ARGV))";
+    for (command, expected) in [
+        ("CONFIG SET maxmemory 30mb".to_owned(), "OK"),
+        (format!("SET v1 {long}"), "OK"),
+        (format!("SADD s {long}"), "1"),
+        (format!("HSET h {long} 1"), "1"),
+        (format!("RPUSH l{}", many("1")), "400"),
+        ("SRANDMEMBER s -400".to_owned(), "too long"),
+        ("HRANDFIELD h -400".to_owned(), "too long"),
+        ("SORT l BY v* ALPHA STORE sorted".to_owned(), "400"),
+        ("SORT l GET v* STORE sorted".to_owned(), "OOM"),
+        ("LLEN sorted".to_owned(), "400"),
+        ("SETRANGE a 11000 x".to_owned(), "11001"),
+        ("LCS a a LEN".to_owned(), "11001"),
+        (format!("EVAL {script} 0{}", many("v1")), "it may hold"),
+    ] {
+        let words: Vec<&str> = command.split(' ').collect();
+        let reply = format!("{:?}", client.call(&words).await.unwrap());
+        let (name, peak) = (&command[..command.len().min(30)], peak_mib(node));
+        assert!(reply.contains(expected) && peak < LIMIT_MIB, "{name}: {reply:.99}, {peak} MiB");
+    }
+    let reply = client.call(&[&b"RESTORE"[..], b"zeros", b"0", &dump_of_zeros(400 << 20)]).await;
+    let (reply, peak) = (format!("{:?}", reply.unwrap()), peak_mib(node));
+    assert!(reply.contains("OOM") && peak < LIMIT_MIB, "{reply}, {peak} MiB");
+}
+
+/// Takes so many megabytes for a while, and counts its runs in its key.
+fn holding_script(megabytes: u32) -> String {
+    format!(
+        "local held, text = {{}}, string.rep('x', 1000000) \
+        for i = 1, {megabytes} do held[i] = text .. i end \
+        for i = 1, 3000000 do end \
+        return redis.call('INCR', KEYS[1])"
+    )
+}
+
+#[tokio::test]
+async fn what_took_much_memory_is_not_replayed() {
+    let huge_pages = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if huge_pages.is_ok_and(|it| it.contains("[always]")) {
+        return eprintln!("skipped: page faults do not tell of memory here");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let mut client = cluster.connect().await.unwrap();
+    let replica = async || cluster.status().await.unwrap().nodes.pop()?.replicas.pop();
+    let before = replica().await.unwrap().applied_index;
+    client.call(&["EVAL", &holding_script(100), "1", "k"]).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    // Only to be had by asking.
+    while replica().await.is_none_or(|it| it.checkpoint_index <= before) {
+        assert!(Instant::now() < deadline, "no checkpoint has followed");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Each shard gets the scripts, one shard after the other, and then they all replay them.
+async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), shards).await;
+    let mut client = cluster.connect().await.unwrap();
+    let shard_of = |key: &String| u32::from(Slot::of_key(key.as_bytes()).get()) * shards / 16384;
+    let key_of = |shard| (0..).map(|it: u32| it.to_string()).find(|key| shard_of(key) == shard);
+    let keys: Vec<String> = (0..shards).filter_map(key_of).collect();
+    for key in &keys {
+        // A checkpoint takes the place of the first round at once, of the second only later.
+        for script in scripts.repeat(2) {
+            let reply = client.call(&["EVAL", script, "1", key]).await.unwrap();
+            assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
+        }
+    }
+    let options = cluster.options().clone();
+    cluster.kill_all();
+    // What is newer is not taken for a replay.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let limit = LIMIT_MIB.to_string();
+    let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
+    let cluster = Cluster::start_in(folder.path(), &options, &environment).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    for key in &keys {
+        assert!(matches!(client.call(&["INCR", key]).await.unwrap(), Value::Integer(2..)));
+    }
+    let peak = peak_mib(cluster.pids("node")[0]);
+    assert!(peak < LIMIT_MIB, "{peak}");
+}
+
+#[tokio::test]
+async fn shards_replay_large_scripts_one_after_the_other() {
+    replay_on_each_shard(6, &[&holding_script(70)]).await;
+}
+
+#[tokio::test]
+async fn and_what_took_them_beyond_their_share() {
+    let take = "redis.call('SET', KEYS[1], 'x') \
+        for i = 1, 60 do redis.call('APPEND', KEYS[1], string.rep('x', 1000000)) end";
+    let free = "redis.call('DEL', KEYS[1]) redis.call('INCR', KEYS[1])";
+    replay_on_each_shard(6, &[take, free]).await;
+}
+
+#[tokio::test]
+async fn a_value_that_is_too_long_for_one_write_is_imported_in_pieces() {
+    let folder = tempfile::tempdir().unwrap();
+    let redis = Redis::start(folder.path(), clusters::ports(), &["--rdbcompression", "no"]).await;
+    let Some(redis) = redis else { return };
+    let mut source = redis.connect().await;
+    // 100 MiB that nothing shortens on their way.
+    let noise =
+        (0..1u64 << 17).flat_map(|at| (at * at).wrapping_mul(u64::MAX / 3 + 12345).to_be_bytes());
+    let value = noise.collect::<Vec<u8>>().repeat(100);
+    source.call(&[&b"SET"[..], b"long", &value]).await.unwrap();
+    source
+        .call(&[&b"SET"[..], b"dated", &value[..9 << 20], b"PXAT", b"4000000000000"])
+        .await
+        .unwrap();
+    source.call(&["SAVE"]).await.unwrap();
+    let cluster = small_cluster(&folder.path().join("cluster"), 1).await;
+    let mut client = cluster.connect().await.unwrap();
+    let file = folder.path().join("dump.rdb");
+    clusters::json(&cluster.folder, &["import", file.to_str().unwrap()]).await;
+    for words in
+        [&["BITCOUNT", "long"][..], &["DBSIZE"], &["TTL", "long"], &["PEXPIRETIME", "dated"]]
+    {
+        assert_eq!(client.call(words).await.unwrap(), source.call(words).await.unwrap());
+    }
+    let peak = peak_mib(cluster.pids("node")[0]);
+    assert!(peak < LIMIT_MIB, "{peak}");
 }
