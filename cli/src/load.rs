@@ -7,7 +7,7 @@ use crate::cluster::{ClusterArgs, as_internal_user, redirect};
 use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
-use holdfast_engine::rdb::FileKey;
+use holdfast_engine::rdb::{FileKey, kind};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,7 @@ const BATCH_KEYS: usize = 1000;
 pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Those of a load that is broken off go by themselves.
 const PIECES_LIVE_MS: &[u8] = b"900000";
+const EVICTED: &[u8] = b"its pieces were evicted: raise maxmemory";
 /// A cluster that does not serve for so long is given up.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// A failover is over before that, and not worth a word.
@@ -425,24 +426,28 @@ async fn join(
     pieces: &[u8],
 ) -> Result<(), Trouble> {
     let expire: &[&[u8]] = &[b"PEXPIRE", pieces, PIECES_LIVE_MS];
-    ask_at_once(connection, name, &[&[b"RPUSH", pieces, b""], expire]).await?;
+    let begun = ask_at_once(connection, name, &[&[b"RPUSH", pieces, b""], expire]).await?;
+    if let Some(Value::Error(text)) = begun.first() {
+        return Err(Trouble::about(name, text));
+    }
     for (count, piece) in (2..).zip(value.chunks(VALUE_BYTES_MAX)) {
-        if ask(connection, name, &[b"RPUSH", pieces, piece]).await? != Value::Integer(count) {
-            let error = anyhow!("key {:?}: its pieces were evicted: raise maxmemory", lossy(name));
-            return Err(Trouble::Lasting(error));
+        // One that comes late must not make the list anew, without an expiry.
+        if ask(connection, name, &[b"RPUSHX", pieces, piece]).await? != Value::Integer(count)
+            || ask(connection, name, expire).await? != Value::Integer(1)
+        {
+            return Err(Trouble::about(name, EVICTED));
         }
-        ask(connection, name, expire).await?;
         target.check_claim().await.map_err(Trouble::Lasting)?;
     }
     let words: [&[u8]; 6] = [b"RESTORE", pieces, PIECES_LIVE_MS, b"", b"REPLACE", b"JOIN"];
     ask(connection, name, &words).await.map(drop)
 }
 
-/// If the value is gone by now, it is as if it had expired or been evicted under its key.
+/// Nothing happens to the key unless the value is there: this too may be executed after the next attempt.
 async fn give_name(
     connection: &mut Connection,
     existing: Existing,
-    Key { name, expires_ms, .. }: &Key,
+    Key { name, expires_ms, value }: &Key,
     pieces: &[u8],
 ) -> Result<(), Trouble> {
     let expires = expires_ms.to_string();
@@ -450,18 +455,26 @@ async fn give_name(
         0 => &[b"PERSIST", pieces],
         _ => &[b"PEXPIREAT", pieces, expires.as_bytes()],
     };
-    let commands: [&[&[u8]]; 4] =
-        [&[b"UNLINK", name], expire, &[b"RENAMENX", pieces, name], &[b"UNLINK", pieces]];
-    let first = usize::from(existing == Existing::Stay);
-    ask_at_once(connection, name, &commands[first..]).await
+    let rename: &[u8] = if existing == Existing::Go { b"RENAME" } else { b"RENAMENX" };
+    let commands = [expire, &[rename, pieces, name], &[b"UNLINK", pieces]];
+    match &ask_at_once(connection, name, &commands).await?[..] {
+        // All its fields may have expired, as they would have under its key.
+        [Value::Integer(0), ..] if value[0] == kind::HASH_METADATA => Ok(()),
+        [Value::Integer(0), ..] => Err(Trouble::about(name, EVICTED)),
+        [Value::Error(text), ..] => Err(Trouble::about(name, text)),
+        [_, Value::Error(text), ..] if text != b"ERR no such key".as_slice() => {
+            Err(Trouble::about(name, text))
+        }
+        _ => Ok(()),
+    }
 }
 
-/// As a transaction. That a key is not there is no error.
+/// The replies of a transaction.
 async fn ask_at_once(
     connection: &mut Connection,
     key: &[u8],
     commands: &[&[&[u8]]],
-) -> Result<(), Trouble> {
+) -> Result<Vec<Value>, Trouble> {
     ask(connection, key, &[b"MULTI"]).await?;
     for words in commands {
         if let Err(trouble) = ask(connection, key, words).await {
@@ -469,15 +482,10 @@ async fn ask_at_once(
             return Err(trouble);
         }
     }
-    let Value::Array(replies) = ask(connection, key, &[b"EXEC"]).await? else {
-        return Err(Trouble::about(key, b"EXEC answers no list"));
-    };
-    replies.iter().try_for_each(|reply| match reply {
-        Value::Error(text) if text != b"ERR no such key".as_slice() => {
-            Err(Trouble::about(key, text))
-        }
-        _ => Ok(()),
-    })
+    match ask(connection, key, &[b"EXEC"]).await? {
+        Value::Array(replies) => Ok(replies),
+        _ => Err(Trouble::about(key, b"EXEC answers no list")),
+    }
 }
 
 /// In the key's slot, with a co-location rule for its prefix or without: no rule has a blank.
