@@ -33,6 +33,10 @@ const LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// long as a million writes.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
 const DATA_BYTES_PER_S: u64 = 50 << 20;
+/// Or at once after a peak of memory. If those come again and again, as in a cache under bursts, each further checkpoint waits
+/// about twice as long as the last, so many times; until there has been none for the second figure.
+const PEAKS_MAX: u32 = 5;
+const PEAKS_FORGOTTEN: Duration = Duration::from_secs(1200);
 /// The log of one replica takes no more than this part of the disk until a checkpoint is due.
 const LOG_DISK_PART: u64 = 16;
 /// Nor those of all replicas together more than this one.
@@ -93,9 +97,10 @@ pub(super) struct CheckpointJob {
     log_bytes: u64,
     /// What applying the entries since the last one has taken.
     pub(super) replay: Duration,
-    /// One of them had a peak of memory; and one before the last checkpoint.
+    /// One of them had a peak of memory.
     has_peak: bool,
-    had_peak: bool,
+    /// So many checkpoints in a row came behind one, up to [`PEAKS_MAX`].
+    peaks: u32,
     save_points: Option<SavePoints>,
     earmark: Arc<Earmark>,
     /// What the ones that failed since the last were to free.
@@ -134,7 +139,7 @@ impl CheckpointJob {
             log_bytes: 0,
             replay: Duration::ZERO,
             has_peak: false,
-            had_peak: false,
+            peaks: 0,
             save_points: None,
             earmark: Arc::new(Earmark::new(room)),
             unsaved_log_bytes: 0,
@@ -251,7 +256,8 @@ impl CheckpointJob {
 
     fn count_anew(&mut self) {
         (self.changes, self.log_bytes, self.replay) = (0, 0, Duration::ZERO);
-        self.had_peak = std::mem::take(&mut self.has_peak);
+        let before = if clock::since(self.last_end) < PEAKS_FORGOTTEN { self.peaks } else { 0 };
+        self.peaks = if std::mem::take(&mut self.has_peak) { PEAKS_MAX.min(before + 1) } else { 0 };
     }
 
     /// Ends a checkpoint under way; its file disappears with the writer.
@@ -302,9 +308,8 @@ impl CheckpointJob {
         let replay_max = REPLAY_MAX + Duration::from_secs(used_memory / DATA_BYTES_PER_S);
         let has_halved =
             self.last_bytes.0.saturating_sub(used_memory) >= HALVED_BYTES_MIN.max(used_memory);
-        // Peaks that come again and again do not have one follow the other.
         let hides_peak = self.has_peak
-            && (!self.had_peak || clock::since(self.last_end) >= replay_max)
+            && clock::since(self.last_end) >= replay_max * ((1 << self.peaks) - 1)
             && self.expected_len(used_memory) <= room.left_for_checkpoints();
         if self.wanted
             || self.log_bytes >= log_bytes_max(used_memory, room)

@@ -82,8 +82,14 @@ impl Drop for Pass<'_> {
 }
 
 impl Pass<'_> {
-    fn is_valid(&self) -> bool {
-        lock(&self.turnstile.tickets).served.0 == self.ticket
+    /// Its time begins anew, unless it has been passed.
+    fn renew(&self) -> bool {
+        let mut tickets = lock(&self.turnstile.tickets);
+        let is_valid = tickets.served.0 == self.ticket;
+        if is_valid {
+            tickets.served.1 = clock::monotonic();
+        }
+        is_valid
     }
 }
 
@@ -92,12 +98,15 @@ pub(super) struct Replay {
     opened: Instant,
     /// Of its log then.
     end: LogIndex,
-    pass: Option<Pass<'static>>,
+    /// With when it was taken.
+    pass: Option<(Pass<'static>, Instant)>,
+    /// Its data have been within their share. Those that a lowered limit has left beyond it are no passing matter.
+    was_within: bool,
 }
 
 impl Replay {
     pub(super) fn new(end: LogIndex) -> Self {
-        Self { opened: clock::instant(), end, pass: None }
+        Self { opened: clock::instant(), end, pass: None, was_within: false }
     }
 }
 
@@ -113,26 +122,28 @@ impl Executor {
             return;
         }
         let shards = self.memory.shards();
-        let waits = shards > 1
-            && growth_bytes_max() / shards < AMPLE_BYTES
-            && self.effort.is_in_turn()
-            && (self.is_beyond_share()
-                || records.flatten().any(|record| may_take_much(record.header.op, record.body)))
+        if shards == 1 || growth_bytes_max() / shards >= AMPLE_BYTES || !self.effort.is_in_turn() {
+            return;
+        }
+        let is_beyond = self.is_beyond_share();
+        let Some(replay) = &mut self.replay else { return };
+        replay.was_within |= !is_beyond;
+        let waits = (is_beyond && replay.was_within
+            || records.flatten().any(|record| may_take_much(record.header.op, record.body)))
             && !bugs::active(Bug::ReplaysAllAtOnce);
-        if let Some(replay) = self.replay.as_mut().filter(|_| waits)
-            && !replay.pass.as_ref().is_some_and(Pass::is_valid)
-        {
-            replay.pass = Some(TURNSTILE.enter(WAIT_MAX));
+        replay.pass.take_if(|(pass, taken)| clock::since(*taken) >= WAIT_MAX || !pass.renew());
+        if waits && replay.pass.is_none() {
+            replay.pass = Some((TURNSTILE.enter(WAIT_MAX), clock::instant()));
         }
     }
 
-    /// After an entry. A shard that has more than its share goes on alone: the node may have borne that only of one at a time,
+    /// After an entry. A shard that has gone beyond its share goes on alone: the node may have borne that only of one at a time,
     /// and the entries that free it are to come.
     pub(super) fn let_other_shards_go(&mut self, index: LogIndex) {
         let Some(replay) = self.replay.as_ref().filter(|replay| replay.pass.is_some()) else {
             return;
         };
-        if index >= replay.end || !self.is_beyond_share() {
+        if index >= replay.end || !replay.was_within || !self.is_beyond_share() {
             self.replay.iter_mut().for_each(|replay| replay.pass = None);
         }
     }
