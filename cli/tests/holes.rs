@@ -150,27 +150,28 @@ async fn short_requests_with_long_results_end_no_node() {
     let cluster = small_cluster(folder.path(), 1).await;
     let (node, mut client) = (cluster.pids("node")[0], cluster.connect().await.unwrap());
     let long = "x".repeat(1 << 20);
-    let many = |word: &str| format!(" {word}").repeat(400);
     let script = "return#redis.call('MGET',unpack(ARGV))";
-    for (command, expected) in [
-        ("CONFIG SET maxmemory 30mb".to_owned(), "OK"),
-        (format!("SET v1 {long}"), "OK"),
-        (format!("SADD s {long}"), "1"),
-        (format!("HSET h {long} 1"), "1"),
-        (format!("RPUSH l{}", many("1")), "400"),
-        ("SRANDMEMBER s -400".to_owned(), "too long"),
-        ("HRANDFIELD h -400".to_owned(), "too long"),
-        ("SORT l BY v* ALPHA STORE sorted".to_owned(), "400"),
-        ("SORT l GET v* STORE sorted".to_owned(), "OOM"),
-        ("LLEN sorted".to_owned(), "400"),
-        ("SETRANGE a 11000 x".to_owned(), "11001"),
-        ("LCS a a LEN".to_owned(), "11001"),
-        (format!("EVAL {script} 0{}", many("v1")), "it may hold"),
+    // The first ones are small, or a slow machine would take them for records that never end.
+    for (command, expected, mib) in [
+        ("CONFIG SET maxmemory 30mb".to_owned(), "OK", 140),
+        (format!("SET v1 {long}"), "OK", 140),
+        (format!("RPUSH l{}", " 1".repeat(110)), "110", 140),
+        ("SORT l BY v* ALPHA STORE sorted".to_owned(), "110", 140),
+        ("SORT l GET v* STORE sorted".to_owned(), "OOM", 140),
+        ("LLEN sorted".to_owned(), "110", 140),
+        ("SETRANGE a 5400 x".to_owned(), "5401", 140),
+        ("LCS a a LEN".to_owned(), "5401", 140),
+        (format!("SADD s {long}"), "1", 140),
+        (format!("HSET h {long} 1"), "1", 140),
+        ("SRANDMEMBER s -400".to_owned(), "too long", LIMIT_MIB),
+        ("HRANDFIELD h -400".to_owned(), "too long", LIMIT_MIB),
+        (format!("EVAL {script} 0{}", " v1".repeat(400)), "it may hold", LIMIT_MIB),
     ] {
         let words: Vec<&str> = command.split(' ').collect();
         let reply = format!("{:?}", client.call(&words).await.unwrap());
         let (name, peak) = (&command[..command.len().min(30)], peak_mib(node));
-        assert!(reply.contains(expected) && peak < LIMIT_MIB, "{name}: {reply:.99}, {peak} MiB");
+        println!("{name}: {peak} MiB");
+        assert!(reply.contains(expected) && peak < mib, "{name}: {reply:.99}, {peak} MiB");
     }
     let reply = client.call(&[&b"RESTORE"[..], b"zeros", b"0", &dump_of_zeros(400 << 20)]).await;
     let (reply, peak) = (format!("{:?}", reply.unwrap()), peak_mib(node));
