@@ -4,6 +4,7 @@
 mod catching_up;
 mod cluster;
 mod log_stores;
+mod membership;
 mod random;
 mod time;
 mod transport;
