@@ -6,7 +6,7 @@ use crate::clusters;
 use crate::content::Redis;
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
-use holdfast_engine::rdb::crc64;
+use holdfast_engine::rdb::{crc64, kind};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use rustix::process::Signal;
@@ -134,16 +134,6 @@ async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
     Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
 }
 
-/// Of a string of about that length, compressed 88 times.
-fn dump_of_zeros(len: u32) -> Vec<u8> {
-    let runs = len / 264;
-    let packed = [&[0, 0][..], &[0xe0, 0xff, 0].repeat(runs as usize)].concat();
-    let length = |it: u32| [&[0x80][..], &it.to_be_bytes()].concat();
-    let lengths = [packed.len() as u32, 1 + runs * 264].map(length).concat();
-    let body = [&[0, 0xc3][..], &lengths, &packed, &[9, 0]].concat();
-    [&body[..], &crc64::update(0, &body).to_le_bytes()].concat()
-}
-
 #[tokio::test]
 async fn short_requests_with_long_results_end_no_node() {
     let folder = tempfile::tempdir().unwrap();
@@ -173,9 +163,42 @@ async fn short_requests_with_long_results_end_no_node() {
         println!("{name}: {peak} MiB");
         assert!(reply.contains(expected) && peak < mib, "{name}: {reply:.99}, {peak} MiB");
     }
-    let reply = client.call(&[&b"RESTORE"[..], b"zeros", b"0", &dump_of_zeros(400 << 20)]).await;
-    let (reply, peak) = (format!("{:?}", reply.unwrap()), peak_mib(node));
-    assert!(reply.contains("OOM") && peak < LIMIT_MIB, "{reply}, {peak} MiB");
+}
+
+fn rdb_length(len: u32) -> Vec<u8> {
+    [&[0x80][..], &len.to_be_bytes()].concat()
+}
+
+/// A string of about that length, compressed 88 times.
+fn rdb_zeros(len: u32) -> Vec<u8> {
+    let runs = len / 264;
+    let packed = [&[0, 0][..], &[0xe0, 0xff, 0].repeat(runs as usize)].concat();
+    [vec![0xc3], rdb_length(packed.len() as u32), rdb_length(1 + runs * 264), packed].concat()
+}
+
+#[tokio::test]
+async fn payloads_that_swell_end_no_node() {
+    const NUMBERS: u32 = 7_000_000;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let (node, mut client) = (cluster.pids("node")[0], cluster.connect().await.unwrap());
+    let mut numbers = rdb_length(NUMBERS);
+    for number in 0..NUMBERS {
+        numbers.push(0xc2);
+        numbers.extend_from_slice(&number.to_le_bytes());
+    }
+    for (name, head, value) in [
+        ("string", &[kind::STRING][..], rdb_zeros(400 << 20)),
+        ("member", &[kind::SET, 1], rdb_zeros(150 << 20)),
+        ("numbers", &[kind::SET], numbers),
+    ] {
+        let mut payload = [head, &value, &[9, 0]].concat();
+        payload.extend(crc64::update(0, &payload).to_le_bytes());
+        let reply = client.call(&[b"RESTORE", name.as_bytes(), b"0", &payload]).await;
+        let (reply, peak) = (format!("{:?}", reply.unwrap()), peak_mib(node));
+        println!("{name}: {peak} MiB");
+        assert!(reply.contains("OOM") && peak < LIMIT_MIB, "{name}: {reply}, {peak} MiB");
+    }
 }
 
 /// Takes so many megabytes for a while, and counts its runs in its key.

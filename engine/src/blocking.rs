@@ -65,7 +65,19 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
+    /// It has the names of its keys three times.
     pub(crate) fn memory(&self) -> usize {
+        self.counted() + self.request.keys.iter().map(|key| key.len()).sum::<usize>()
+    }
+
+    /// What its texts take, if they are long.
+    fn long_bytes(&self) -> usize {
+        const SHORT_BYTES: usize = 4 << 10;
+        if self.command.len() <= SHORT_BYTES { 0 } else { 3 * self.command.len() }
+    }
+
+    /// As [`growth`](crate::growth).
+    pub(crate) fn counted(&self) -> usize {
         self.command.len() * 2 + 256 + self.request.keys.len() * 256
     }
 }
@@ -81,11 +93,15 @@ pub(crate) struct Waiters {
     next_order: u64,
     /// Approximate bytes.
     memory: usize,
+    /// The sum of [`Waiter::long_bytes`].
+    long_bytes: usize,
     /// Keys that changed during the current record and that somebody waits for, without repeats.
     ready: VecDeque<(u16, Box<[u8]>)>,
     /// The same, to be looked up.
     is_ready: BTreeSet<(u16, Box<[u8]>)>,
     resumed: Option<u64>,
+    /// Those that the current record runs again because their time has come, in the order in which they blocked.
+    looking: Vec<u64>,
 }
 
 impl Waiters {
@@ -118,6 +134,7 @@ impl Waiters {
         }
         self.by_name.insert(waiter.name, order);
         self.memory += waiter.memory();
+        self.long_bytes += waiter.long_bytes();
         self.waiters.insert(order, waiter);
     }
 
@@ -183,6 +200,7 @@ impl Waiters {
         }
         self.by_name.remove(&waiter.name);
         self.memory -= waiter.memory();
+        self.long_bytes -= waiter.long_bytes();
         if self.waiters.is_empty() {
             self.ready.clear();
             self.is_ready.clear();
@@ -212,6 +230,35 @@ impl Waiters {
         if let Some((db, key)) = place {
             self.key_changed(db, &key);
         }
+    }
+
+    /// Some waiters of a slot whose time to be looked at has come.
+    pub(crate) fn to_look_again(&self, slot: Slot, now_ms: u64) -> Vec<u64> {
+        const TOGETHER_MAX: usize = 64;
+        let is_due = |order: &u64| {
+            let waiter = &self.waiters[order];
+            waiter.name.slot == slot && waiter.request.look_again_ms.is_some_and(|at| at <= now_ms)
+        };
+        self.deadlines.iter().take(TOGETHER_MAX).map(|(_, order)| *order).filter(is_due).collect()
+    }
+
+    /// From level 22 on: has these looked at again, and no others of their keys. Those can be thousands.
+    pub(crate) fn look_again_at(&mut self, orders: BTreeSet<u64>) {
+        orders.iter().for_each(|order| self.set_look_again(*order, None));
+        self.looking.extend(orders);
+    }
+
+    /// Whether one more may wait while the shard has so much `room`. Long ones share half of it: they may stay for good,
+    /// and a checkpoint holds them all once more.
+    pub(crate) fn has_room_for(&self, waiter: &Waiter, room: usize) -> bool {
+        const ALWAYS_BYTES: usize = 8 << 20;
+        waiter.long_bytes() == 0
+            || self.long_bytes + waiter.long_bytes() <= room.max(ALWAYS_BYTES)
+            || bugs::active(Bug::LongWaitersFillShard)
+    }
+
+    pub(crate) fn take_looking(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.looking)
     }
 
     /// Removes all waiters of a worker; returns them in the order in which they blocked.
@@ -291,16 +338,21 @@ impl Waiters {
     /// and nothing that a shard proposes itself can be put off, nor overtaken by the news that a client has left.
     pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = WaiterName> {
         const RUN_AGAIN_MAX: usize = 4;
+        /// Time-outs do not wait behind so many others.
+        const PASSED_MAX: usize = 1024;
         let mut run_again = 0;
         self.deadlines
             .iter()
             .take_while(move |&&(deadline, _)| deadline <= now_ms)
             .filter_map(|(_, order)| self.waiters.get(order))
-            .take_while(move |waiter| {
-                run_again += usize::from(waiter.request.deadline_ms.is_none_or(|at| at > now_ms));
-                run_again <= RUN_AGAIN_MAX || bugs::active(Bug::AllLookAgain)
+            .map(move |waiter| {
+                let runs = waiter.request.deadline_ms.is_none_or(|at| at > now_ms);
+                run_again += usize::from(runs);
+                (waiter.name, if runs { run_again } else { 0 })
             })
-            .map(|waiter| waiter.name)
+            .take_while(|(_, nth)| *nth <= PASSED_MAX)
+            .filter(|(_, nth)| *nth <= RUN_AGAIN_MAX || bugs::active(Bug::AllLookAgain))
+            .map(|(name, _)| name)
     }
 
     /// Approximate bytes.

@@ -13,6 +13,8 @@ use proptest::prelude::*;
 mod costs;
 #[path = "eviction_tests.rs"]
 mod eviction;
+#[path = "heap_tests.rs"]
+mod heap;
 #[path = "overhead_tests.rs"]
 mod overhead;
 #[path = "replica_tests.rs"]
@@ -25,6 +27,7 @@ mod waiters;
 /// Proxy workers and their engine under test.
 struct Client {
     engine: Engine,
+    level: u16,
     time_ms: u64,
     grow_to: u64,
     worker: u64,
@@ -38,6 +41,7 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
+            level: crate::LEVEL,
             grow_to: u64::MAX,
             engine: Engine::new(EngineConfig::default()),
             time_ms: 1_000_000,
@@ -67,7 +71,7 @@ impl Client {
         self.out.clear();
         self.time_ms += 1;
         let batch = BatchHeader {
-            level: crate::LEVEL,
+            level: self.level,
             count: 1,
             time_ms: self.time_ms,
             seed: self.time_ms,

@@ -84,7 +84,7 @@ struct Header {
 const _: () = assert!(size_of::<Header>() == HEADER_LEN);
 
 /// Bytes. What one value has beyond 64 GiB is not accounted.
-const ACCOUNT_UNIT: usize = 16;
+pub(crate) const ACCOUNT_UNIT: usize = 16;
 
 const _: () = assert!(size_of::<List>() == INLINE_LEN && align_of::<List>() == 8);
 const _: () = assert!(size_of::<Set>() == INLINE_LEN && align_of::<Set>() == 8);

@@ -34,7 +34,11 @@ pub(crate) const ELEMENT: usize = 16;
 /// What an entry takes while it is pending in a group.
 pub(crate) const PENDING: usize = 4 * ELEMENT;
 /// What a consumer takes besides its name.
-const CONSUMER: usize = 8 * ELEMENT;
+pub(crate) const CONSUMER: usize = 8 * ELEMENT;
+/// What a group and a producer count besides their names, and an entry of a producer.
+pub(crate) const GROUP: usize = 16 * ELEMENT;
+pub(crate) const PRODUCER: usize = 12 * ELEMENT;
+pub(crate) const PRODUCED: usize = 4 * ELEMENT;
 const NUMBER_LEN_MAX: usize = "-9223372036854775808".len();
 
 /// The count. Part of the replicated state and of its audits, but not of its digest: it tells how the data came about.
@@ -174,6 +178,9 @@ impl Growth {
         let beside = match value {
             // A replica that has restarted keeps it as a number.
             Value::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return self.add(0),
+            Value::Stream(stream) if level >= 22 => {
+                beside_entries(stream) + stream.producers().map_or(0, Producers::len) * PRODUCER
+            }
             Value::Stream(stream) if level >= 5 => beside_entries(stream),
             _ => 0,
         };
@@ -233,11 +240,11 @@ pub(crate) fn of_consumer(group: &Group, name: &[u8]) -> usize {
 pub(crate) fn beside_entries(stream: &Stream) -> usize {
     let groups = stream.groups().into_iter().flat_map(Groups::iter).map(|group| {
         let consumers: usize = group.consumers().map(|it| it.name.len() + CONSUMER).sum();
-        group.name.len() + 16 * ELEMENT + consumers + group.pending_len() * PENDING
+        group.name.len() + GROUP + consumers + group.pending_len() * PENDING
     });
     let producers =
         stream.producers().into_iter().flat_map(Producers::iter).map(|(name, entries)| {
-            name.len() + entries.map(|(entry, _)| 2 * entry.len() + 4 * ELEMENT).sum::<usize>()
+            name.len() + entries.map(|(entry, _)| 2 * entry.len() + PRODUCED).sum::<usize>()
         });
     groups.chain(producers).sum()
 }

@@ -205,6 +205,10 @@ impl Lanes {
             return false;
         };
         let memory = lane.blocked.remove(at).reply.map_or(0, |reply| reply.memory());
+        // Nothing counts the room, and each slot has a lane.
+        if lane.blocked.capacity() > 4 * lane.blocked.len().max(1) {
+            lane.blocked.shrink_to_fit();
+        }
         self.kept -= memory;
         true
     }
@@ -389,6 +393,8 @@ impl Lane {
         if self.replies.is_empty() && self.replies.spilled() {
             // Or every lane that once had two records under way would cost another miss of the cache for good.
             self.replies = Replies::new();
+        } else if self.replies.capacity() > 64.max(8 * self.replies.len()) {
+            self.replies.shrink_to_fit();
         }
         freed
     }
@@ -413,6 +419,18 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lane_does_not_keep_the_room_of_a_burst() {
+        let (mut lanes, slot, worker) = (Lanes::default(), Slot::default(), WorkerId(1));
+        let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: Vec::new() };
+        lanes.slots = vec![vec![lane]];
+        (0..1000).for_each(|_| lanes.keep(slot, worker, Kept::Blocked));
+        (1..1000).for_each(|seq| assert!(lanes.forget_blocked(slot, worker, seq)));
+        let lane = lanes.lane_mut(slot, worker).unwrap();
+        lane.confirm(1000);
+        assert!(lane.blocked.capacity() <= 4 && lane.replies.capacity() <= 4);
+    }
 
     #[test]
     fn the_last_worker_is_one_that_has_written_or_is_retired() {

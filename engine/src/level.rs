@@ -53,6 +53,10 @@
 //! | 20 | a short record may overdraw what is allowed to be under way |
 //! | 21 | a script is stopped if the reply of one of its commands is longer than all that it may hold; `RESTORE` does not unpack what there is no room for, and with `JOIN` uses its list up |
 //! | 21 | a library may hold little more than its code while it is loaded; `string.rep` and `gsub` make no more than may be held; the payload of `RESTORE` counts once |
+//! | 22 | `RESTORE` does not begin a collection whose elements there is no room for, nor unpack a long element that has no room for its copy |
+//! | 22 | the producers of a stream and entries that were given back count what they take, in `MEMORY USAGE` and in copies |
+//! | 22 | the time-out of a waiter that claims runs some whose time has come, not all of its key; waiters of over 4 KiB share half of the room |
+//! | 22 | the sentinels give each password from before a rotation a name of its own |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -64,7 +68,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 21;
+pub const LEVEL: u16 = 22;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -42,6 +42,7 @@ mod overdue;
 mod overhead;
 mod random;
 pub mod rdb;
+mod record_kinds;
 pub mod replay;
 mod reply;
 mod script;
@@ -66,7 +67,6 @@ pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use overdue::Overdue;
-pub use script::{
-    BusyScript, Kill, Lender, Lent, Trial, may_run_script, may_take_much, reads_by_script,
-};
+pub use record_kinds::{may_run_script, may_take_much, reads_by_script};
+pub use script::{BusyScript, Kill, Lender, Lent, Trial};
 pub use swelling::SwellingBound;

@@ -28,8 +28,8 @@ pub(crate) const COLLECTION: usize = 48;
 pub(crate) const STREAM_PART: usize = 320;
 pub(crate) const GROUP: usize = 512;
 /// What an element takes in a set or hash that is a table, and in such a sorted set.
-const IN_TABLE: usize = 32;
-const IN_ORDER: usize = 48;
+pub(crate) const IN_TABLE: usize = 32;
+pub(crate) const IN_ORDER: usize = 48;
 /// What the table itself takes.
 const TABLE: usize = 256;
 /// No command makes more of the elements that a value has already.

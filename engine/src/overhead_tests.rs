@@ -4,7 +4,7 @@ use super::*;
 use std::fmt::Write;
 
 /// `{N:text}`: the text for each number below N, which `@` stands for in it.
-fn expanded(command: &str, key: usize) -> String {
+pub(super) fn expanded(command: &str, key: usize) -> String {
     // In one slot: each slot's first key brings a table, but there are only so many slots.
     let command = command.replace('#', &format!("{{t}}{key}")).replace("LONG", &"x".repeat(65));
     let Some((front, rest)) = command.split_once(" {") else { return command };

@@ -291,3 +291,69 @@ fn a_long_name_is_digested_once_however_many_entries_it_owns() {
     assert_ne!(client.engine.audit(crate::AuditPosition::default(), 4000), before);
     assert_eq!(client.run("COPY s {s}copy"), ":1\r\n");
 }
+
+/// What a read that claims gives.
+fn claimed_ids(client: &mut Client) -> String {
+    let reply = client.run("XREADGROUP GROUP g d CLAIM 0 STREAMS s >");
+    reply.lines().filter(|line| line.ends_with("-1") && line.len() == 3 && *line != "*-1").collect()
+}
+
+#[test]
+fn deleted_entries_are_passed_once_unless_they_come_back() {
+    let mut client = Client::new();
+    for ms in 1..=6 {
+        client.run(&format!("XADD s {ms}-1 f v"));
+    }
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    client.run("XNACK s g FAIL IDS 3 5-1 2-1 4-1");
+    client.run("XTRIM s MAXLEN 3");
+    assert_eq!(claimed_ids(&mut client), "5-14-16-1");
+    let looked_at = |client: &mut Client| {
+        let clock = Clock { now_ms: 0, applied_ms: 0, apply: true, script: false };
+        let mut keys = client.engine.space.keys(0, clock);
+        keys.stream_mut(b"s").unwrap().unwrap().group(b"g").unwrap().turn_count()
+    };
+    assert_eq!(looked_at(&mut client), 3);
+    client.run("XTRIM s MAXLEN 0");
+    assert_eq!((claimed_ids(&mut client), looked_at(&mut client)), (String::new(), 0));
+    client.run("XSETID s 0-1");
+    assert_eq!((claimed_ids(&mut client), looked_at(&mut client)), (String::new(), 0));
+    client.run("XADD s 1-1 f v");
+    client.run("XADD s 2-1 f v");
+    assert_eq!(claimed_ids(&mut client), "2-11-1");
+    client.run("XTRIM s MAXLEN 0");
+    assert_eq!(claimed_ids(&mut client), "");
+    for command in ["XSETID s 0-1", "XADD s 1-1 f v", "XSETID s 2-1"] {
+        client.run(command);
+    }
+    assert_eq!(claimed_ids(&mut client), "1-1");
+}
+
+#[test]
+fn entries_are_claimed_in_long_nodes_too() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s 1-1 {}", ["f v"; 5000].join(" ")));
+    client.run("XADD s 2-1 f v");
+    client.run(&format!("XADD s 3-1 {}", ["f v"; 5000].join(" ")));
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    client.run("XDEL s 2-1");
+    assert_eq!(claimed_ids(&mut client), "1-13-1");
+}
+
+#[test]
+fn scripts_of_earlier_levels_see_the_memory_that_they_saw() {
+    let mut client = Client { level: 21, ..Client::new() };
+    client.run("XADD s 1-1 f v");
+    for group in ["g", "h", "i"] {
+        client.run(&format!("XGROUP CREATE s {group} 0"));
+        client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
+    }
+    client.run("XNACK s g FAIL IDS 1 1-1");
+    client.run("XADD s IDMP p i * f v");
+    client.run("XTRIM s MAXLEN 0");
+    let script = "EVAL return\tredis.call('MEMORY','USAGE','s') 1 s";
+    // As a build of that level has answered.
+    assert_eq!(client.run(script), ":4044\r\n");
+}

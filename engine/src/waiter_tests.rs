@@ -102,6 +102,55 @@ fn few_waiters_run_their_commands_again_in_one_entry() {
 }
 
 #[test]
+fn nor_do_all_of_one_key() {
+    for (level, expected) in [(21, [150, 0, 0]), (22, [64, 64, 22])] {
+        let mut client = Client { level, ..Client::new() };
+        for _ in 0..200 {
+            client.run("XADD s * f v");
+        }
+        client.run("XGROUP CREATE s g 0");
+        client.run("XREADGROUP GROUP g c STREAMS s >");
+        let first = client.next;
+        for _ in 0..150 {
+            client.all("XREADGROUP GROUP g d BLOCK 0 MAXSIZE 1 CLAIM 5000 STREAMS s >");
+        }
+        client.time_ms += 6000;
+        let served = [0, 64, 128].map(|nth| client.unblock(first + nth, UnblockReason::Timeout));
+        assert_eq!(served.each_ref().map(Vec::len), expected);
+        assert!(served.concat().iter().map(|answer| answer.0).eq(first..first + 150));
+    }
+}
+
+#[test]
+fn and_only_one_if_its_stream_has_a_long_node() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s * f {}", "x".repeat(3 << 20)));
+    for command in ["XGROUP CREATE s g $", "XADD s * f v", "XADD s * f v"] {
+        client.run(command);
+    }
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    let first = client.next;
+    for _ in 0..2 {
+        client.all("XREADGROUP GROUP g d BLOCK 0 COUNT 1 CLAIM 5000 STREAMS s >");
+    }
+    client.time_ms += 6000;
+    assert_eq!([0, 1].map(|nth| client.unblock(first + nth, UnblockReason::Timeout).len()), [1, 1]);
+}
+
+#[test]
+fn long_waiters_share_half_of_the_room() {
+    let mut client = Client::new();
+    let mut waits = |name: String| {
+        // As a primary allows it.
+        let left = (32usize << 20).saturating_sub(client.engine.memory_used());
+        client.grow_to = client.engine.growth() + left as u64 + 2;
+        client.all(&format!("BLPOP {name} 0"))[0].1 == AnswerStatus::Blocked
+    };
+    assert_eq!((0..20).filter(|it| waits(format!("{it}{}", "k".repeat(1 << 20)))).count(), 5);
+    assert!(waits("short".to_owned()));
+}
+
+#[test]
 fn waits_end_for_clients_that_left() {
     let mut client = Client::new();
     assert_eq!(client.all("BLPOP k 0"), blocked(1));

@@ -462,11 +462,39 @@ pub enum Bug {
     ReplaysAllAtOnce = 270,
     /// An entry that took much memory for a moment is replayed at each start until the log is long.
     PeakStaysInLog = 271,
+    /// `RESTORE` makes its value before it looks whether there is room for it.
+    PayloadBuiltFirst = 272,
+    /// `RESTORE … JOIN` keeps its pieces until the value is made.
+    PiecesHeldTwice = 273,
+    /// A library may hold as much as a script while it is loaded.
+    LibraryHoldsAnything = 274,
+    /// Each `XREADGROUP … CLAIM` goes through all pending entries that were deleted.
+    DeletedEntriesPassedAgain = 275,
+    /// Clients may subscribe to more than nodes have memory for.
+    NodesKeepAnyChannels = 276,
+    /// Passwords from before rotations in the same second have one name.
+    FormerPasswordsNamedAlike = 277,
+    /// A sentinel that hears its leader and gets no entries keeps its watchers, and says nothing.
+    LaggingSentinelWatched = 278,
+    /// Without `maxmemory` all shards replay at once what they have held one after the other.
+    NoShareWithoutLimit = 279,
+    /// A checkpoint that was taken while the data were far beyond their share stays when they are not.
+    ExcessStaysInCheckpoint = 280,
+    /// When the time of one waiter comes, all of its key are run again in that record.
+    AllOfKeyLookAgain = 281,
+    /// Commands with long names may wait until the shard is far beyond its limit.
+    LongWaitersFillShard = 282,
+    /// A sentinel that cannot reach a node which others reach stays their leader.
+    CutOffSentinelLeads = 283,
+    /// What a worker remembers for client tracking has no regard for its memory, and stays.
+    TrackingBeyondProxy = 284,
+    /// A proxy that reaches all sentinels but their leader is retired.
+    ProxyHeardByLeaderOnly = 285,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 171] = [
+    const OF_TESTS: [Self; 185] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -638,6 +666,20 @@ impl Bug {
         Self::ResultsGathered,
         Self::ReplaysAllAtOnce,
         Self::PeakStaysInLog,
+        Self::PayloadBuiltFirst,
+        Self::PiecesHeldTwice,
+        Self::LibraryHoldsAnything,
+        Self::DeletedEntriesPassedAgain,
+        Self::NodesKeepAnyChannels,
+        Self::FormerPasswordsNamedAlike,
+        Self::LaggingSentinelWatched,
+        Self::NoShareWithoutLimit,
+        Self::ExcessStaysInCheckpoint,
+        Self::AllOfKeyLookAgain,
+        Self::LongWaitersFillShard,
+        Self::CutOffSentinelLeads,
+        Self::TrackingBeyondProxy,
+        Self::ProxyHeardByLeaderOnly,
     ];
 
     /// All others.

@@ -102,7 +102,7 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
     check.add(last);
     let body = check.end().map_err(payload_error)?;
     let pieces: Box<dyn Iterator<Item = Vec<u8>>> =
-        if level < 21 || bugs::active(Bug::ResultsGathered) {
+        if level < 21 || bugs::active(Bug::PiecesHeldTwice) {
             Box::new(ctx.keys.list(key)?.into_iter().flat_map(List::iter).map(Item::to_vec))
         } else if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
             ctx.keys.notify(EventClasses::GENERIC, "del", key);
@@ -115,11 +115,11 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
     Ok((value, counted))
 }
 
-/// What compressed strings may come to: a longer value would be refused, after it had taken its memory.
+/// What a payload may come to: a larger value would be refused, after it had taken its memory.
 fn unpack_room(ctx: &mut Ctx<'_>) -> usize {
     /// What a packed value may take in a file beyond what it counts.
     const PACKING_BYTES: usize = 1 << 20;
-    if ctx.keys.level() < 21 || bugs::active(Bug::ResultsGathered) {
+    if ctx.keys.level() < 21 || bugs::active(Bug::PayloadBuiltFirst) {
         return usize::MAX;
     }
     ctx.keys.space().growth.room().saturating_add(PACKING_BYTES)

@@ -2,12 +2,12 @@
 
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::config::EncodingLimits;
-use crate::entry::Entry;
+use crate::entry::{ACCOUNT_UNIT, Entry};
 use crate::error::CommandError;
 use crate::evict::Access;
 use crate::num::int_arg;
 use crate::rdb::{DUMP_FOOTER_LEN, payload};
-use crate::value::ValueRef;
+use crate::value::{Aggregate, ValueRef};
 use holdfast_proto::command as table;
 use holdfast_proto::text;
 
@@ -125,14 +125,21 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     let content_only = ctx.keys.clock().shows_content_only();
-    let own = if ctx.keys.level() < 2 { Entry::own_memory_at_level_1 } else { Entry::own_memory };
+    let level = ctx.keys.level();
+    let own = if level < 2 { Entry::own_memory_at_level_1 } else { Entry::own_memory };
     // The table's share: a bucket of 64 bytes for about five entries.
     let usage = |entry: &Entry| own(entry) + entry.accounted() + 64 / 5;
     match ctx.keys.peek_entry(args[2]) {
         Some(entry) if content_only => {
             let len = entry.value().aggregate_len().unwrap_or(1);
             let entry = made_anew(args[2], entry, ctx.limits);
-            ctx.reply.count(usage(&entry));
+            ctx.reply.count(match entry.value() {
+                ValueRef::Stream(stream) if level < 22 => {
+                    let unit = |bytes: usize| bytes.next_multiple_of(ACCOUNT_UNIT);
+                    usage(&entry) + unit(stream.memory_before_level_22()) - unit(stream.memory())
+                }
+                _ => usage(&entry),
+            });
             ctx.keys.charge(len);
         }
         Some(entry) => ctx.reply.count(usage(entry)),

@@ -465,7 +465,8 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    let log = &mut ctx.keys.stream_mut(args[1])?.ok_or(CommandError::NoSuchKey)?.log;
+    let stream = ctx.keys.stream_mut(args[1])?.ok_or(CommandError::NoSuchKey)?;
+    let log = &mut stream.log;
     if id < log.max_deleted_id {
         return Err(CommandError::Text(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
@@ -481,11 +482,11 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    log.last_id = id;
     log.entries_added = added.unwrap_or(log.entries_added);
     if !max_deleted.is_zero() {
         log.max_deleted_id = max_deleted;
     }
+    stream.set_last_id(id);
     ctx.keys.notify(EventClasses::STREAM, "xsetid", args[1]);
     ctx.reply.ok();
     Ok(())

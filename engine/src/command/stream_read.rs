@@ -53,6 +53,14 @@ impl Allowance {
         self.taken >= self.entries_max || (self.taken > 0 && len >= self.bytes_max)
     }
 
+    /// No more than so many further entries are taken.
+    fn entries_left(&self) -> usize {
+        const ENTRY_BYTES_MIN: usize = 16;
+        let by_size =
+            if self.counts_whole { self.bytes_max / ENTRY_BYTES_MIN + 1 } else { usize::MAX };
+        by_size.min(self.entries_max.saturating_sub(self.taken))
+    }
+
     /// Counts an entry, if there is room for one.
     fn take(&mut self, reply: &Reply<'_>) -> bool {
         let has_room = !self.is_spent(reply);
@@ -444,14 +452,11 @@ impl Delivery<'_> {
         let mut claimable = Vec::new();
         // What is delivered from now on may be claimed as much later.
         let mut next_ms = self.now_ms.saturating_add(idle_ms);
-        group.visit_oldest(|pending| {
-            if !log.contains(pending.id) {
-                return true;
-            }
+        group.visit_oldest(log, |pending| {
             let at = pending.delivered_ms.saturating_add(idle_ms);
             if at <= self.now_ms {
                 claimable.push(pending);
-                return claimable.len() < self.count;
+                return claimable.len() < self.count.min(self.allowance.entries_left());
             }
             next_ms = next_ms.min(at);
             false

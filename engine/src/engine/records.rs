@@ -4,7 +4,7 @@ use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::command::{self, Ctx, Registered, cost};
 use crate::growth::OUT_OF_MEMORY;
-use crate::keyspace::{Clock, Keys, WATCHED_DEADLINE};
+use crate::keyspace::{Clock, Keys, Keyspace, WATCHED_DEADLINE};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
 use crate::outcome::Outcomes;
@@ -213,7 +213,10 @@ impl Engine {
             request,
             command,
         };
-        if self.space.growth.tolerate(waiter.memory(), self.space.level).is_err() {
+        let Keyspace { waiters, growth, level, .. } = &mut self.space;
+        if *level >= 22 && !waiters.has_room_for(&waiter, growth.room())
+            || growth.tolerate(waiter.counted(), *level).is_err()
+        {
             Reply::new(&mut out.buf, place.resp3).error(OUT_OF_MEMORY);
             self.lanes.keep(slot, worker, Kept::from_bytes(&out.buf[start..]));
             return out.finish(worker, tag, AnswerStatus::Reply, start);

@@ -2,14 +2,16 @@
 
 use super::{Engine, Place};
 use crate::blocking::{BlockKind, Waiter, WaiterName};
+use crate::entry::Entry;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Of the record whose changes waiters are served with.
 struct Turn {
@@ -50,7 +52,11 @@ impl Engine {
                 let is_due = |at: Option<u64>| at.is_some_and(|at| at <= self.time_ms);
                 let over = is_due(request.and_then(|request| request.deadline_ms));
                 if !over && is_due(request.and_then(|request| request.look_again_ms)) {
-                    self.space.waiters.look_again(order);
+                    if self.space.level < 22 || bugs::active(Bug::AllOfKeyLookAgain) {
+                        self.space.waiters.look_again(order);
+                    } else {
+                        self.look_again_with_others(order, slot);
+                    }
                 }
                 if over { self.space.waiters.remove(order) } else { None }
             }
@@ -71,6 +77,38 @@ impl Engine {
             self.answer_waiter(&waiter, start, out);
         }
         waited
+    }
+
+    /// Together with some whose time has come too, as far as that is quick: nobody can put this record off.
+    fn look_again_with_others(&mut self, order: u64, slot: Slot) {
+        const BYTES_MAX: usize = 4 << 20;
+        /// What it is worth to look how long a node is.
+        const NODE_BYTES: usize = 16;
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        // About what they go through, by content alone: a look-up takes one node.
+        let (mut orders, mut bytes, mut longest) = (BTreeSet::from([order]), 0, BTreeMap::new());
+        'others: for other in self.space.waiters.to_look_again(slot, self.time_ms) {
+            let Some(waiter) = self.space.waiters.get(other) else { continue };
+            let (db, names) = (waiter.db, waiter.request.keys.clone());
+            bytes += waiter.counted();
+            let mut keys = self.space.keys(db, clock);
+            for name in names {
+                if let Some(ValueRef::Stream(stream)) = keys.peek_live(&name).map(Entry::value) {
+                    let lens = stream.log.nodes().iter().map(|node| node.packed().byte_len());
+                    let node_bytes = *longest.entry((db, name)).or_insert_with(|| {
+                        bytes += lens.len() * NODE_BYTES;
+                        lens.take(BYTES_MAX / NODE_BYTES).max().unwrap_or(0)
+                    });
+                    bytes += node_bytes;
+                }
+                if bytes > BYTES_MAX {
+                    break 'others;
+                }
+            }
+            orders.insert(other);
+        }
+        self.space.waiters.look_again_at(orders);
     }
 
     /// Runs the commands again that wait for keys changed by this record, until nothing changes.
@@ -94,6 +132,10 @@ impl Engine {
                     break;
                 }
             }
+        }
+        for order in self.space.waiters.take_looking() {
+            // Only those of groups look again, and they are run whatever their keys are.
+            self.serve(order, None, turn, position, out);
         }
         while let together @ 1.. = self.space.waiters.ready_count() {
             // A command looks at all its keys: to run it for each would take the square of their number.

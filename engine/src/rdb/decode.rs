@@ -171,6 +171,40 @@ enum Head {
     Special(u8),
 }
 
+/// The memory that what is read may still take. It can be far more than its bytes: 88 times for a compressed string, ten
+/// times for a set of numbers.
+#[derive(Clone, Copy)]
+pub(crate) struct Room {
+    bytes: usize,
+    /// Or only what is unpacked counts.
+    counts_elements: bool,
+}
+
+impl Room {
+    pub(crate) const ANY: Self = Self { bytes: usize::MAX, counts_elements: false };
+    /// Up to so much of an element may be held twice without counting.
+    const COPY_BYTES: usize = 16 << 20;
+
+    pub(crate) fn new(bytes: usize, level: u16) -> Self {
+        Self { bytes, counts_elements: level >= 22 }
+    }
+
+    /// Before elements are made that take so much each, beside their texts.
+    pub(crate) fn take_elements(&mut self, count: usize, each: usize) -> Result<(), Error> {
+        if self.counts_elements { self.take(count.saturating_mul(each)) } else { Ok(()) }
+    }
+
+    fn take(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes = self.bytes.checked_sub(bytes).ok_or(Error::NoRoom)?;
+        Ok(())
+    }
+
+    /// For a moment, while what was unpacked is put into a collection.
+    fn bear_copy(mut self, bytes: usize) -> Result<(), Error> {
+        self.take_elements(1, bytes.saturating_sub(Self::COPY_BYTES))
+    }
+}
+
 /// Reads scalars; keeps the memory for strings that need decoding.
 pub(crate) struct Decoder<S> {
     pub(crate) source: S,
@@ -180,8 +214,7 @@ pub(crate) struct Decoder<S> {
     pub(crate) is_own: bool,
     /// The behaviour level, which says what is taken.
     pub(crate) level: u16,
-    /// Bytes that compressed strings may still make together: up to 88 times what they take.
-    pub(crate) unpack_room: usize,
+    pub(crate) room: Room,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
 }
@@ -193,7 +226,7 @@ impl<S: Source> Decoder<S> {
             clock_ahead_ms: 0,
             is_own: false,
             level: crate::LEVEL,
-            unpack_room: usize::MAX,
+            room: Room::ANY,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
         }
@@ -221,6 +254,37 @@ impl<S: Source> Decoder<S> {
         }
     }
 
+    /// As [`Self::count`], of elements that take `memory` each beside their texts.
+    pub(crate) fn elements(&mut self, len_min: usize, memory: usize) -> Result<usize, Error> {
+        let count = self.count(len_min)?;
+        self.room.take_elements(count, memory)?;
+        Ok(count)
+    }
+
+    /// A string that has all elements of a value, and the room that is left for them.
+    pub(crate) fn packed_string(&mut self) -> Result<(&[u8], Room), Error> {
+        let (head, room) = (self.head()?, self.room);
+        if !matches!(head, Head::Special(3)) {
+            return Ok((self.string_after(head, STRING_LEN_MAX)?, room));
+        }
+        self.compressed(STRING_LEN_MAX, true)?;
+        Ok((&self.scratch, self.room))
+    }
+
+    /// As [`Self::string`], for one that is needed together with the next.
+    pub(crate) fn string_into(&mut self, text: &mut Vec<u8>) -> Result<(), Error> {
+        text.clear();
+        match self.head()? {
+            Head::Special(3) => {
+                text.shrink_to(READ_LEN);
+                self.compressed(STRING_LEN_MAX, true)?;
+                std::mem::swap(text, &mut self.scratch);
+            }
+            head => text.extend_from_slice(self.string_after(head, STRING_LEN_MAX)?),
+        }
+        Ok(())
+    }
+
     /// A string, in whatever form. Valid until the next call.
     pub(crate) fn string(&mut self) -> Result<&[u8], Error> {
         self.string_within(STRING_LEN_MAX)
@@ -238,7 +302,7 @@ impl<S: Source> Decoder<S> {
             Head::Special(3) => {}
             _ => return self.string_after(head, len_max).map(Cow::Borrowed),
         }
-        if self.compressed(len_max)?.len() <= KEPT_LEN {
+        if self.compressed(len_max, false)?.len() <= KEPT_LEN {
             return Ok(Cow::Borrowed(&self.scratch));
         }
         self.scratch.shrink_to_fit();
@@ -297,7 +361,7 @@ impl<S: Source> Decoder<S> {
                 let value = i32::from_le_bytes(self.source.array()?);
                 Ok(self.digits.format(value).as_bytes())
             }
-            Head::Special(3) => self.compressed(len_max),
+            Head::Special(3) => self.compressed(len_max, true),
             Head::Special(_) => Err(Error::Corrupt("unknown form of string")),
         }
     }
@@ -329,10 +393,11 @@ impl<S: Source> Decoder<S> {
         })
     }
 
-    fn compressed(&mut self, len_max: usize) -> Result<&[u8], Error> {
+    fn compressed(&mut self, len_max: usize, is_copied: bool) -> Result<&[u8], Error> {
         let packed_len = string_len(self.length()?, len_max)?;
         let len = string_len(self.length()?, len_max)?;
-        self.unpack_room = self.unpack_room.checked_sub(len).ok_or(Error::NoRoom)?;
+        self.room.take(len)?;
+        self.room.bear_copy(if is_copied { len } else { 0 })?;
         self.scratch.clear();
         // One huge string must not pin its memory for the rest of the load.
         self.scratch.shrink_to(READ_LEN);

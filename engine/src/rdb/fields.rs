@@ -4,11 +4,12 @@
 
 use super::decode::{Decoder, Source};
 use super::encode::{StringWriter, length};
-use super::value::{item_number, packed, write_item};
+use super::value::{item_number, listpack, write_item};
 use super::{Error, kind};
 use crate::config::EncodingLimits;
+use crate::overhead::IN_TABLE;
 use crate::value::hash::Hash;
-use crate::value::packed::Item;
+use crate::value::packed::{IntText, Item};
 use crate::value::seen::Seen;
 
 /// Redis's bound of such moments, in ms; its servers refuse a value with a later one.
@@ -60,40 +61,39 @@ pub(super) fn read<S: Source>(
     match kind {
         kind::HASH_METADATA | kind::HASH_METADATA_PRE_GA => {
             let mut name = Vec::new();
-            for _ in 0..input.count(3)? {
+            for _ in 0..input.elements(3, IN_TABLE)? {
                 let moment = match (input.length()?, kind) {
                     (0, _) => None,
                     (after, kind::HASH_METADATA) => Some(counts_from.saturating_add(after - 1)),
                     (moment, _) => Some(moment),
                 };
-                name.clear();
-                name.extend_from_slice(input.string()?);
+                input.string_into(&mut name)?;
                 reading.add(&name, input.string()?, moment)?;
             }
         }
         kind::HASH_VALKEY => {
             let (mut name, mut value) = (Vec::new(), Vec::new());
-            for _ in 0..input.count(10)? {
-                name.clear();
-                name.extend_from_slice(input.string()?);
-                value.clear();
-                value.extend_from_slice(input.string()?);
+            for _ in 0..input.elements(10, IN_TABLE)? {
+                input.string_into(&mut name)?;
+                input.string_into(&mut value)?;
                 let moment = i64::from_le_bytes(input.source.array()?);
                 let moment = (moment != VALKEY_NEVER).then(|| moment.max(0) as u64);
                 reading.add(&name, &value, moment)?;
             }
         }
         _ => {
-            let packed = packed(input.string()?)?;
-            let items: Vec<_> = packed.iter().collect();
-            let (fields, rest) = items.as_chunks::<3>();
-            if !rest.is_empty() {
+            let (bytes, mut room) = input.packed_string()?;
+            let (mut items, len) = listpack(bytes)?;
+            if !len.is_multiple_of(3) {
                 return Err(Error::Corrupt("a field without expiry"));
             }
-            for [field, value, moment] in fields {
-                let moment = u64::try_from(item_number(*moment)?).unwrap_or(0);
+            room.take_elements(len / 3, IN_TABLE)?;
+            let mut digits = [IntText::new(); 2];
+            while let [Some(field), Some(value), Some(moment)] = [(); 3].map(|()| items.next()) {
+                let moment = u64::try_from(item_number(moment)?).unwrap_or(0);
                 let moment = (moment != 0).then_some(moment);
-                reading.add(&field.to_vec(), &value.to_vec(), moment)?;
+                let [of_field, of_value] = &mut digits;
+                reading.add(field.bytes(of_field), value.bytes(of_value), moment)?;
             }
         }
     }

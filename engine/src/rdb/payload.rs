@@ -1,6 +1,6 @@
 //! The payload of DUMP and RESTORE: one value, the version, and the checksum of both.
 
-use super::decode::{Decoder, Part, Slice, Source};
+use super::decode::{Decoder, Part, Room, Slice, Source};
 use super::encode::StringWriter;
 use super::{
     DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known, kind, value,
@@ -43,18 +43,18 @@ pub(crate) fn read(
     read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL, usize::MAX)
 }
 
-/// The same under a behaviour level. [`Error::NoRoom`] if what is compressed in it is longer than `unpack_room`.
+/// The same under a behaviour level. [`Error::NoRoom`] as soon as it is seen to take more than `room`.
 pub(crate) fn read_at_level(
     payload: &[u8],
     clock_ahead_ms: i64,
     limits: &EncodingLimits,
     level: u16,
-    unpack_room: usize,
+    room: usize,
 ) -> Result<Value, Error> {
     let mut check = Check::new(payload.len());
     check.add(payload);
     let body = check.end()?;
-    body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, level, unpack_room)
+    body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, level, room)
 }
 
 /// Looks at the footer of a payload that may come in pieces.
@@ -106,9 +106,9 @@ impl Body {
         clock_ahead_ms: i64,
         limits: &EncodingLimits,
         level: u16,
-        unpack_room: usize,
+        room: usize,
     ) -> Result<Value, Error> {
-        self.read_from(Part::new(payload, self.len), clock_ahead_ms, limits, level, unpack_room)
+        self.read_from(Part::new(payload, self.len), clock_ahead_ms, limits, level, room)
     }
 
     /// Bytes after the value are ignored, as Redis does.
@@ -118,12 +118,12 @@ impl Body {
         clock_ahead_ms: i64,
         limits: &EncodingLimits,
         level: u16,
-        unpack_room: usize,
+        room: usize,
     ) -> Result<Value, Error> {
         let mut input = Decoder::new(body);
         input.clock_ahead_ms = clock_ahead_ms;
         input.level = level;
-        input.unpack_room = unpack_room;
+        input.room = Room::new(room, level);
         let kind = kind::of_version(input.byte()?, self.version);
         value::read(kind, &mut input, limits)
     }

@@ -7,6 +7,7 @@
 use super::decode::{Decoder, Source};
 use super::encode::{StringWriter, length};
 use super::{Error, kind};
+use crate::growth::{CONSUMER, GROUP, PENDING, PRODUCED, PRODUCER};
 use crate::value::packed::Packed;
 use crate::value::stream::group::{Group, Groups, Pending};
 use crate::value::stream::log::Log;
@@ -147,7 +148,7 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
         return Err(Error::Corrupt("last id of a stream"));
     }
     let mut found = Vec::new();
-    for _ in 0..input.count(2)? {
+    for _ in 0..input.elements(2, GROUP)? {
         found.push(read_group(kind, input, &log)?);
     }
     // In another order each would move all the others.
@@ -172,10 +173,10 @@ fn read_producers<S: Source>(input: &mut Decoder<S>) -> Result<Producers, Error>
         return Err(Error::Corrupt("producers of a stream"));
     }
     producers.configure(duration_s, entries_max);
-    for _ in 0..input.count(2)? {
+    for _ in 0..input.elements(2, PRODUCER)? {
         let name = input.string()?.to_vec();
         let mut entries = Vec::new();
-        for _ in 0..input.count(3)? {
+        for _ in 0..input.elements(3, PRODUCED)? {
             entries.push((input.string()?.to_vec().into(), read_id(input)?));
         }
         if !producers.restore(&name, entries) {
@@ -197,7 +198,7 @@ fn read_group<S: Source>(kind: u8, input: &mut Decoder<S>, log: &Log) -> Result<
     let mut group = Group::new(&name, last_id, entries_read);
     // Pending entries get their consumers only afterwards.
     let mut pending = Vec::new();
-    for _ in 0..input.count(24)? {
+    for _ in 0..input.elements(24, PENDING)? {
         let id = StreamId::from_bytes(input.source.array()?);
         let delivered_ms = u64::from_le_bytes(input.source.array()?);
         pending.push((id, delivered_ms, input.length()?));
@@ -205,7 +206,7 @@ fn read_group<S: Source>(kind: u8, input: &mut Decoder<S>, log: &Log) -> Result<
     if !pending.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(Error::Corrupt("pending entries of a stream"));
     }
-    for _ in 0..input.count(2)? {
+    for _ in 0..input.elements(2, CONSUMER)? {
         read_consumer(kind, input, &mut group, &pending)?;
     }
     if !group.sort_consumers() {

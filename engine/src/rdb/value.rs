@@ -10,9 +10,11 @@ use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{Error, container, fields, kind, stream};
 use crate::config::EncodingLimits;
+use crate::growth::ELEMENT;
+use crate::overhead::{IN_ORDER, IN_TABLE};
 use crate::value::hash::Hash;
 use crate::value::list::{End, List};
-use crate::value::packed::{Item, Packed};
+use crate::value::packed::{Item, Iter, Packed};
 use crate::value::seen::Seen;
 use crate::value::set::Set;
 use crate::value::zset::{Inserted, ZSet};
@@ -337,10 +339,10 @@ fn read_list<S: Source>(
             }
         }
         _ => {
-            for _ in 0..input.count(2)? {
+            for _ in 0..input.elements(2, ELEMENT)? {
                 match input.length()? {
                     container::PLAIN => list.push(End::Back, input.string()?, limits),
-                    container::PACKED => append_node(&mut list, packed(input.node()?)?, limits),
+                    container::PACKED => append_node(&mut list, input.node()?, limits)?,
                     _ => return Err(Error::Corrupt("unknown container of a list")),
                 }
             }
@@ -350,13 +352,16 @@ fn read_list<S: Source>(
 }
 
 /// A node that no server makes is taken apart: each command would walk through all of it.
-fn append_node(list: &mut List, node: Packed, limits: &EncodingLimits) {
-    if node.len() < usize::from(u16::MAX) && (node.len() <= 64 || node.byte_len() <= 128 << 10) {
-        return list.append_packed(node);
+fn append_node(list: &mut List, node: &[u8], limits: &EncodingLimits) -> Result<(), Error> {
+    let (elements, len) = listpack(node)?;
+    if len < usize::from(u16::MAX) && (len <= 64 || node.len() <= 128 << 10) {
+        list.append_packed(elements.to_packed());
+        return Ok(());
     }
-    for element in node.iter() {
+    for element in elements {
         list.push(End::Back, element.bytes(&mut itoa::Buffer::new()), limits);
     }
+    Ok(())
 }
 
 fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EncodingLimits) -> Result<(), Error> {
@@ -376,17 +381,23 @@ fn read_set<S: Source>(
     let mut digits = itoa::Buffer::new();
     match kind {
         kind::SET => {
-            for _ in 0..input.count(1)? {
+            for _ in 0..input.elements(1, IN_TABLE)? {
                 add(input.string()?)?;
             }
         }
         kind::SET_INTSET => {
-            for value in Intset::parse(input.string()?)?.iter() {
+            let (bytes, mut room) = input.packed_string()?;
+            let values = Intset::parse(bytes)?;
+            room.take_elements(values.iter().count(), IN_TABLE)?;
+            for value in values.iter() {
                 add(digits.format(value).as_bytes())?;
             }
         }
         _ => {
-            for member in packed(input.string()?)?.iter() {
+            let (bytes, mut room) = input.packed_string()?;
+            let (members, len) = listpack(bytes)?;
+            room.take_elements(len, IN_TABLE)?;
+            for member in members {
                 add(member.bytes(&mut digits))?;
             }
         }
@@ -405,29 +416,34 @@ fn read_zset<S: Source>(
     let mut member = Vec::new();
     match kind {
         kind::ZSET | kind::ZSET_2 => {
-            for _ in 0..input.count(2)? {
-                member.clear();
-                member.extend_from_slice(input.string()?);
+            for _ in 0..input.elements(2, IN_ORDER)? {
+                input.string_into(&mut member)?;
                 let score =
                     if kind == kind::ZSET { input.text_double()? } else { input.double()? };
                 add_scored(&mut zset, &member, score, limits)?;
             }
         }
         kind::ZSET_ZIPLIST => {
-            let list = Ziplist::parse(input.string()?)?;
+            let (bytes, mut room) = input.packed_string()?;
+            let list = Ziplist::parse(bytes)?;
+            room.take_elements(list.len() / 2, IN_ORDER)?;
             for (member, score) in pairs(list.iter(), list.len())? {
                 let score = score_of(score)?;
                 add_scored(&mut zset, member.bytes(&mut itoa::Buffer::new()), score, limits)?;
             }
         }
         _ => {
-            let bytes = input.string()?;
-            if let Some(zset) = ZSet::from_packed(packed(bytes)?, limits) {
+            let (bytes, mut room) = input.packed_string()?;
+            let (elements, len) = listpack(bytes)?;
+            if len / 2 <= limits.zset_max_listpack_entries
+                && are_short(&elements, limits.zset_max_listpack_value)
+                && let Some(zset) = ZSet::from_packed(elements.to_packed(), limits)
+            {
                 return Ok(zset);
             }
             // Damaged, or too large for this engine's limits: the slow way tells.
-            let packed = packed(bytes)?;
-            for (member, score) in pairs(packed.iter(), packed.len())? {
+            room.take_elements(len / 2, IN_ORDER)?;
+            for (member, score) in pairs(elements, len)? {
                 let score = score_of(score)?;
                 add_scored(&mut zset, member.bytes(&mut itoa::Buffer::new()), score, limits)?;
             }
@@ -470,30 +486,37 @@ fn read_hash<S: Source>(
     match kind {
         kind::HASH => {
             let mut field = Vec::new();
-            for _ in 0..input.count(2)? {
-                field.clear();
-                field.extend_from_slice(input.string()?);
+            for _ in 0..input.elements(2, IN_TABLE)? {
+                input.string_into(&mut field)?;
                 set_field(&mut hash, &field, input.string()?, limits)?;
             }
         }
         kind::HASH_ZIPMAP => {
-            for (field, value) in Zipmap::parse(input.string()?)?.iter() {
+            let (bytes, mut room) = input.packed_string()?;
+            let map = Zipmap::parse(bytes)?;
+            room.take_elements(map.iter().count(), IN_TABLE)?;
+            for (field, value) in map.iter() {
                 set_field(&mut hash, field, value, limits)?;
             }
         }
         kind::HASH_ZIPLIST => {
-            let list = Ziplist::parse(input.string()?)?;
+            let (bytes, mut room) = input.packed_string()?;
+            let list = Ziplist::parse(bytes)?;
+            room.take_elements(list.len() / 2, IN_TABLE)?;
             set_pairs(&mut hash, pairs(list.iter(), list.len())?, limits)?;
         }
         _ => {
-            let bytes = input.string()?;
-            if let Some(hash) = Hash::from_packed(packed(bytes)?, limits) {
+            let (bytes, mut room) = input.packed_string()?;
+            let (elements, len) = listpack(bytes)?;
+            if len / 2 <= limits.hash_max_listpack_entries
+                && are_short(&elements, limits.hash_max_listpack_value)
+                && let Some(hash) = Hash::from_packed(elements.to_packed(), limits)
+            {
                 return Ok(hash);
             }
             // Damaged, or too large for this engine's limits: the slow way tells.
-            let packed = packed(bytes)?;
-            let elements = packed.iter();
-            set_pairs(&mut hash, pairs(elements, packed.len())?, limits)?;
+            room.take_elements(len / 2, IN_TABLE)?;
+            set_pairs(&mut hash, pairs(elements, len)?, limits)?;
         }
     }
     Ok(hash)
@@ -539,8 +562,14 @@ pub(super) fn item_number(item: Item<'_>) -> Result<i64, Error> {
     }
 }
 
-pub(super) fn packed(bytes: &[u8]) -> Result<Packed, Error> {
-    Packed::from_listpack(bytes).ok_or(Error::Corrupt("listpack"))
+/// Its elements and their number.
+pub(super) fn listpack(bytes: &[u8]) -> Result<(Iter<'_>, usize), Error> {
+    Iter::checked(bytes).ok_or(Error::Corrupt("listpack"))
+}
+
+/// False if they are certainly too long to stay packed, and not worth a copy. Scores do not go by `len_max`.
+fn are_short(elements: &Iter<'_>, len_max: usize) -> bool {
+    elements.clone().all(|it| !matches!(it, Item::Bytes(text) if text.len() > len_max.max(1024)))
 }
 
 #[cfg(test)]

@@ -337,3 +337,72 @@ fn a_consumer_seen_at_the_latest_time_is_the_same_after_a_checkpoint() {
     let group = stream.group(b"g").unwrap();
     assert_eq!(group.consumers().map(|it| it.active_ms).collect::<Vec<_>>(), [None]);
 }
+
+fn read_within(body: &[u8], level: u16, room: usize) -> Result<Value, Error> {
+    crate::hash::enter(5);
+    payload::read_at_level(&signed(body.to_vec()), 0, &REDIS, level, room)
+}
+
+#[test]
+fn elements_without_room_are_not_made() {
+    const LEN: usize = 3000;
+    // Each number is followed by a 0 for each further item of an element.
+    let items = |width: usize| {
+        (0..LEN * width).map(move |at| if at % width == 0 { at.to_string() } else { "0".into() })
+    };
+    let one_by_one = |kind, width| {
+        let mut body = vec![kind];
+        length(LEN as u64, &mut body);
+        items(width).for_each(|item| match kind {
+            // A score in text is never a special form.
+            kind::ZSET => body.extend([&[item.len() as u8], item.as_bytes()].concat()),
+            _ => string(item.as_bytes(), &mut body),
+        });
+        body
+    };
+    let packed = |head: &[u8], width| {
+        let (mut body, mut packed) = (head.to_vec(), Packed::new());
+        items(width).for_each(|item| packed.push_back(item.as_bytes()));
+        string(packed.as_listpack(), &mut body);
+        body
+    };
+    for (body, each) in [
+        (one_by_one(kind::SET, 1), IN_TABLE),
+        (one_by_one(kind::HASH, 2), IN_TABLE),
+        (one_by_one(kind::ZSET, 2), IN_ORDER),
+        (packed(&[kind::SET_LISTPACK], 1), IN_TABLE),
+        (packed(&[kind::HASH_LISTPACK], 2), IN_TABLE),
+        (packed(&[kind::HASH_LISTPACK_EX_PRE_GA], 3), IN_TABLE),
+        (packed(&[kind::ZSET_LISTPACK], 2), IN_ORDER),
+    ] {
+        let refused = read_within(&body, 22, LEN * each - 1);
+        assert!(matches!(refused, Err(Error::NoRoom)), "kind {}", body[0]);
+        for (level, room) in [(22, LEN * each), (21, 0)] {
+            let value = read_within(&body, level, room).unwrap();
+            assert_eq!(reference(&value).aggregate_len(), Some(LEN));
+        }
+    }
+}
+
+#[test]
+fn a_long_element_is_unpacked_only_with_room_for_its_copy() {
+    const LEN: usize = 20 << 20;
+    let mut text = Vec::new();
+    StringWriter::compressing().string(&vec![b'x'; LEN], &mut text);
+    let set = [&[kind::SET, 1][..], &text].concat();
+    assert!(matches!(read_within(&set, 22, LEN + (1 << 20)), Err(Error::NoRoom)));
+    assert!(read_within(&set, 22, LEN + (5 << 20)).is_ok() && read_within(&set, 21, LEN).is_ok());
+    assert!(read_within(&[&[kind::STRING][..], &text].concat(), 22, LEN).is_ok());
+}
+
+proptest! {
+    /// Or a value would be refused that fits.
+    #[test]
+    fn a_payload_needs_no_more_room_than_its_value_counts(value in values()) {
+        let mut growth = crate::growth::Growth { limit: u64::MAX, ..Default::default() };
+        growth.add_copy(&value, 0, crate::LEVEL, &BIG).unwrap();
+        let payload = payload::write(reference(&value), 0, false);
+        let room = growth.taken as usize + 1024;
+        prop_assert!(payload::read_at_level(&payload, 0, &BIG, crate::LEVEL, room).is_ok());
+    }
+}

@@ -39,8 +39,10 @@ impl Function {
 }
 
 impl Library {
-    fn memory(&self) -> usize {
-        self.code.len() + 256 + self.functions.iter().map(Function::memory).sum::<usize>()
+    /// With the copies of the names by which it and its functions are found.
+    fn memory(&self, name: &[u8]) -> usize {
+        let functions = self.functions.iter().map(|it| it.memory() + it.name.len());
+        self.code.len() + 2 * name.len() + 256 + functions.sum::<usize>()
     }
 }
 
@@ -110,7 +112,7 @@ impl Libraries {
             self.owners.insert(function.name.to_ascii_lowercase(), Arc::clone(&owner));
         }
         let library = Library { code: code.into(), sha: sha1::digest(code), functions };
-        self.memory += library.memory();
+        self.memory += library.memory(name);
         self.checksum ^= crc32fast::hash(&library.sha);
         self.libraries.insert(name.to_vec(), library);
         Ok(())
@@ -118,7 +120,7 @@ impl Libraries {
 
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
-        self.memory -= library.memory();
+        self.memory -= library.memory(name);
         self.checksum ^= crc32fast::hash(&library.sha);
         for function in &library.functions {
             self.owners.remove(&function.name.to_ascii_lowercase());

@@ -8,11 +8,9 @@
 //! Replies whose length may depend on the replica cannot count for that. Of those each replica drops what is too much for it.
 
 use super::trial::FIRST;
-use holdfast_proto::acl;
+use crate::record_kinds::{may_reply_long, may_run_script};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::RecordOp;
-use holdfast_proto::resp::parse_array;
-use smallvec::SmallVec;
 
 /// Of what one script may do, if that is less than [`FIRST`].
 const TURN_SHARE: u64 = 25;
@@ -98,78 +96,4 @@ impl Queue {
         self.used >= self.turn && may_run_script(op, body)
             || self.replied > REPLIED_BYTES_MAX && may_reply_long(op, body)
     }
-}
-
-/// Scripts, and transactions, which may have some.
-pub fn may_run_script(op: RecordOp, body: &[u8]) -> bool {
-    op == RecordOp::Exec
-        || op == RecordOp::Command && is_one_of(body, &["eval", "evalsha", "fcall"])
-}
-
-/// Those, and commands that compile code or make whole values of others: each may take far more memory for a moment than it leaves.
-pub fn may_take_much(op: RecordOp, body: &[u8]) -> bool {
-    const MAKING: &[&str] = &[
-        "bitop",
-        "copy",
-        "function",
-        "georadius",
-        "georadiusbymember",
-        "geosearchstore",
-        "restore",
-        "script",
-        "sdiffstore",
-        "sinterstore",
-        "sort",
-        "sunionstore",
-        "zdiffstore",
-        "zinterstore",
-        "zrangestore",
-        "zunionstore",
-    ];
-    may_run_script(op, body) || op == RecordOp::Command && is_one_of(body, MAKING)
-}
-
-/// Again and again, so not what takes out what only long requests bring in. What is put off goes with its client, and
-/// one that waits for a reply is still there.
-fn may_reply_long(op: RecordOp, body: &[u8]) -> bool {
-    const READING: &[&str] = &[
-        "getex",
-        "getdel",
-        "getset",
-        "hgetex",
-        "lmove",
-        "lmovem",
-        "rpoplpush",
-        "blmove",
-        "blmovem",
-        "brpoplpush",
-        "sort",
-        "georadius",
-        "georadiusbymember",
-        "xread",
-        "xreadgroup",
-        "xclaim",
-        "xautoclaim",
-    ];
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
-    let sets_and_gets = is_one_of(body, &["set"])
-        && parse_array(body, &mut args).is_ok()
-        && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
-    may_run_script(op, body)
-        || op == RecordOp::Command && (sets_and_gets || is_one_of(body, READING))
-}
-
-/// Whether a read is a script.
-pub fn reads_by_script(body: &[u8]) -> bool {
-    is_one_of(body, &["eval_ro", "evalsha_ro", "fcall_ro"])
-}
-
-fn is_one_of(body: &[u8], commands: &[&str]) -> bool {
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
-    if parse_array(body, &mut args).is_err() {
-        return false;
-    }
-    let (_, args) = acl::split_caller(&args);
-    let name = args.first().copied().unwrap_or_default();
-    commands.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
 }

@@ -266,7 +266,8 @@ impl Vm {
         self.compile(sha, code, LIBRARY_SOURCE)
             .map_err(|text| format!("Error compiling function: {text}"))?;
         super::json::reset(&self.shared.json);
-        let is_bounded = self.shared.meter.level() >= 21 && !bugs::active(Bug::ResultsGathered);
+        let is_bounded =
+            self.shared.meter.level() >= 21 && !bugs::active(Bug::LibraryHoldsAnything);
         let memory = if is_bounded { memory_to_load(code.len()) } else { MEMORY_MAX };
         self.shared.meter.begin(budget, memory, None, None);
         self.shared.host().registering_room = room;

@@ -88,25 +88,7 @@ impl Packed {
 
     /// Takes over a listpack from outside (an RDB file) after checking every entry of it.
     pub(crate) fn from_listpack(bytes: &[u8]) -> Option<Self> {
-        let total = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
-        if total != bytes.len() || total < HEADER + 1 || bytes[total - 1] != END {
-            return None;
-        }
-        let mut at = HEADER;
-        let mut count = 0;
-        while at < total - 1 {
-            let len = checked_entry_len(&bytes[at..total - 1])?;
-            let mut backwards = [0; 5];
-            let back = encode_back_len(len, &mut backwards);
-            if bytes.get(at + len..at + len + back)? != &backwards[..back] {
-                return None;
-            }
-            at += len + back;
-            count += 1;
-        }
-        let stored = usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
-        let consistent = stored == COUNT_UNKNOWN || stored == count;
-        (at == total - 1 && consistent).then(|| Self(Blob::new(bytes)))
+        Iter::checked(bytes).map(|(elements, _)| elements.to_packed())
     }
 
     /// The listpack itself.
@@ -301,17 +283,17 @@ impl Packed {
     }
 
     pub(crate) fn iter(&self) -> Iter<'_> {
-        Iter { packed: self, front: HEADER, back: self.end() }
+        Iter { bytes: &self.0, front: HEADER, back: self.end() }
     }
 
     /// Elements from position `at` on.
     pub(crate) fn iter_from(&self, at: usize) -> Iter<'_> {
-        Iter { packed: self, front: at, back: self.end() }
+        Iter { bytes: &self.0, front: at, back: self.end() }
     }
 
     /// Elements in front of position `at`.
     pub(crate) fn iter_until(&self, at: usize) -> Iter<'_> {
-        Iter { packed: self, front: HEADER, back: at }
+        Iter { bytes: &self.0, front: HEADER, back: at }
     }
 
     /// Elements two by two.
@@ -339,22 +321,12 @@ impl Packed {
     /// Offset after the entry at `at`.
     #[inline]
     fn skip(&self, at: usize) -> usize {
-        let len = entry_len(&self.0[at..]);
-        at + len + back_len_size(len)
+        skip(&self.0, at)
     }
 
     /// Offset of the entry that ends at `at`.
     fn before(&self, at: usize) -> usize {
-        let mut len = 0;
-        let mut size = 0;
-        loop {
-            let byte = self.0[at - 1 - size];
-            len |= usize::from(byte & 0x7f) << (7 * size);
-            size += 1;
-            if byte & 0x80 == 0 {
-                return at - size - len;
-            }
-        }
+        before(&self.0, at)
     }
 
     fn count(&self) -> usize {
@@ -393,9 +365,39 @@ impl std::fmt::Debug for Packed {
 /// Elements of a packed sequence, from either end.
 #[derive(Clone, Debug)]
 pub(crate) struct Iter<'a> {
-    packed: &'a Packed,
+    bytes: &'a [u8],
     front: usize,
     back: usize,
+}
+
+impl<'a> Iter<'a> {
+    /// The elements of a listpack from outside, where it lies, and their number; after checking every entry of it.
+    pub(crate) fn checked(bytes: &'a [u8]) -> Option<(Self, usize)> {
+        let total = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
+        if total != bytes.len() || total < HEADER + 1 || bytes[total - 1] != END {
+            return None;
+        }
+        let mut at = HEADER;
+        let mut count = 0;
+        while at < total - 1 {
+            let len = checked_entry_len(&bytes[at..total - 1])?;
+            let mut backwards = [0; 5];
+            let back = encode_back_len(len, &mut backwards);
+            if bytes.get(at + len..at + len + back)? != &backwards[..back] {
+                return None;
+            }
+            at += len + back;
+            count += 1;
+        }
+        let stored = usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
+        let consistent = stored == COUNT_UNKNOWN || stored == count;
+        (at == total - 1 && consistent).then_some((Self { bytes, front: HEADER, back: at }, count))
+    }
+
+    /// The whole sequence that these are elements of.
+    pub(crate) fn to_packed(&self) -> Packed {
+        Packed(Blob::new(self.bytes))
+    }
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -406,8 +408,8 @@ impl<'a> Iterator for Iter<'a> {
         if self.front >= self.back {
             return None;
         }
-        let item = self.packed.get(self.front);
-        self.front = self.packed.skip(self.front);
+        let item = decode(&self.bytes[self.front..]);
+        self.front = skip(self.bytes, self.front);
         Some(item)
     }
 }
@@ -417,8 +419,27 @@ impl DoubleEndedIterator for Iter<'_> {
         if self.front >= self.back {
             return None;
         }
-        self.back = self.packed.before(self.back);
-        Some(self.packed.get(self.back))
+        self.back = before(self.bytes, self.back);
+        Some(decode(&self.bytes[self.back..]))
+    }
+}
+
+#[inline]
+fn skip(listpack: &[u8], at: usize) -> usize {
+    let len = entry_len(&listpack[at..]);
+    at + len + back_len_size(len)
+}
+
+fn before(listpack: &[u8], at: usize) -> usize {
+    let mut len = 0;
+    let mut size = 0;
+    loop {
+        let byte = listpack[at - 1 - size];
+        len |= usize::from(byte & 0x7f) << (7 * size);
+        size += 1;
+        if byte & 0x80 == 0 {
+            return at - size - len;
+        }
     }
 }
 

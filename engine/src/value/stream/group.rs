@@ -6,6 +6,7 @@ use super::released::Released;
 use crate::digest::{Digest, Summary};
 use crate::memory::allocated;
 use crate::value::ordered::Ordered;
+use holdfast_proto::bugs::{self, Bug};
 
 /// An entry that was delivered and not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +26,15 @@ impl Pending {
     pub(crate) fn one_more(deliveries: u64, level: u16) -> u64 {
         deliveries.wrapping_add(u64::from(deliveries != i64::MAX as u64 || level < 2))
     }
+}
+
+/// Those that were given back come first, in that order; then the others by their times of delivery.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C, packed)]
+struct Turn {
+    is_owned: bool,
+    at: u64,
+    id: StreamId,
 }
 
 /// One member of a group.
@@ -48,9 +58,13 @@ pub(crate) struct Group {
     pending: Ordered<Pending>,
     /// Those of them that have no consumer.
     released: Released,
-    /// Times of delivery with the entries, once somebody has asked for those that wait longest. Not part of
+    /// The order in which they are claimed, once somebody has asked for it, without deleted ones that were passed. Not part of
     /// the value.
-    by_time: Option<Ordered<(u64, StreamId)>>,
+    turns: Option<Ordered<Turn>>,
+    /// [`Groups::setbacks`] when that was last used.
+    setbacks: u64,
+    /// The first of those that were passed to which the log has not come yet.
+    first_ahead: Option<StreamId>,
     /// Indexes stay as long as their consumers.
     consumers: Vec<Option<Consumer>>,
     /// Indexes of the consumers in the order of their names.
@@ -88,7 +102,9 @@ impl Group {
             entries_read,
             pending: Ordered::new(),
             released: Released::default(),
-            by_time: None,
+            turns: None,
+            setbacks: 0,
+            first_ahead: None,
             consumers: Vec::new(),
             by_name: Vec::new(),
             consumers_memory: 0,
@@ -99,7 +115,7 @@ impl Group {
         allocated(self.name.len())
             + self.pending.memory()
             + self.released.memory()
-            + self.by_time.as_ref().map_or(0, Ordered::memory)
+            + self.turns.as_ref().map_or(0, Ordered::memory)
             + allocated(self.consumers.capacity() * size_of::<Option<Consumer>>())
             + allocated(self.by_name.capacity() * size_of::<u32>())
             + self.consumers_memory
@@ -189,7 +205,7 @@ impl Group {
         consumer.pending.visit(0, usize::MAX, |id| {
             if let Some(rank) = self.rank_of(id) {
                 let pending = self.pending.remove_at(rank);
-                self.forget_time(pending);
+                self.forget_turn(pending);
             }
             true
         });
@@ -240,31 +256,57 @@ impl Group {
         self.pending.get(self.pending.partition_point(|pending| pending.id < start))
     }
 
-    /// Entries that were given back, then those that are pending longest, until `visit` says that it is enough.
-    pub(crate) fn visit_oldest(&mut self, mut visit: impl FnMut(Pending) -> bool) {
-        if !self.released().filter_map(|id| self.pending(id)).all(&mut visit) {
-            return;
+    /// Entries that were given back, then those that are pending longest, until `visit` says that it is enough. Those that
+    /// are not in the log are passed only once: any number of waiters may ask again and again.
+    pub(crate) fn visit_oldest(&mut self, log: &Log, mut visit: impl FnMut(Pending) -> bool) {
+        if self.first_ahead.take_if(|id| *id <= log.last_id).is_some() {
+            self.turns = None;
         }
-        if self.by_time.is_none() {
-            let mut times = Vec::with_capacity(self.pending.len());
+        let mut turns = self.turns.take().unwrap_or_else(|| {
+            // To sort them first would take twice the memory.
+            let mut turns = Ordered::new();
             self.pending.visit(0, usize::MAX, |pending| {
-                times.push((pending.delivered_ms, pending.id));
+                let turn = self.turn_of(pending);
+                turns.insert_at(turns.partition_point(|other| *other < turn), turn);
                 true
             });
-            times.sort_unstable();
-            self.by_time = Some(Ordered::from_sorted(times.into_iter()));
+            turns
+        });
+        let (mut rank, mut deleted, mut is_live) = (0, Vec::new(), log.finder());
+        turns.visit(0, usize::MAX, |Turn { id, .. }| {
+            rank += 1;
+            if is_live(id) {
+                return self.pending(id).is_none_or(&mut visit);
+            }
+            if id > log.last_id {
+                self.first_ahead = Some(self.first_ahead.map_or(id, |first| first.min(id)));
+            }
+            deleted.push(rank - 1);
+            true
+        });
+        if !bugs::active(Bug::DeletedEntriesPassedAgain) {
+            deleted.into_iter().rev().for_each(|rank| _ = turns.remove_at(rank));
         }
-        let Some(by_time) = &self.by_time else { return };
-        let owned = |id| self.pending(id).filter(|pending| pending.consumer.is_some());
-        by_time.visit(0, usize::MAX, |(_, id)| owned(id).is_none_or(&mut visit));
+        self.turns = Some(turns);
     }
 
-    fn forget_time(&mut self, pending: Pending) {
-        let Some(by_time) = &mut self.by_time else { return };
-        let time = (pending.delivered_ms, pending.id);
-        let rank = by_time.partition_point(|other| *other < time);
-        if by_time.get(rank) == Some(time) {
-            by_time.remove_at(rank);
+    #[cfg(test)]
+    pub(crate) fn turn_count(&self) -> usize {
+        self.turns.as_ref().map_or(0, Ordered::len)
+    }
+
+    fn turn_of(&self, Pending { id, delivered_ms, consumer, .. }: Pending) -> Turn {
+        let at = if consumer.is_some() { delivered_ms } else { self.released.position(id) };
+        Turn { is_owned: consumer.is_some(), at, id }
+    }
+
+    /// While it is still among the released ones, if it is one.
+    fn forget_turn(&mut self, pending: Pending) {
+        let turn = self.turn_of(pending);
+        let Some(turns) = &mut self.turns else { return };
+        let rank = turns.partition_point(|other| *other < turn);
+        if turns.get(rank) == Some(turn) {
+            turns.remove_at(rank);
         }
     }
 
@@ -277,12 +319,16 @@ impl Group {
             None => self.pending.insert_at(rank, new),
         }
         if let Some(old) = old {
-            self.forget_time(old);
+            self.forget_turn(old);
         }
-        if let Some(by_time) = &mut self.by_time {
-            let time = (new.delivered_ms, new.id);
-            by_time.insert_at(by_time.partition_point(|other| *other < time), time);
+        self.link(old, new);
+        let turn = self.turn_of(new);
+        if let Some(turns) = &mut self.turns {
+            turns.insert_at(turns.partition_point(|other| *other < turn), turn);
         }
+    }
+
+    fn link(&mut self, old: Option<Pending>, new: Pending) {
         if new.consumer.is_some() && old.is_some_and(|old| old.consumer == new.consumer) {
             return;
         }
@@ -302,7 +348,7 @@ impl Group {
     pub(crate) fn remove_pending(&mut self, id: StreamId) -> bool {
         let Some(rank) = self.rank_of(id) else { return false };
         let pending = self.pending.remove_at(rank);
-        self.forget_time(pending);
+        self.forget_turn(pending);
         self.unlink(pending.consumer, id);
         true
     }
@@ -414,6 +460,8 @@ pub(crate) struct Groups {
     list: Vec<Group>,
     /// Bytes of the groups beyond the list.
     memory: usize,
+    /// How often entries may have come back that were not in the log. Not part of the value.
+    setbacks: u64,
 }
 
 impl Groups {
@@ -444,7 +492,7 @@ impl Clone for Groups {
         let list = self.list.clone();
         // Copies take as much as they need, not as much as the original has grown to.
         let memory = list.iter().map(Group::memory).sum();
-        Self { list, memory }
+        Self { list, memory, setbacks: 0 }
     }
 }
 
@@ -472,7 +520,24 @@ impl Groups {
     pub(crate) fn get_mut(&mut self, name: &[u8]) -> Option<GroupMut<'_>> {
         let at = self.place_of(name).ok()?;
         let group = &mut self.list[at];
-        Some(GroupMut { before: group.memory(), group, total: &mut self.memory })
+        let before = group.memory();
+        if std::mem::replace(&mut group.setbacks, self.setbacks) != self.setbacks {
+            group.turns = None;
+        }
+        Some(GroupMut { before, group, total: &mut self.memory })
+    }
+
+    /// The log may get entries that are pending already.
+    pub(super) fn note_setback(&mut self) {
+        self.setbacks += 1;
+    }
+
+    /// What [`Self::memory`] of a copy has that builds below level 22 did not count.
+    pub(super) fn memory_since_level_22(&self) -> usize {
+        let list = |each| allocated(self.list.len() * each);
+        let trees: usize = self.list.iter().map(|group| group.released.roots_memory()).sum();
+        trees + list(size_of::<Group>())
+            - list(size_of::<Group>() - size_of::<(u64, Option<StreamId>)>())
     }
 
     /// Adds a group; `false` if the name is taken.
@@ -486,6 +551,9 @@ impl Groups {
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let Ok(at) = self.place_of(name) else { return false };
         self.memory -= self.list.remove(at).memory();
+        if self.list.len() <= self.list.capacity() / 4 {
+            self.list.shrink_to_fit();
+        }
         true
     }
 

@@ -5,7 +5,7 @@ use super::node::{Entry, Node};
 use crate::config::EncodingLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// How an entry's id is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -293,6 +293,21 @@ impl Log {
 
     pub(crate) fn contains(&self, id: StreamId) -> bool {
         self.get(id).is_some()
+    }
+
+    /// [`Self::contains`] for many ids: a long node is gone through only once.
+    pub(crate) fn finder(&self) -> impl FnMut(StreamId) -> bool {
+        const LONG_BYTES: usize = 16 << 10;
+        let mut live: BTreeMap<usize, Vec<StreamId>> = BTreeMap::new();
+        move |id| {
+            let Some(at) = self.node_of(id) else { return self.contains(id) };
+            if self.nodes[at].packed().byte_len() < LONG_BYTES {
+                return self.contains(id);
+            }
+            let entries = || self.nodes[at].entries().filter(|entry| !entry.is_deleted());
+            let ids = live.entry(at).or_insert_with(|| entries().map(|entry| entry.id).collect());
+            ids.binary_search(&id).is_ok()
+        }
     }
 
     /// Live entries with ids between two, inclusive.

@@ -75,6 +75,22 @@ impl Stream {
         (&self.log, self.groups.get_or_insert_default())
     }
 
+    /// After a lower one, ids that were trimmed away may be added again.
+    pub(crate) fn set_last_id(&mut self, id: StreamId) {
+        if let Some(groups) = self.groups.as_mut().filter(|_| id < self.log.last_id) {
+            groups.note_setback();
+        }
+        self.log.last_id = id;
+    }
+
+    /// What [`Aggregate::memory`] of a copy was in builds below level 22: scripts have seen that.
+    pub(crate) fn memory_before_level_22(&self) -> usize {
+        let producers = self.producers();
+        self.memory() + producers.map_or(0, Producers::memory_before_level_22)
+            - producers.map_or(0, Producers::memory)
+            - self.groups().map_or(0, Groups::memory_since_level_22)
+    }
+
     /// Deletes entries from the front; returns how many.
     pub(crate) fn trim(&mut self, trim: Trim, references: References, level: u16) -> u64 {
         let Self { log, groups, .. } = self;

@@ -9,9 +9,15 @@ use crate::digest::Digest;
 use crate::memory::allocated;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
-/// Bytes that an entry takes beyond its name, which is kept twice.
-const ENTRY_BYTES: usize = 64;
+/// About what a producer and an entry take beyond their names, and the tree of producers. Scripts see these figures, so they
+/// cannot go by capacities.
+const PRODUCER_BYTES: usize = 144;
+const ENTRY_BYTES: usize = 128;
+const ROOT_BYTES: usize = 240;
+/// A producer with more entries has an index of them, and keeps it down to half as many. Even the smallest takes 400 bytes.
+const UNINDEXED_MAX: usize = 16;
 
 /// The producers of a stream.
 #[derive(Clone, Debug)]
@@ -23,16 +29,50 @@ pub(crate) struct Producers {
     /// Entries ever added, and how many were not because they had been.
     pub(crate) added: u64,
     pub(crate) duplicates: u64,
-    by_name: BTreeMap<Box<[u8]>, Producer>,
+    by_name: BTreeMap<Box<[u8]>, Box<Producer>>,
     /// Bytes of producers and entries.
     memory: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Producer {
-    ids: BTreeMap<Box<[u8]>, StreamId>,
-    /// Names of the entries, the oldest first.
-    order: VecDeque<Box<[u8]>>,
+    /// The oldest first.
+    order: VecDeque<(Arc<[u8]>, StreamId)>,
+    /// All of them, or none.
+    index: BTreeMap<Arc<[u8]>, StreamId>,
+}
+
+impl Producer {
+    fn get(&self, entry: &[u8]) -> Option<StreamId> {
+        if !self.index.is_empty() {
+            return self.index.get(entry).copied();
+        }
+        self.order.iter().find(|(name, _)| **name == *entry).map(|(_, id)| *id)
+    }
+
+    fn push(&mut self, entry: Arc<[u8]>, id: StreamId) {
+        if self.order.is_empty() {
+            self.order.reserve_exact(1);
+        }
+        self.order.push_back((Arc::clone(&entry), id));
+        if !self.index.is_empty() {
+            self.index.insert(entry, id);
+        } else if self.order.len() > UNINDEXED_MAX {
+            self.index = self.order.iter().cloned().collect();
+        }
+    }
+
+    fn pop_if(&mut self, goes: impl FnOnce(StreamId) -> bool) -> Option<Arc<[u8]>> {
+        let (entry, _) = self.order.pop_front_if(|(_, id)| goes(*id))?;
+        self.index.remove(&entry);
+        if self.order.len() <= UNINDEXED_MAX / 2 {
+            self.index = BTreeMap::new();
+        }
+        if self.order.len() <= self.order.capacity() / 4 {
+            self.order.shrink_to_fit();
+        }
+        Some(entry)
+    }
 }
 
 impl Default for Producers {
@@ -50,7 +90,16 @@ impl Default for Producers {
 
 impl Producers {
     pub(crate) fn memory(&self) -> usize {
-        allocated(size_of::<Self>()) + self.memory
+        let root = if self.by_name.is_empty() { 0 } else { ROOT_BYTES };
+        allocated(size_of::<Self>()) + root + self.memory
+    }
+
+    /// What builds below level 22 took it for.
+    pub(super) fn memory_before_level_22(&self) -> usize {
+        let producers = self.iter().map(|(name, entries)| {
+            name.len() + 128 + entries.map(|(entry, _)| 2 * entry.len() + 64).sum::<usize>()
+        });
+        allocated(size_of::<Self>()) + producers.sum::<usize>()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -77,7 +126,7 @@ impl Producers {
     ) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)>
     {
         self.by_name.iter().map(|(name, producer)| {
-            (&**name, producer.order.iter().map(|entry| (&**entry, producer.ids[entry])))
+            (&**name, producer.order.iter().map(|(entry, id)| (&**entry, *id)))
         })
     }
 
@@ -104,7 +153,7 @@ impl Producers {
         if let Some(next) = next.map(|(name, _)| name.clone()) {
             self.forget_old(&next, clock_ms);
         }
-        let id = self.by_name.get(producer)?.ids.get(entry).copied()?;
+        let id = self.by_name.get(producer)?.get(entry)?;
         self.duplicates += 1;
         Some(id)
     }
@@ -129,16 +178,16 @@ impl Producers {
             return true;
         }
         if !self.by_name.contains_key(producer) {
-            self.memory += producer.len() + 2 * ENTRY_BYTES;
-            self.by_name.insert(producer.into(), Producer::default());
+            self.memory += allocated(producer.len()) + PRODUCER_BYTES;
+            self.by_name.insert(producer.into(), Box::default());
         }
         let found = self.by_name.get_mut(producer).expect("just inserted");
         for (entry, id) in entries {
-            if found.ids.insert(entry.clone(), id).is_some() {
+            if found.get(&entry).is_some() {
                 return false;
             }
-            self.memory += 2 * entry.len() + ENTRY_BYTES;
-            found.order.push_back(entry);
+            self.memory += allocated(entry.len()) + ENTRY_BYTES;
+            found.push(entry.into(), id);
         }
         true
     }
@@ -150,15 +199,17 @@ impl Producers {
 
     /// The oldest first.
     fn forget_while(&mut self, producer: &[u8], mut goes: impl FnMut(StreamId) -> bool) {
-        let Some(Producer { ids, order }) = self.by_name.get_mut(producer) else { return };
-        while let Some(entry) = order.front().filter(|entry| goes(ids[*entry])) {
-            ids.remove(entry);
-            self.memory -= 2 * entry.len() + ENTRY_BYTES;
-            order.pop_front();
+        let Some(found) = self.by_name.get_mut(producer) else { return };
+        while let Some(entry) = found.pop_if(&mut goes) {
+            self.memory -= allocated(entry.len()) + ENTRY_BYTES;
         }
-        if order.is_empty() {
+        if found.order.is_empty() {
             self.by_name.remove(producer);
-            self.memory -= producer.len() + 2 * ENTRY_BYTES;
+            self.memory -= allocated(producer.len()) + PRODUCER_BYTES;
+            if self.by_name.is_empty() {
+                // It would keep its first node.
+                self.by_name = BTreeMap::new();
+            }
         }
     }
 
@@ -198,5 +249,22 @@ mod tests {
         assert_eq!(producers.find(b"two", b"x", 5000), None);
         assert_eq!((producers.len(), producers.memory), (0, 0), "nobody asks for what is left");
         assert_eq!((producers.added, producers.duplicates), (3, 1));
+    }
+
+    #[test]
+    fn entries_are_found_while_their_index_comes_and_goes() {
+        let mut producers = Producers::default();
+        producers.configure(1, 100);
+        let mut added = Vec::new();
+        // Ever more of them are remembered, then ever fewer, and more again.
+        for (number, gap_ms) in [20, 300, 20].into_iter().flat_map(|gap| [gap; 60]).enumerate() {
+            let now_ms = added.last().map_or(0, |(_, ms)| ms + gap_ms);
+            added.push((number.to_string(), now_ms));
+            producers.add(b"p", number.to_string().as_bytes(), StreamId::new(now_ms, 0));
+            for (entry, ms) in &added {
+                let expected = (ms + 1000 > now_ms).then(|| StreamId::new(*ms, 0));
+                assert_eq!(producers.find(b"p", entry.as_bytes(), now_ms), expected);
+            }
+        }
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 /// About what an entry takes in both maps.
 const ENTRY_BYTES: usize = 80;
+/// What the first nodes of both take.
+const ROOTS_BYTES: usize = 512;
 
 /// A queue from which any entry can be taken. Only the order is part of the value, the numbers are not.
 #[derive(Clone, Default)]
@@ -26,6 +28,15 @@ impl Released {
         if let Some(position) = self.positions.remove(&id) {
             self.ids.remove(&position);
         }
+        // An empty map keeps its first node.
+        if self.ids.is_empty() {
+            *self = Self::default();
+        }
+    }
+
+    /// Says only which of two entries is ahead.
+    pub(super) fn position(&self, id: StreamId) -> u64 {
+        self.positions[&id]
     }
 
     /// The one that was given back first comes first.
@@ -34,6 +45,10 @@ impl Released {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.ids.len() * ENTRY_BYTES
+        self.ids.len() * ENTRY_BYTES + self.roots_memory()
+    }
+
+    pub(super) fn roots_memory(&self) -> usize {
+        if self.ids.is_empty() { 0 } else { ROOTS_BYTES }
     }
 }

@@ -1,0 +1,173 @@
+//! What the engine says of its memory is compared with what it has allocated: `maxmemory` protects a node only as far as that is true.
+
+use super::overhead::expanded;
+use super::*;
+use crate::memory::allocated;
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+thread_local! {
+    /// Each test has its thread.
+    static HELD: Cell<isize> = const { Cell::new(0) };
+}
+
+struct Counting;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+fn count(freed: usize, taken: usize) {
+    HELD.set(HELD.get() + allocated(taken) as isize - allocated(freed) as isize);
+}
+
+// SAFETY: all is passed on to the system's allocator, and counting allocates nothing.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count(0, layout.size());
+        // SAFETY: as the caller has promised.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count(0, layout.size());
+        // SAFETY: the same.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count(layout.size(), 0);
+        // SAFETY: the same.
+        unsafe { System.dealloc(block, layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, len: usize) -> *mut u8 {
+        count(layout.size(), len);
+        // SAFETY: the same.
+        unsafe { System.realloc(block, layout, len) }
+    }
+}
+
+/// `N*command`: for each number from 1 to N, which `$` stands for in it.
+fn run_for_key(client: &mut Client, key: usize, commands: &str) {
+    for command in commands.split("; ") {
+        let repeated = command.split_once('*').and_then(|(n, rest)| Some((n.parse().ok()?, rest)));
+        let (times, command) = repeated.unwrap_or((1usize, command));
+        for number in 1..=times {
+            let command = expanded(&command.replace('$', &number.to_string()), key);
+            for (_, _, reply) in client.all(&command) {
+                assert!(!reply.starts_with('-'), "{command}: {reply}");
+            }
+        }
+    }
+}
+
+/// Bytes for each key: as the engine says, and really.
+fn memory_of(commands: &str) -> (isize, isize) {
+    const KEYS: usize = 12;
+    let mut client = Client::new();
+    let measure = |client: &mut Client| {
+        client.out = Outcomes::new();
+        (client.engine.memory_used() as isize, HELD.get())
+    };
+    // What is there once for all keys comes with the first.
+    run_for_key(&mut client, 0, commands);
+    let before = measure(&mut client);
+    (1..=KEYS).for_each(|key| run_for_key(&mut client, key, commands));
+    let after = measure(&mut client);
+    ((after.0 - before.0) / KEYS as isize, (after.1 - before.1) / KEYS as isize)
+}
+
+fn assert_counted(shapes: &[&str]) {
+    let measured = shapes.iter().map(|shape| (shape, memory_of(shape)));
+    let wrong: Vec<_> = measured.filter(|(_, (said, real))| *real > said * 5 / 4 + 32).collect();
+    assert!(wrong.is_empty(), "said and real: {wrong:?}");
+}
+
+#[test]
+fn strings_and_lists_take_what_they_count() {
+    assert_counted(&[
+        "SET k# v",
+        "50*SET k#.$ v EX 100",
+        "300*SET k#.$ v EX 100; 299*DEL k#.$",
+        "300*APPEND k# LONG",
+        "SETRANGE k# 20000 x; SET k# v",
+        "SETRANGE k# 20000 x; BITOP AND k# none k#",
+        "PFADD k# {300:@}",
+        "RPUSH k# v",
+        "20*RPUSH k# {100:LONG}",
+        "20*RPUSH k# {100:LONG}; LTRIM k# 0 0",
+        "20*RPUSH k# a {100:LONG}; LREM k# 0 LONG",
+        "20*RPUSH k# {100:LONG}; LPOP k# 1999",
+    ]);
+}
+
+#[test]
+fn so_do_sets_and_hashes() {
+    assert_counted(&[
+        "SADD k# {500:@}; SPOP k# 499",
+        "SADD k# LONG",
+        "SADD k# {600:m@}",
+        "SADD k# LONG {600:m@}; SREM k# {600:m@}",
+        "HSET k# LONG 1",
+        "HSET k# {600:@ 1}",
+        "HSET k# f 1 {600:@ LONG}; HDEL k# {600:@}",
+        "HSETEX k# EX 100 FIELDS 1 f v",
+        "HSETEX k# EX 100 FIELDS 1 f LONG",
+        "HSET k# {500:@ 1}; HEXPIRE k# 100 FIELDS 1 1",
+        "HSETEX k# EX 100 FIELDS 600 {600:@ 1}",
+        "600*HSETEX k# EX 10$ FIELDS 1 $ 1; 599*HDEL k# $",
+        "HSET k# f LONG; 300*HEXPIRE k# 10$ FIELDS 1 f",
+        "HSETEX k# EX 100 FIELDS 600 {600:@ 1}; HPERSIST k# FIELDS 600 {600:@}",
+        "ZADD k# 1 LONG",
+        "ZADD k# {600:@ @}",
+        "ZADD k# {600:@ @}; ZREMRANGEBYRANK k# 1 -1",
+        "ZADD k# {600:@ @}; ZPOPMIN k# 599",
+    ]);
+}
+
+#[test]
+fn so_do_streams() {
+    let read = "300*XADD k# $-1 a b; XGROUP CREATE k# g 0";
+    let with_group = [
+        "XREADGROUP GROUP g c STREAMS k# >",
+        "XREADGROUP GROUP g c STREAMS k# >; 299*XACK k# g $-1",
+        "300*XREADGROUP GROUP g c$ COUNT 1 STREAMS k# >",
+        "300*XGROUP CREATECONSUMER k# g c$; 299*XGROUP DELCONSUMER k# g c$",
+        "XREADGROUP GROUP g c STREAMS k# >; 300*XNACK k# g FAIL IDS 1 $-1",
+        "XREADGROUP GROUP g c STREAMS k# >; XREADGROUP GROUP g d CLAIM 0 STREAMS k# >",
+    ];
+    let with_group = with_group.map(|rest| format!("{read}; {rest}"));
+    assert_counted(&with_group.each_ref().map(String::as_str));
+    assert_counted(&[
+        "XADD k# 1-1 a b",
+        "600*XADD k# $-1 a b; XTRIM k# MAXLEN 1",
+        "600*XADD k# $-1 a b; 599*XDEL k# $-1",
+        "50*XGROUP CREATE k# g$ 0 MKSTREAM",
+        "XADD k# 1-1 a b; 50*XGROUP CREATE k# g$ 0; 50*XREADGROUP GROUP g$ c STREAMS k# >; 50*XNACK k# g$ FAIL IDS 1 1-1",
+        "XADD k# 1-1 a b; 50*XGROUP CREATE k# g$ 0; 50*XREADGROUP GROUP g$ c STREAMS k# >; 50*XNACK k# g$ FAIL IDS 1 1-1; 50*XACK k# g$ 1-1",
+        "50*XGROUP CREATE k# g$ 0 MKSTREAM; 50*XGROUP DESTROY k# g$",
+        "XADD k# IDMP p i * a b",
+        "100*XADD k# MAXLEN 1 IDMP p$ i * a b",
+        "300*XADD k# MAXLEN 1 IDMP p i$ * a b",
+        "20*XADD k# MAXLEN 1 IDMPAUTO p * a $",
+    ]);
+}
+
+#[test]
+fn so_do_the_names_of_libraries() {
+    let mut libraries = crate::script::library::Libraries::default();
+    let (name, before) = (vec![b'n'; 10_000], HELD.get());
+    libraries.insert(&name, &name, Vec::new(), false).unwrap();
+    assert!(HELD.get() - before <= libraries.memory() as isize);
+}
+
+#[test]
+fn so_do_waiters() {
+    assert_counted(&[
+        "20*BLPOP k#.$ 0",
+        "20*BLPOP k# 100",
+        "BLPOP a# b# c# d# e# f# g# h# i# j# k# l# m# n# 0",
+        "XREAD BLOCK 0 STREAMS k# 0",
+        "20*XREAD BLOCK 10000 STREAMS a#.$ b#.$ c#.$ 0 0 0",
+    ]);
+}
