@@ -10,8 +10,8 @@ use holdfast_proto::glob;
 use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// The workers with clients of one name, and how many clients each has.
 type Receivers = SmallVec<[(WorkerId, u32); 2]>;
@@ -31,14 +31,14 @@ pub(crate) struct Subscribers {
 
 #[derive(Default)]
 struct Table {
-    names: [BTreeMap<Box<[u8]>, Receivers>; Topic::ALL.len()],
+    names: [BTreeMap<Arc<[u8]>, Receivers>; Topic::ALL.len()],
     workers: BTreeMap<WorkerId, Worker>,
 }
 
 struct Worker {
     /// The worker's present link; registrations on an older one come too late.
     link: u64,
-    names: BTreeSet<(Topic, Box<[u8]>)>,
+    names: BTreeSet<(Topic, Arc<[u8]>)>,
 }
 
 impl Subscribers {
@@ -166,7 +166,7 @@ impl Subscribers {
         let names = table.names[topic as usize]
             .keys()
             .filter(|name| pattern.is_none_or(|pattern| search.matches(pattern, name)))
-            .cloned()
+            .map(|name| Box::from(&**name))
             .collect();
         (!search.is_given_up()).then_some(names)
     }
@@ -191,17 +191,20 @@ impl Table {
         if clients == 0 {
             self.unset(worker, topic, name);
             if let Some(entry) = self.workers.get_mut(&worker) {
-                entry.names.remove(&(topic, Box::from(name)));
+                entry.names.remove(&(topic, Arc::from(name)));
             }
             return;
         }
-        let receivers = self.names[topic as usize].entry(name.into()).or_default();
+        let place = self.names[topic as usize].entry(name.into());
+        // Each is kept once, however many workers have it.
+        let name = Arc::clone(place.key());
+        let receivers = place.or_default();
         match receivers.iter_mut().find(|(known, _)| *known == worker) {
             Some((_, count)) => *count = clients,
             None => receivers.push((worker, clients)),
         }
         if let Some(entry) = self.workers.get_mut(&worker) {
-            entry.names.insert((topic, name.into()));
+            entry.names.insert((topic, name));
         }
     }
 

@@ -136,6 +136,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         process_id: std::process::id(),
         latest_moment: Default::default(),
         excess: Default::default(),
+        registered: Default::default(),
     };
     let (outbox, inbox) = mpsc::unbounded_channel();
     let drain = Duration::from_millis(config.drain_ms);

@@ -164,6 +164,7 @@ impl World {
                 process_id: 1,
                 latest_moment: Default::default(),
                 excess: Default::default(),
+                registered: Default::default(),
             };
             let topology = Arc::clone(&topology);
             let core = WorkerCore::new(config, WorkerId(*id), topology, proxy.now(now));

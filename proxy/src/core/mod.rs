@@ -26,6 +26,7 @@ mod tests;
 mod upstream;
 
 pub use clients::Excess;
+pub use commands::Registered;
 pub use commands::{Change, ChangeError, Redirected};
 pub(crate) use commands::{SILENCE, only_reads};
 pub use drain::Drain;
@@ -124,6 +125,8 @@ pub struct CoreConfig {
     pub latest_moment: LatestMoment,
     /// Likewise.
     pub excess: Excess,
+    /// Likewise.
+    pub registered: Registered,
 }
 
 /// Names a client to the core.
@@ -251,7 +254,7 @@ impl WorkerCore {
             snapshot_bytes: 0,
             census: Census::default(),
             scripts: Scripts::default(),
-            pubsub: PubSub::new(worker.0),
+            pubsub: PubSub::new(worker.0, config.registered.clone()),
             matching: Allowance::default(),
             local_work: 0,
             tracking: TrackingTable::default(),
@@ -275,6 +278,7 @@ impl WorkerCore {
             config,
         };
         core.clients.budget.strangers_max = core.config.strangers_max;
+        core.pubsub.follow(&core.topology);
         let CoreConfig { client_bytes_max, worker_count, excess, .. } = &core.config;
         core.clients.budget.limit(*client_bytes_max, *worker_count as usize, excess.clone());
         core.set_now(now);
@@ -292,6 +296,7 @@ impl WorkerCore {
             // Nobody tells a retired proxy of CLIENT UNPAUSE.
             self.unpause();
         }
+        self.pubsub.follow(&topology);
         self.topology = topology;
         self.take_settings();
         let rules = &self.settings.colocation_rules;

@@ -35,6 +35,7 @@ pub(crate) use other_workers::{SILENCE, WorkersAsk, only_reads};
 pub(crate) use profile::refused;
 pub use proposals::{Change, ChangeError};
 pub(crate) use proposals::{ChangePlace, Proposal};
+pub use pubsub::room::Registered;
 pub(crate) use pubsub::{PubSub, Subscriptions};
 pub use redirect::Redirected;
 pub(crate) use scatter::Scatters;

@@ -12,6 +12,7 @@
 //!   by an invalidation of its keys. So are reads inside transactions and reads that were split
 //!   over shards, whose reply is put together after their keys were read.
 
+use super::pubsub::room;
 use super::redirect::Redirected;
 use crate::core::clients::Client;
 use crate::core::index::ClientIndex;
@@ -35,8 +36,10 @@ const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 const KEYS_MAX: usize = 1_000_000;
 /// Bytes of these keys; beyond it the same.
 const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Readers of all these keys; likewise.
-const READERS_MAX: usize = 16 * KEYS_MAX;
+/// What a key takes besides its name, and a reader in a list that has just grown. All together take no more than the
+/// worker's clients may hold besides; likewise.
+const KEY_BYTES: usize = 120;
+const READER_BYTES: usize = 16;
 /// Prefixes of one client, and their bytes. Each new one is compared with the others.
 const PREFIXES_MAX: usize = 1024;
 const PREFIXES_BYTES_MAX: usize = 64 * 1024;
@@ -128,9 +131,10 @@ impl TrackingTable {
     }
 
     /// Makes room when there are too many keys.
-    fn take_surplus(&mut self) -> Option<(Bytes, Readers)> {
-        if self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX && self.items <= READERS_MAX
-        {
+    fn take_surplus(&mut self, memory_max: usize) -> Option<(Bytes, Readers)> {
+        let memory = self.bytes + self.keys.len() * KEY_BYTES + self.items * READER_BYTES;
+        let fits = memory <= memory_max || bugs::active(Bug::TrackingBeyondProxy);
+        if fits && self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX {
             return None;
         }
         let (key, readers) = self.keys.pop_old()?;
@@ -192,7 +196,7 @@ impl WorkerCore {
         for key in keys {
             self.tracking.remember(key, (index, generation));
         }
-        while let Some((key, readers)) = self.tracking.take_surplus() {
+        while let Some((key, readers)) = self.tracking.take_surplus(self.config.client_bytes_max) {
             for (reader, _) in readers {
                 self.invalidate(reader, std::slice::from_ref(&key), None);
             }
@@ -368,6 +372,9 @@ impl WorkerCore {
     pub(crate) fn stop_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
         let Some(tracking) = tracking else { return };
         self.tracking.clients.remove(&index);
+        if self.tracking.clients.is_empty() && !bugs::active(Bug::TrackingBeyondProxy) {
+            (self.tracking.keys, self.tracking.items, self.tracking.bytes) = Default::default();
+        }
         for prefix in &tracking.prefixes {
             self.remove_prefix(index, prefix);
         }
@@ -520,6 +527,11 @@ impl WorkerCore {
         } else {
             options.prefixes
         };
+        let (held, names) =
+            (prefixes.iter().map(|it| room::bytes_of(it)).sum(), added.iter().map(|it| &**it));
+        if !self.pubsub.has_room(held, Topic::Prefix, names) {
+            return Err(room::NO_ROOM.to_owned());
+        }
         prefixes.extend(added.iter().cloned());
         let mode = match (options.broadcast, options.opt_in, options.opt_out) {
             (true, ..) => Mode::Broadcast,

@@ -147,6 +147,7 @@ impl World {
             process_id: 1,
             latest_moment: Default::default(),
             excess: Default::default(),
+            registered: Default::default(),
         };
         let now = Now { monotonic: Duration::from_secs(1), unix_us: 1 };
         let core = WorkerCore::new(config, WorkerId(9), Arc::new(topology), now);

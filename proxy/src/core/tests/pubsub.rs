@@ -540,3 +540,33 @@ fn greedy_patterns_are_shed(beforehand: impl Fn(&mut World, ClientKey)) {
     assert!(world.is_closing(greedy) && !world.is_closing(modest));
     assert_eq!(world.told(modest).matches("hello").count(), 40);
 }
+
+#[test]
+fn subscriptions_have_a_part_of_the_smallest_nodes_memory() {
+    let mut topology = topology(1, "");
+    for (node, memory) in
+        topology.nodes.iter_mut().zip([(16 << 20, 1), (16 << 20, 1), (1 << 30, 2)])
+    {
+        (node.memory_bytes, node.memory_pool) = memory;
+    }
+    let mut world = World::with(topology);
+    let [greedy, modest] = [(); 2].map(|()| world.client());
+    let is_taken = |world: &mut World, client, command: &str, name: String| {
+        world.send(client, &format!("{command} {name}"));
+        world.confirm();
+        !world.told(client).contains("OOM")
+    };
+    let long = |number: usize| format!("{number:010000}");
+    let fill = |world: &mut World| {
+        (0..200).filter(|it| is_taken(world, greedy, "SUBSCRIBE", long(*it))).count()
+    };
+    assert_eq!(fill(&mut world), 77);
+    let prefix = "p".repeat(20_000);
+    assert!(!is_taken(&mut world, modest, "CLIENT TRACKING ON BCAST PREFIX", prefix));
+    assert!(is_taken(&mut world, greedy, "SUBSCRIBE", long(0)), "the nodes have it already");
+    assert!(is_taken(&mut world, modest, "PSUBSCRIBE", "news.*".to_owned()));
+    assert!(is_taken(&mut world, greedy, "UNSUBSCRIBE", long(0)));
+    assert!(is_taken(&mut world, greedy, "SUBSCRIBE", long(100)));
+    assert!(is_taken(&mut world, greedy, "RESET", String::new()));
+    assert_eq!(fill(&mut world), 77);
+}

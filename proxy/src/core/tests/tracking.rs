@@ -365,3 +365,16 @@ fn prefixes_that_take_too_long_to_find_have_all_keys_invalidated() {
     world.invalidate(0, 0, &["a1"]);
     assert_eq!(line(&world.told(client)), ">2 $10 invalidate *1 $2 a1 ");
 }
+
+#[test]
+fn tracked_keys_keep_to_the_workers_budget_and_go_with_its_last_tracking_client() {
+    let mut world = World::new(1);
+    world.core.config.client_bytes_max = 300;
+    let client = world.tracking_client("");
+    for key in ["a", "b", "c"] {
+        world.reads(client, key);
+    }
+    assert_eq!(world.core.stats().tracking_keys, 2);
+    world.send(client, "CLIENT TRACKING OFF");
+    assert_eq!(world.core.stats().tracking_items, 0);
+}

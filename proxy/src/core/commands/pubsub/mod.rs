@@ -9,6 +9,7 @@
 //! PUBLISH goes to the primary of the channel's slot as a read with an effect: it may be sent again
 //! after a failover, and the receiving workers drop what they have had ([`seen`]).
 
+pub(crate) mod room;
 mod seen;
 
 use super::Resolved;
@@ -24,6 +25,8 @@ use holdfast_proto::frame::{ReadOp, Request as Frame};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use room::{NO_ROOM, Registered, Room};
 use seen::Seen;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -73,6 +76,8 @@ impl Subscriptions {
 /// All of a worker.
 pub(crate) struct PubSub {
     topics: [BTreeMap<Bytes, Subscribers>; Topic::ALL.len()],
+    /// What they take on each node.
+    room: Room,
     /// Names whose number of clients changed since the last registration.
     changed: VecDeque<(Topic, Bytes)>,
     /// Of the last registration sent.
@@ -124,8 +129,9 @@ struct Subscriber {
 }
 
 impl PubSub {
-    pub(crate) fn new(publisher: u64) -> Self {
+    pub(crate) fn new(publisher: u64, registered: Registered) -> Self {
         Self {
+            room: Room::new(registered),
             topics: Default::default(),
             changed: VecDeque::new(),
             number: 0,
@@ -157,12 +163,30 @@ impl PubSub {
 
     fn note_change(&mut self, topic: Topic, name: &Bytes) -> &mut Subscribers {
         self.changes += 1;
-        let subscribers = self.topics[topic as usize].entry(name.clone()).or_default();
+        let subscribers = self.topics[topic as usize].entry(name.clone()).or_insert_with(|| {
+            self.room.take(name);
+            Subscribers::default()
+        });
         if !subscribers.changed {
             subscribers.changed = true;
             self.changed.push_back((topic, name.clone()));
         }
         subscribers
+    }
+
+    pub(crate) fn follow(&mut self, topology: &v1::Topology) {
+        self.room.follow(topology);
+    }
+
+    /// Whether the nodes can keep these names too, for a client whose others take `held` bytes.
+    pub(crate) fn has_room<'a>(
+        &self,
+        held: usize,
+        topic: Topic,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) -> bool {
+        let known = &self.topics[topic as usize];
+        self.room.fits(held, names.filter(|name| !known.contains_key(*name)))
     }
 
     pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: ClientIndex, generation: u32) {
@@ -236,6 +260,7 @@ impl PubSub {
                 .encode(&mut entries);
             if subscribers.clients.is_empty() {
                 topics.remove(&name);
+                self.room.give_back(&name);
             }
         }
         entries
@@ -254,6 +279,7 @@ impl PubSub {
             }
             if subscribers.clients.is_empty() && !subscribers.changed {
                 topics.remove(&name);
+                self.room.give_back(&name);
             }
         }
     }
@@ -458,8 +484,12 @@ impl WorkerCore {
         verb: &[u8],
         out: &mut BytesMut,
     ) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let held = client.subscriptions.as_deref().map_or(0, Subscriptions::held_bytes);
+        if !self.pubsub.has_room(held, topic, request.iter().skip(1)) {
+            return encode::error(out, NO_ROOM);
+        }
         for name in request.iter().skip(1) {
-            let Some(client) = self.clients.get_mut(index) else { return };
             let all = client.subscriptions.get_or_insert_default();
             if !all.names[topic as usize].contains(name) {
                 let name = Bytes::copy_from_slice(name);
