@@ -3,6 +3,7 @@
 
 use super::Executor;
 use super::outlet::{Outlet, SLICE_BYTES, SLICES_QUEUED_MAX};
+use super::peaks::Share;
 use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::messages::{HostEvent, ToConsensus};
@@ -292,6 +293,13 @@ impl CheckpointJob {
         matches!(self.state, State::Running { .. }).then_some(SLICE_PAUSE)
     }
 
+    /// One that was taken amid an excess does not stay for a moment longer: all shards load theirs at once.
+    fn note_share(&mut self, share: Share, used_memory: u64, room: &Room) {
+        self.wanted |= share.has_passed(self.last_bytes.0, used_memory)
+            && self.expected_len(used_memory) <= room.left_for_checkpoints()
+            && !bugs::active(Bug::ExcessStaysInCheckpoint);
+    }
+
     /// Whether to begin one. While it has to wait the log grows, and must not take its room.
     fn look(&self, used_memory: u64, room: &Room) -> bool {
         if self.retry_at.is_some() {
@@ -371,6 +379,9 @@ impl Executor {
             State::Idle if is_in_doubt || self.aside.is_ahead(self.applied) => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
+                if let Some(share) = self.share() {
+                    self.checkpoint.note_share(share, used_memory, &self.node.room);
+                }
                 if self.checkpoint.look(used_memory, &self.node.room) {
                     self.begin_checkpoint();
                 }
@@ -622,6 +633,18 @@ mod tests {
         room.note_left(0);
         assert!(job.is_due(75 << 20, &room));
         assert!(!job.is_due(76 << 20, &room));
+    }
+
+    #[test]
+    fn a_checkpoint_does_not_keep_an_excess() {
+        let room = Arc::new(Room::imagined(1 << 40, 0));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        (job.last_bytes, job.peaks) = ((97 << 20, 1 << 20), PEAKS_MAX);
+        let share = Share { bytes: 51 << 20, slack_bytes: 5 << 20 };
+        for (used, is_due) in [(95 << 20, false), (50 << 20, true)] {
+            job.note_share(share, used, &room);
+            assert_eq!(job.is_due(used, &room), is_due);
+        }
     }
 
     #[test]

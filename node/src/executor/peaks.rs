@@ -8,6 +8,7 @@
 use super::Executor;
 use crate::allocator::{bytes_touched, limit_bytes};
 use holdfast_platform::clock;
+use holdfast_proto::bugs::{self, Bug};
 use std::thread::{ThreadId, current};
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(super) struct Peaks {
     before: Option<Look>,
-    /// The data have been far beyond their share, and not yet within it again.
-    had_excess: bool,
+    /// By the data, since their last excess has passed.
+    most_used: u64,
 }
 
 struct Look {
@@ -63,25 +64,73 @@ impl Peaks {
     }
 }
 
+/// What a shard may take of its node.
+#[derive(Clone, Copy)]
+pub(super) struct Share {
+    pub(super) bytes: u64,
+    /// Two of them for each shard are a [`PART`] of the node.
+    pub(super) slack_bytes: u64,
+}
+
+impl Share {
+    fn slacks_beyond(self, used: u64) -> u64 {
+        used.saturating_sub(self.bytes) / self.slack_bytes.max(1)
+    }
+
+    /// Whether the node could not bear it if all its shards went back from `now` to `then` at once. Half of the excess
+    /// must be gone: data that drain for long would be written again and again.
+    pub(super) fn has_passed(self, then: u64, now: u64) -> bool {
+        let (then, now) = (self.slacks_beyond(then), self.slacks_beyond(now));
+        then >= now + now.max(2)
+    }
+}
+
 impl Executor {
     /// By more than the node could bear of all its shards at once.
     pub(super) fn is_beyond_share(&self) -> bool {
-        self.excess_in_slacks().is_some_and(|slacks| slacks >= 2)
+        self.share().is_some_and(|share| share.has_passed(self.engine.memory_used() as u64, 0))
     }
 
     /// After entries.
     pub(super) fn look_for_passed_excess(&mut self) {
-        match self.excess_in_slacks() {
-            Some(2..) => self.peaks.had_excess = true,
-            Some(0) if std::mem::take(&mut self.peaks.had_excess) => self.checkpoint.note_peak(),
-            _ => {}
+        let (Some(share), used) = (self.share(), self.engine.memory_used() as u64) else { return };
+        if share.has_passed(self.peaks.most_used, used) {
+            self.peaks.most_used = 0;
+            self.checkpoint.note_peak();
         }
+        self.peaks.most_used = self.peaks.most_used.max(used);
     }
 
-    /// Two of them for each shard are a [`PART`] of the node.
-    fn excess_in_slacks(&self) -> Option<u64> {
-        let (share, limit) = self.memory.max().zip(limit_bytes())?;
-        let excess = self.engine.memory_used().saturating_sub(share) as u64;
-        excess.checked_div(limit / (2 * PART * self.memory.shards()))
+    pub(super) fn share(&self) -> Option<Share> {
+        let of_node = limit_bytes()? / self.memory.shards();
+        let bytes = share_bytes(self.memory.max(), of_node)?;
+        Some(Share { bytes, slack_bytes: of_node / (2 * PART) })
+    }
+}
+
+/// Where `maxmemory` is not set, or so high that it protects nothing, what it would be by default.
+fn share_bytes(of_maxmemory: Option<usize>, of_node: u64) -> Option<u64> {
+    let share = of_maxmemory.map(|share| share as u64);
+    if bugs::active(Bug::NoShareWithoutLimit) {
+        return share;
+    }
+    share.filter(|share| *share <= of_node / 10 * 9).or(Some(of_node / 5 * 3))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_has_a_share_whatever_maxmemory_is() {
+        let shares = [None, Some(10), Some(80), Some(1000)].map(|max| share_bytes(max, 100));
+        assert_eq!(shares, [60, 10, 80, 60].map(Some));
+    }
+
+    #[test]
+    fn an_excess_may_pass_without_the_data_being_within_their_share() {
+        let share = Share { bytes: 100, slack_bytes: 10 };
+        assert!(share.has_passed(120, 109) && share.has_passed(200, 115));
+        assert!(!share.has_passed(119, 0) && !share.has_passed(200, 160));
     }
 }
