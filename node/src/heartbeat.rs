@@ -110,6 +110,7 @@ async fn answer(
     let mut out = BytesMut::new();
     // Until the first request has proved who asks.
     let mut stranger = Some(stranger);
+    let mut missed = Missed::default();
     loop {
         let request = match &stranger {
             Some(place) => {
@@ -137,10 +138,26 @@ async fn answer(
             |it: &v1::SentinelInfo| it.id == request.sentinel && it.api_addr == request.api_addr;
         reply.follows_others =
             !request.api_addr.is_empty() && follows_others(&topology.borrow(), is_sender);
+        reply.misses_topology =
+            missed.is_long(Instant::now(), request.topology_version, topology.borrow().version);
         out.clear();
         out.extend_from_slice(&(reply.encoded_len() as u32).to_le_bytes());
         reply.encode(&mut out).expect("a BytesMut grows");
         stream.send(&out).await?;
+    }
+}
+
+/// A version of the topology that a sentinel has and this node has not, and since when.
+#[derive(Default)]
+struct Missed(Option<(u64, Instant)>);
+
+impl Missed {
+    /// A watcher has gone round all sentinels by then.
+    const LONG: Duration = Duration::from_secs(15);
+
+    fn is_long(&mut self, now: Instant, theirs: u64, own: u64) -> bool {
+        self.0.take_if(|(version, _)| own >= theirs.min(*version));
+        theirs > own && now >= self.0.get_or_insert((theirs, now)).1 + Self::LONG
     }
 }
 
@@ -175,7 +192,22 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         disk_left_bytes: node.room.left(),
         links: Some(node.links.count_heard(clock::monotonic()) as u32),
         follows_others: false,
+        misses_topology: false,
         persistence: if goes_by_it { mode.into() } else { 0 },
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topology_is_missed_when_it_stays_away_not_when_others_follow_it() {
+        let (mut missed, begun) = (Missed::default(), Instant::now());
+        let heard = [(0, 2, 1), (14, 3, 2), (28, 4, 2), (29, 4, 2), (30, 4, 4)];
+        let is_long =
+            |(s, theirs, own)| missed.is_long(begun + Duration::from_secs(s), theirs, own);
+        assert_eq!(heard.map(is_long), [false, false, false, true, false]);
     }
 }

@@ -134,7 +134,8 @@ impl Driver {
                 // Whoever asked may have gone away.
                 (Input::Propose(_, _, asker), _) => drop(asker.send(Err(ProposeError::NotLeader))),
                 (Input::Unreachable(peer), Part::Member(group)) => group.unreachable(peer),
-                (Input::Unreachable(_), _) => {}
+                (Input::GiveWay, Part::Member(group)) => _ = group.hand_over(now()),
+                (Input::Unreachable(_) | Input::GiveWay, _) => {}
                 (Input::Message(message), Part::Member(_))
                     if are_two_foundings(founded_ms, message.founded_ms) => {}
                 (Input::Message(message), Part::Member(group)) => group.receive(now(), message),

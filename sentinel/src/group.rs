@@ -21,6 +21,8 @@ pub(crate) enum Input {
     /// Asks for the topology that this one's whole log gives.
     Logged(oneshot::Sender<Option<v1::Topology>>),
     Unreachable(SentinelId),
+    /// Another one is to lead.
+    GiveWay,
     Stop,
 }
 
@@ -83,6 +85,11 @@ impl MetadataGroup {
         let busy = |_| "this sentinel is busy".to_owned();
         self.inputs.try_send(Input::Refound(raft_id, heard, asker)).map_err(busy)?;
         done.await.unwrap_or_else(|_| Err("this sentinel ends".to_owned()))
+    }
+
+    /// Asks another sentinel to take over, if the group's thread has time for that.
+    pub(crate) fn give_way(&self) {
+        let _ = self.inputs.try_send(Input::GiveWay);
     }
 
     pub(crate) fn published(&self) -> Published {

@@ -32,6 +32,7 @@ mod shared;
 mod sight;
 mod snapshots;
 mod twin;
+mod undelivered;
 mod web;
 
 #[cfg(test)]

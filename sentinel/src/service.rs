@@ -165,6 +165,8 @@ impl Service {
             replicas: node.replicas.iter().map(judged).collect(),
             short_of_room: node.short_of_room,
             follows_others: node.follows_others,
+            misses_topology: node.misses_topology,
+            takes_no_orders: self.sentinel.undelivered().is_cut_off(now, *id),
             unreached: node.is_unlinked(),
             persistence: node.persistence.into(),
         });
@@ -362,7 +364,15 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         let (to, stream) = mpsc::channel(1);
-        tokio::spawn(feed(self.sentinel.group.watch(), request.from_version, shown, to));
+        let feed = feed(self.sentinel.group.watch(), request.from_version, shown, to);
+        let mut is_behind = self.sentinel.is_behind.subscribe();
+        // When the stream ends, its watcher goes to the next sentinel.
+        tokio::spawn(async move {
+            tokio::select! {
+                () = feed => {}
+                _ = is_behind.wait_for(|is_behind| *is_behind) => {}
+            }
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
@@ -372,7 +382,8 @@ impl Api for Service {
     ) -> Answer<v1::ProxyHeartbeatReply> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        self.check_leader()?;
+        self.check_leader()
+            .inspect_err(|_| self.sentinel.observer().pass_heartbeat_on(&request))?;
         let foreign = proxies::answer_if_foreign(
             clock::monotonic(),
             self.sentinel.observer().view(),

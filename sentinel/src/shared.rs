@@ -3,13 +3,16 @@
 
 use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_platform::clock;
+use holdfast_platform::mtls::grpc;
 use holdfast_proto::v1;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::config::Config;
 use crate::core::archive::Archivist;
@@ -17,11 +20,13 @@ use crate::core::backups::Conductor;
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
+use crate::core::quorum::Verdict;
 use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
 use crate::orders::{Addressee, Orders};
 use crate::recall::Reminder;
 use crate::sight::Sight;
+use crate::undelivered::Undelivered;
 use crate::{certificates, now};
 
 /// What came of a planned hand-over.
@@ -55,12 +60,15 @@ pub(crate) struct Sentinel {
     /// The core was told something: it may want to be woken earlier.
     pub(crate) stepped: Notify,
     pub(crate) reminder: Reminder,
+    /// [`Observer::is_behind`].
+    pub(crate) is_behind: watch::Sender<bool>,
     observer: Mutex<Observer>,
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
     drafts: Mutex<Drafts>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
+    undelivered: Mutex<Undelivered>,
     counters: Mutex<Counters>,
 }
 
@@ -91,8 +99,10 @@ impl Sentinel {
             sight,
             stepped: Notify::new(),
             reminder: Reminder::default(),
+            is_behind: watch::Sender::new(false),
             operators: Mutex::default(),
             last_ticket: AtomicU64::new(0),
+            undelivered: Mutex::default(),
             counters: Mutex::default(),
         }
     }
@@ -115,6 +125,10 @@ impl Sentinel {
         lock(&self.drafts)
     }
 
+    pub(crate) fn undelivered(&self) -> MutexGuard<'_, Undelivered> {
+        lock(&self.undelivered)
+    }
+
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
         lock(&self.counters)
     }
@@ -122,7 +136,11 @@ impl Sentinel {
     /// Tells the core something and carries out what it wants.
     pub(crate) fn step(self: &Arc<Self>, input: Input) {
         let mut effects = Vec::new();
-        self.observer().step(self.sight.now(), input, &mut effects);
+        let mut observer = self.observer();
+        observer.step(self.sight.now(), input, &mut effects);
+        let is_behind = observer.is_behind();
+        self.is_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
+        drop(observer);
         effects.into_iter().for_each(|effect| self.perform(effect));
         self.stepped.notify_one();
     }
@@ -181,12 +199,28 @@ impl Sentinel {
                 Some(addr) => sentinel.orders.order(&addr, &order).await,
                 None => Err(tonic::Status::not_found("its address is not known")),
             };
+            sentinel.note_delivery(&order, reply.as_ref().err());
             // Those have the data of clients in them.
             if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
                 tracing::debug!(?order, ?reply, "order answered");
             }
             sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
         });
+    }
+
+    fn note_delivery(&self, order: &NodeOrder, error: Option<&tonic::Status>) {
+        let is_late = error.is_some_and(|error| error.code() == tonic::Code::DeadlineExceeded);
+        // Those that may take long may have arrived.
+        if is_late && order.patience() >= Duration::from_secs(1) {
+            return;
+        }
+        // The addressee's own refusals have neither.
+        let is_astray = |error: &tonic::Status| {
+            error.source().is_some() || error.metadata().contains_key(grpc::NODE_HEADER)
+        };
+        let is_lost = (is_late || error.is_some_and(is_astray))
+            && self.observer().view().verdict(order.node) == Verdict::Up;
+        self.undelivered().note(clock::monotonic(), order.node, is_lost);
     }
 
     fn record(&self, command: Command) {

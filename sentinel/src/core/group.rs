@@ -337,7 +337,7 @@ impl<T> Group<T> {
         Metadata::clone(&self.state.metadata).apply(record)
     }
 
-    /// Ends leadership before the process ends, so that the others need no election timeout. False
+    /// Ends leadership, as before the process ends, so that the others need no election timeout. False
     /// if there is nothing to wait for.
     pub fn hand_over(&mut self, now: Now) -> bool {
         let own = self.replica.config().raft_id;

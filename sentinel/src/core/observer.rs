@@ -1,11 +1,13 @@
 //! What every sentinel does: it keeps a view of the nodes, tells the others its opinion and judges by
 //! all of them. The one that leads the group also acts ([`Leader`]).
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 
@@ -21,6 +23,10 @@ use super::refounding;
 use super::resharding::totals::Totals;
 use super::view::{ClusterView, Primary};
 
+/// A follower has the leader's entries within a moment, even on a busy machine.
+const BEHIND_MAX: Duration = Duration::from_secs(3);
+const BEHIND: &str =
+    "entries of the leader, whom it hears: perhaps it cannot reach the leader's peer address";
 /// Without news a sentinel looks around this often: opinions age, damping ends.
 const LOOK_AROUND: Duration = Duration::from_millis(500);
 /// Far beyond every hold deadline of a proxy (10 s), after which its workers cannot resend.
@@ -130,6 +136,10 @@ pub struct Observer {
     shared_at: Duration,
     /// Who leads the sentinels.
     known_leader: Option<SentinelId>,
+    /// A version of the topology that the leader has and this one has not, and since when that is known.
+    missed: Option<(u64, Duration)>,
+    /// See [`Published::waits_for`].
+    group_waits_for: String,
     /// The sentinels that vote in the group.
     voters: Vec<SentinelId>,
     /// Of this sentinel's leadership, with its term.
@@ -158,6 +168,8 @@ impl Observer {
             seen_at: now.monotonic,
             shared_at: Duration::ZERO,
             known_leader: None,
+            missed: None,
+            group_waits_for: String::new(),
             voters: Vec::new(),
             leader: None,
             config,
@@ -178,6 +190,12 @@ impl Observer {
         let is_watched = |node: &&v1::NodeInfo| !node.heartbeat_addr.is_empty();
         let mut watched = self.view.topology.nodes.iter().filter(is_watched).peekable();
         watched.peek().is_some() && watched.all(|n| self.view.verdict(n.id()) != Verdict::Unknown)
+    }
+
+    /// Whether it hears the leader and gets no entries: its answers may not arrive. Nobody is to watch it then.
+    pub fn is_behind(&self) -> bool {
+        self.missed.is_some_and(|(_, since)| self.seen_at >= since + BEHIND_MAX)
+            && !bugs::active(Bug::LaggingSentinelWatched)
     }
 
     /// What this sentinel itself sees.
@@ -215,6 +233,18 @@ impl Observer {
     /// See [`ClusterView::proxy_rules`].
     pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: Option<String>) {
         self.view.proxy_rules.insert(proxy, rules);
+    }
+
+    /// A heartbeat has come to this follower. The leader is told: the proxy may not reach it, and would be retired.
+    pub fn pass_heartbeat_on(&mut self, request: &v1::ProxyHeartbeatRequest) {
+        let topology = &self.view.topology;
+        if topology.proxies.iter().any(|proxy| proxy.id == request.proxy_id)
+            && !topology.founding().differs_from(Founding(request.founding))
+            && !self.opinion.proxies.contains(&request.proxy_id)
+            && !bugs::active(Bug::ProxyHeardByLeaderOnly)
+        {
+            self.opinion.proxies.push(request.proxy_id);
+        }
     }
 
     /// When a proxy was last heard, by the leader.
@@ -277,6 +307,15 @@ impl Observer {
                 {
                     self.note_stored(&opinion.stored);
                 }
+                if Some(sender) == self.known_leader {
+                    let missed = self.missed.unwrap_or((opinion.topology_version, now.monotonic));
+                    let is_ahead = opinion.topology_version > self.opinion.topology_version;
+                    self.missed = is_ahead.then_some(missed);
+                }
+                if let Some((_, leader)) = &mut self.leader {
+                    let hear = |id: &u64| leader.hear_proxy(now.monotonic, ProxyId(*id));
+                    opinion.proxies.iter().for_each(hear);
+                }
                 self.opinions.hear(now.monotonic, &opinion);
             }
             Input::Primary { shard, primary } => self.view.primary_reported(shard, primary),
@@ -322,20 +361,31 @@ impl Observer {
         let before = self.opinion.nodes.iter().map(essence);
         let changed = !before.eq(seen.opinions.iter().map(essence));
         self.opinion.sequence += 1;
+        self.say_what_is_awaited();
         (self.opinion.impaired, self.opinion.nodes) = (seen.impaired, seen.opinions);
         self.opinions.hear(now, &self.opinion);
         if changed || now >= self.shared_at + OPINION_REPEAT {
             self.shared_at = now;
-            self.share(changed, out);
+            self.share(now, changed, out);
+            self.opinion.proxies.clear();
         }
     }
 
-    /// The others are told at once when the opinion changed, and the leader every second anyway.
-    fn share(&self, with_all: bool, out: &mut Vec<Effect>) {
+    fn say_what_is_awaited(&mut self) {
+        let is_behind = self.group_waits_for.is_empty() && self.is_behind();
+        let text = if is_behind { BEHIND } else { &self.group_waits_for };
+        text.clone_into(&mut self.opinion.waits_for);
+    }
+
+    /// The others are told at once when the opinion changed, and the leader every second anyway. The leader tells those
+    /// whom it does not hear: they may still hear it.
+    fn share(&self, now: Duration, with_all: bool, out: &mut Vec<Effect>) {
         let others =
             self.config.sentinels.iter().map(|s| s.id()).filter(|id| *id != self.config.own);
         let leader = self.known_leader;
-        let with = others.filter(|id| with_all || leader.is_none_or(|leader| leader == *id));
+        let is_silent = |id| self.leader.is_some() && self.opinions.waits_for(now, id).is_none();
+        let with = others
+            .filter(|id| with_all || leader.is_none_or(|leader| leader == *id) || is_silent(*id));
         let with: Vec<SentinelId> = with.collect();
         if !with.is_empty() {
             out.push(Effect::Share { opinion: self.opinion.clone(), with });
@@ -347,7 +397,10 @@ impl Observer {
         self.view.backing_up = group.metadata.backups().under_way().is_some();
         self.known_leader = group.leader;
         self.voters.clone_from(&group.voters);
-        self.opinion.waits_for.clone_from(&group.waits_for);
+        self.opinion.topology_version = group.topology.version;
+        self.missed.take_if(|(version, _)| group.leads || *version <= group.topology.version);
+        self.group_waits_for.clone_from(&group.waits_for);
+        self.say_what_is_awaited();
         if group.leads {
             self.note_stored(&group.stored);
         }
@@ -440,6 +493,62 @@ mod tests {
         assert_eq!(told(3000, down(2)), [3].map(SentinelId));
         assert_eq!(told(3100, vec![]), [2, 3].map(SentinelId));
         assert_eq!(observer.next_wake(), ms(3600));
+    }
+
+    #[test]
+    fn a_sentinel_that_stays_behind_its_leader_says_so() {
+        let mut observer = observer();
+        step(&mut observer, 1000, group(3, 7));
+        let own = observer.opinion().topology_version;
+        let mut is_behind_after = |at, sentinel, topology_version| {
+            let opinion = v1::SentinelOpinion { sentinel, topology_version, ..Default::default() };
+            step(&mut observer, at, Input::Opinion(opinion));
+            step(&mut observer, at, Input::Seen(Seen::default()));
+            assert_eq!(observer.opinion().waits_for == BEHIND, observer.is_behind());
+            observer.is_behind()
+        };
+        assert!(!is_behind_after(1000, 2, own + 9), "that one may be of another founding");
+        assert!(!is_behind_after(5000, 3, own + 1) && !is_behind_after(7000, 3, own + 2));
+        assert!(is_behind_after(8000, 3, own + 2));
+        let Input::Group(mut published) = group(3, 7) else { unreachable!() };
+        std::sync::Arc::make_mut(&mut published.topology).version += 1;
+        step(&mut observer, 8100, Input::Group(published));
+        assert!(!observer.is_behind() && observer.opinion().waits_for.is_empty());
+    }
+
+    #[test]
+    fn the_leader_tells_those_whom_it_does_not_hear() {
+        let mut observer = observer();
+        step(&mut observer, 1000, group(1, 7));
+        let opinion = v1::SentinelOpinion { sentinel: 2, ..Default::default() };
+        step(&mut observer, 2000, Input::Opinion(opinion));
+        let effects = step(&mut observer, 2000, Input::Seen(Seen::default()));
+        let told =
+            |it: &Effect| matches!(it, Effect::Share { with, .. } if with[..] == [SentinelId(3)]);
+        assert!(effects.iter().any(told), "{effects:?}");
+    }
+
+    #[test]
+    fn a_proxy_that_reaches_only_a_follower_is_heard() {
+        let [mut follower, mut leader] = [3, 1].map(|leader| {
+            let (mut observer, Input::Group(mut published)) = (observer(), group(leader, 7)) else {
+                unreachable!()
+            };
+            let proxy = v1::ProxyInfo { id: 4, ..Default::default() };
+            std::sync::Arc::make_mut(&mut published.topology).proxies.push(proxy);
+            step(&mut observer, 1000, Input::Group(published));
+            observer
+        });
+        for proxy_id in [4, 4, 5] {
+            follower
+                .pass_heartbeat_on(&v1::ProxyHeartbeatRequest { proxy_id, ..Default::default() });
+        }
+        let effects = step(&mut follower, 9000, Input::Seen(Seen::default()));
+        let [Effect::Share { opinion, .. }] = &effects[..] else { panic!("{effects:?}") };
+        assert!(opinion.proxies == [4] && follower.opinion().proxies.is_empty());
+        let opinion = v1::SentinelOpinion { sentinel: 2, ..opinion.clone() };
+        step(&mut leader, 9000, Input::Opinion(opinion));
+        assert_eq!(leader.proxy_heard(ProxyId(4)), Some(ms(9000)));
     }
 
     #[test]

@@ -60,6 +60,8 @@ pub struct NodeView {
     pub replicas: Vec<v1::ReplicaStatus>,
     /// It takes orders from sentinels at other addresses.
     pub follows_others: bool,
+    /// It hears this sentinel, and gets no changes from any.
+    pub misses_topology: bool,
     /// A proxy has a link to it.
     linked: bool,
     /// Since when none has.
@@ -160,6 +162,7 @@ impl NodeView {
             level: 0,
             replicas: Vec::new(),
             follows_others: false,
+            misses_topology: false,
             linked: false,
             unlinked_since: None,
             left_out_since: None,
@@ -274,6 +277,7 @@ impl ClusterView {
             level: reply.level,
             replicas: reply.replicas,
             follows_others: reply.follows_others,
+            misses_topology: reply.misses_topology,
             linked: reply.links.is_some_and(|links| links > 0),
             unlinked_since,
             left_out_since,

@@ -94,6 +94,12 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                 let text = format!("no proxy reaches node {name} at {}", node.link_addr);
                 report.add(if leads { Condition::Down } else { Condition::Degraded }, text);
             }
+            Some(seen) if seen.misses_topology => {
+                let text = format!(
+                    "node {name} hears the sentinels and gets no changes: can it connect to their API addresses?"
+                );
+                report.add(Condition::Degraded, text);
+            }
             Some(seen) if seen.replicas.iter().any(|replica| replica.clogged) => {
                 let text = format!(
                     "node {name} is short of disk space for a checkpoint: it takes no writes, and stays behind"
@@ -110,6 +116,13 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
             }
             Some(seen) if seen.replicas.iter().any(|replica| replica.fails_checkpoints) => {
                 let text = format!("node {name} cannot write checkpoints: its output says why");
+                report.add(Condition::Degraded, text);
+            }
+            Some(seen) if seen.takes_no_orders => {
+                let text = format!(
+                    "the leading sentinel cannot give node {name} orders at {}",
+                    node.control_addr
+                );
                 report.add(Condition::Degraded, text);
             }
             Some(_) if node.duty() != NodeDuty::Serves => {

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use holdfast_proto::acl::{self, User};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
@@ -89,6 +90,7 @@ impl Access {
     pub(super) fn apply(
         &mut self,
         time_ms: u64,
+        level: u32,
         spec: &mut v1::ClusterSpec,
         step: &Step,
     ) -> Result<Note, Rejection> {
@@ -117,7 +119,7 @@ impl Access {
             Step::DeleteGroup(name) => {
                 Ok(Some(("users", groups::delete(&mut self.groups, name).map_err(invalid)?)))
             }
-            Step::Rotate(rotation) => self.rotate(time_ms, spec, rotation),
+            Step::Rotate(rotation) => self.rotate(time_ms, level, spec, rotation),
             Step::ExpireMs(until) => self.expire(spec, *until),
         }
     }
@@ -187,6 +189,7 @@ impl Access {
     fn rotate(
         &mut self,
         time_ms: u64,
+        level: u32,
         spec: &mut v1::ClusterSpec,
         rotation: &v1::PasswordRotation,
     ) -> Result<Note, Rejection> {
@@ -216,13 +219,18 @@ impl Access {
             return Ok(None);
         }
         rules.apply(&format!("#{new}")).map_err(|error| invalid(error.to_string()))?;
-        for (number, hash) in (1..).zip(old) {
+        let stem = format!("{OLD}{}-", time_ms / 1000);
+        // Below that level two users who were rotated in one second got the same names.
+        let is_unique = level >= 22 && !bugs::active(Bug::FormerPasswordsNamedAlike);
+        let given = self.credentials.iter().filter(|_| is_unique);
+        let last = given.filter_map(|it| it.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
+        for (number, hash) in (u64::from(last.unwrap_or(0)) + 1..).zip(old) {
             if *keep_until_ms == 0 {
                 rules.apply(&format!("!{hash}")).map_err(|error| invalid(error.to_string()))?;
                 continue;
             }
             self.credentials.push(v1::Credential {
-                name: format!("{OLD}{}-{number}", time_ms / 1000),
+                name: format!("{stem}{number}"),
                 user: user.clone(),
                 password_sha256: hash,
                 created_ms: time_ms,
@@ -565,12 +573,27 @@ mod tests {
     }
 
     #[test]
+    fn former_passwords_of_one_second_have_names_of_their_own() {
+        for (level, numbers) in [(21, [1, 1]), (22, [1, 2])] {
+            let (mut access, mut spec) = (Access::default(), v1::ClusterSpec::default());
+            for user in ["ann", "bob"].map(str::to_owned) {
+                spec.users.insert(user.clone(), User::with_password("old").describe());
+                let rotation =
+                    v1::PasswordRotation { user, password: "new".to_owned(), keep_until_ms: 9000 };
+                access.apply(1000, level, &mut spec, &Step::Rotate(rotation)).unwrap();
+            }
+            let names: Vec<_> = access.former().map(|it| it.name.clone()).collect();
+            assert_eq!(names, numbers.map(|number| format!("old-1-{number}")));
+        }
+    }
+
+    #[test]
     fn the_password_from_before_a_rotation_does_not_become_the_only_one() {
         let mut spec = v1::ClusterSpec { password: "old".to_owned(), ..Default::default() };
         let (user, password) = (DEFAULT_USER.to_owned(), "new".to_owned());
         let rotation = Step::Rotate(v1::PasswordRotation { user, password, keep_until_ms: 2000 });
         let mut access = Access::default();
-        access.apply(1000, &mut spec, &rotation).unwrap();
+        access.apply(1000, 1, &mut spec, &rotation).unwrap();
         for (password, is_refused) in [("old", true), ("third", false), ("", false)] {
             let mut after = spec.clone();
             after.users.insert(DEFAULT_USER.to_owned(), User::with_password(password).describe());

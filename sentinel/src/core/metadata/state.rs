@@ -593,7 +593,8 @@ impl Metadata {
         let topology = self.topology_field.as_mut().ok_or(Rejection::NotFounded)?;
         let (mut access, mut spec) =
             (self.access.clone(), topology.spec.clone().unwrap_or_default());
-        let Some((kind, text)) = access.apply(self.time_ms, &mut spec, step)? else {
+        let Some((kind, text)) = access.apply(self.time_ms, topology.level, &mut spec, step)?
+        else {
             return Ok(Outcome::Unchanged);
         };
         check_length(&spec)?;
