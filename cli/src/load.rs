@@ -24,6 +24,7 @@ const BATCH_KEYS: usize = 1000;
 pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Those of a load that is broken off go by themselves.
 const PIECES_LIVE_MS: &[u8] = b"900000";
+const ATTEMPTS_CLEARED: usize = 8;
 const EVICTED: &[u8] = b"its pieces were evicted: raise maxmemory";
 /// A cluster that does not serve for so long is given up.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
@@ -189,11 +190,12 @@ pub(crate) enum Existing {
     Stay,
 }
 
-struct Key {
-    name: Vec<u8>,
+pub(crate) struct Key {
+    pub(crate) name: Vec<u8>,
     /// 0: never.
-    expires_ms: u64,
-    value: Vec<u8>,
+    pub(crate) expires_ms: u64,
+    /// As DUMP gives it.
+    pub(crate) value: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -223,6 +225,14 @@ pub(crate) fn start(target: &Arc<Target>, existing: Existing) -> (Loader, Worker
     };
     let workers = (0..CONNECTIONS).map(worker).collect();
     (Loader { workers, next: 0, batch: Batch::default() }, Workers(tasks))
+}
+
+/// Stores one key in the place of what has its name. Nothing of that is under way any more when this returns.
+pub(crate) async fn replace(target: &Arc<Target>, database: u32, key: Key) -> anyhow::Result<()> {
+    let (loader, workers) = start(target, Existing::Go);
+    let sent = loader.workers[0].send(Batch { database, keys: vec![key], bytes: 0 }).await;
+    drop(loader);
+    workers.finish(sent.map_err(|_| anyhow!("the cluster takes no more keys"))).await
 }
 
 impl Loader {
@@ -313,7 +323,7 @@ async fn work(
 ) -> anyhow::Result<Option<Instant>> {
     let (mut connection, mut cut) = (None, None);
     while let Some(batch) = batches.recv().await {
-        let (begun, mut is_said, mut attempts) = (Instant::now(), false, Vec::new());
+        let (begun, mut is_said, mut attempts) = (Instant::now(), false, 0);
         loop {
             match store(&target, existing, number, &mut connection, &batch, &mut attempts).await {
                 Ok(()) => break,
@@ -342,7 +352,7 @@ async fn store(
     number: usize,
     kept: &mut Option<(Connection, u32)>,
     batch: &Batch,
-    attempts: &mut Vec<Vec<u8>>,
+    attempts: &mut usize,
 ) -> Result<(), Trouble> {
     let (connection, database) = match kept {
         Some(kept) => kept,
@@ -388,20 +398,20 @@ async fn store(
     stored
 }
 
-/// Clients may be at work, so the value gets its key only when it is whole. `attempts`: the names under which pieces were
-/// sent so far. Each has its own, for what was sent over a lost connection may still be executed.
+/// Clients may be at work, so the value gets its key only when it is whole. `attempts`: so far. Each has a name of its
+/// own for the pieces, for what was sent over a lost connection may still be executed.
 async fn store_in_pieces(
     target: &Target,
     connection: &mut Connection,
     existing: Existing,
     key: &Key,
-    attempts: &mut Vec<Vec<u8>>,
+    attempts: &mut usize,
 ) -> Result<(), Trouble> {
-    let (name, pieces) = (&key.name[..], &name_of_pieces(&key.name, attempts.len())[..]);
-    attempts.push(pieces.to_vec());
-    // Its own too: an earlier run may have been broken off.
-    for left in &*attempts {
-        ask(connection, name, &[b"DEL", left]).await?;
+    let (name, pieces) = (&key.name[..], &name_of_pieces(&key.name, *attempts)[..]);
+    *attempts += 1;
+    // Its own too, and some more: an earlier run may have been broken off.
+    for attempt in 0..ATTEMPTS_CLEARED.max(*attempts) {
+        ask(connection, name, &[b"DEL", &name_of_pieces(name, attempt)]).await?;
     }
     let is_there = ask(connection, name, &[b"EXISTS", name]).await? != Value::Integer(0);
     if is_there && existing == Existing::Stay {

@@ -335,7 +335,10 @@ async fn a_server_without_psync_is_copied_key_by_key() {
     call(&mut cluster.connect().await.unwrap(), &["FLUSHALL"]).await;
     let error = refused(&cluster.folder, &["import", &redis.uri, "--scan"]).await;
     assert!(error.contains("notify-keyspace-events"), "{error}");
-    calls(&mut source, "CONFIG SET notify-keyspace-events EA").await;
+    calls(&mut source, "CONFIG SET notify-keyspace-events EA; CONFIG SET rdbcompression no").await;
+    // These have to go in pieces.
+    calls(&mut source, "SETRANGE long 9500000 x; COPY long dated; EXPIRE dated 9000").await;
+    calls(&mut cluster.connect().await.unwrap(), "CONFIG SET proto-max-bulk-len 9mb").await;
     let mut import = Import::start(&cluster, &[&redis.uri, "--scan"]);
     reach(&cluster, &mut import, 0).await;
     // Nobody hears of this one.

@@ -9,7 +9,7 @@ use super::marks::is_own;
 use super::primaries::Source;
 use super::scan::{Scan, for_each};
 use super::state::{self, Phase, State};
-use crate::load::Target;
+use crate::load::{self, Key, Target, VALUE_BYTES_MAX};
 use anyhow::bail;
 use holdfast_proto::resp::reply::Value;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ pub(super) struct Copier {
     pub(super) state: State,
     there: Caller,
     here: Caller,
+    target: Arc<Target>,
     /// `None`: some may have been missed.
     events: Option<Events>,
     saved: Instant,
@@ -42,7 +43,8 @@ impl Copier {
             source,
             state,
             there,
-            here: Caller::new(target),
+            here: Caller::new(Arc::clone(&target)),
+            target,
             events: None,
             saved: Instant::now(),
         }
@@ -98,10 +100,25 @@ impl Copier {
     async fn copy(&mut self, database: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
         for keys in keys.chunks(KEYS_AT_ONCE) {
             let answers = self.there.call_all(database, &for_each(keys, &["DUMP", "PTTL"])).await?;
-            let commands =
-                keys.iter().zip(answers.chunks(2)).map(|(key, found)| replacement(key, found));
-            let commands = commands.collect::<anyhow::Result<Vec<_>>>()?;
+            let (mut commands, mut long) = (Vec::new(), Vec::new());
+            for (key, found) in keys.iter().zip(answers.chunks(2)) {
+                match found {
+                    [Value::Bulk(dump), Value::Integer(ttl_ms @ (-1 | 1..))]
+                        if dump.len() > VALUE_BYTES_MAX =>
+                    {
+                        long.push((key, dump, u64::try_from(*ttl_ms).ok()));
+                    }
+                    _ => commands.push(replacement(key, found)?),
+                }
+            }
             self.here.execute_all(database, &commands).await?;
+            let now_ms = if long.is_empty() { 0 } else { self.here.time_ms().await? };
+            for (name, dump, ttl_ms) in long {
+                let expires_ms = ttl_ms.map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
+                let key = Key { name: name.clone(), expires_ms, value: dump.to_vec() };
+                load::replace(&self.target, database, key).await?;
+                self.show_life().await?;
+            }
             self.show_life().await?;
         }
         Ok(())

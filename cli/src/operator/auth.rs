@@ -6,6 +6,7 @@ use crate::deployment::files::random_hex;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_platform::clock;
+use holdfast_proto::sentinel_client::ClientError;
 use holdfast_proto::v1::PasswordRotation;
 use holdfast_proto::v1::access_change::Step;
 use holdfast_sentinel::core::metadata::state::date_and_time;
@@ -74,10 +75,28 @@ pub(super) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
         bail!("the old password has to end some day: give --keep-old a span such as 7d");
     }
     let access = cluster.access()?;
+    // Before the change: afterwards nothing may keep the new password from the operator.
+    let uris = reports::uris(&access.topology().await?, &args.user, Some(&password));
+    let show = || match &uris[..] {
+        [] => say!("{password}"),
+        uris => uris.iter().for_each(|uri| say!("{uri}")),
+    };
     let rotation =
         PasswordRotation { user: args.user.clone(), password: password.clone(), keep_until_ms };
-    access.client().change_access(Step::Rotate(rotation)).await?;
-    let uris = reports::uris(&access.topology().await?, &args.user, Some(&password));
+    let changed = access.client().change_access(Step::Rotate(rotation)).await;
+    if let Err(error @ ClientError::Unavailable { .. }) = changed {
+        if cluster.json {
+            say!(
+                "{}",
+                serde_json::json!({ "user": args.user, "password": password, "uris": uris })
+            );
+        } else if given.is_none() {
+            show();
+        }
+        let text = "the new password may come into force all the same, when the sentinels are back: keep it, or rotate again then";
+        return Err(error).context(text);
+    }
+    changed?;
     // No reason to keep the new password from the operator.
     if args.at_once
         && let Ok(known) = access.client().access().await
@@ -100,7 +119,7 @@ pub(super) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
         return Ok(());
     }
     if given.is_none() {
-        uris.iter().for_each(|uri| say!("{uri}"));
+        show();
     }
     match keep_until_ms {
         0 => say!("user {} has a new password; the old one does not hold any more", args.user),

@@ -52,8 +52,11 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
             // What a learner has may be long outdated.
+            let is_there = |copy: &ReplicaInfo| {
+                topology.nodes.iter().any(|it| it.id == copy.node && !it.peer_addr.is_empty())
+            };
             let is_whole = |copy: &&ReplicaInfo| {
-                [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&copy.role())
+                [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&copy.role()) && is_there(copy)
             };
             let only = topology.shards.iter().find(|shard| {
                 let mut whole = shard.replicas.iter().filter(is_whole).peekable();

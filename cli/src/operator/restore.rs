@@ -97,6 +97,8 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
             "id": id, "at_ms": state.at_ms, "keys": keys, "seconds": seconds,
         });
         say!("{value}");
+    } else if args.keeps_existing() {
+        say!("restored those of {} keys that were not there, in {seconds:.1} s", HumanCount(keys));
     } else {
         say!("restored {} keys in {seconds:.1} s", HumanCount(keys));
     }
@@ -106,6 +108,12 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         refusals.join("; ")
     );
     Ok(())
+}
+
+impl RestoreArgs {
+    fn keeps_existing(&self) -> bool {
+        self.only.is_some() && !self.overwrite
+    }
 }
 
 fn confirm(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
@@ -191,8 +199,7 @@ impl Filling<'_> {
         state: &State,
         file: Option<File>,
     ) -> anyhow::Result<Loaded> {
-        let keeps = self.args.only.is_some() && !self.args.overwrite;
-        let existing = if keeps { Existing::Stay } else { Existing::Go };
+        let existing = if self.args.keeps_existing() { Existing::Stay } else { Existing::Go };
         let (mut loader, workers) = load::start(&self.target, existing);
         let (source, state) = (source.clone(), state.clone());
         let (only, later_ms) = (self.args.only.clone(), self.later_ms);
