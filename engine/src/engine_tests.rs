@@ -627,6 +627,12 @@ fn a_payload_may_come_in_pieces() {
         assert_eq!(run(&[b"RESTORE", b"j", b"0", &payload[at..], b"REPLACE", b"JOIN"]), "+OK\r\n");
         assert_eq!(run(&[b"GETDEL", b"j"]), "$12\r\na long value\r\n");
     }
+    // They are used up while the value is made, whatever comes of it.
+    let mut damaged = vec![99, 9, 0];
+    damaged.extend(crate::rdb::crc64::update(0, &damaged).to_le_bytes());
+    run(&[b"RPUSH", b"j", &damaged]);
+    assert!(run(&[b"RESTORE", b"j", b"0", b"", b"REPLACE", b"JOIN"]).contains("Bad data"));
+    assert_eq!(run(&[b"EXISTS", b"j"]), ":0\r\n");
 }
 
 // ---- accounts and determinism --------------------------------------------------------------------------

@@ -519,7 +519,7 @@ impl WorkerCore {
         let (generation, blocked) = (client.generation, client.blocked.take());
         self.end_monitor(index, generation);
         self.forget_subscriptions(index, subscriptions);
-        self.stop_tracking(index, tracking);
+        self.end_tracking(index, tracking);
         if let Some(blocked) = blocked {
             self.upstream.abandon_blocked(blocked);
         }

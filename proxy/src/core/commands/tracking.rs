@@ -372,11 +372,17 @@ impl WorkerCore {
     pub(crate) fn stop_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
         let Some(tracking) = tracking else { return };
         self.tracking.clients.remove(&index);
-        if self.tracking.clients.is_empty() && !bugs::active(Bug::TrackingBeyondProxy) {
-            (self.tracking.keys, self.tracking.items, self.tracking.bytes) = Default::default();
-        }
         for prefix in &tracking.prefixes {
             self.remove_prefix(index, prefix);
+        }
+    }
+
+    /// The client is gone. What one has read that only switches tracking off stays, as in Redis: it may switch it on again.
+    pub(crate) fn end_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
+        let was_last = tracking.is_some() && self.tracking.clients.len() == 1;
+        self.stop_tracking(index, tracking);
+        if was_last && !bugs::active(Bug::TrackingBeyondProxy) {
+            (self.tracking.keys, self.tracking.items, self.tracking.bytes) = Default::default();
         }
     }
 

@@ -375,6 +375,8 @@ fn tracked_keys_keep_to_the_workers_budget_and_go_with_its_last_tracking_client(
         world.reads(client, key);
     }
     assert_eq!(world.core.stats().tracking_keys, 2);
-    world.send(client, "CLIENT TRACKING OFF");
+    world.send(client, "CLIENT TRACKING OFF\nCLIENT TRACKING ON");
+    assert_eq!(world.core.stats().tracking_items, 2);
+    world.core.client_gone(client, world.now());
     assert_eq!(world.core.stats().tracking_items, 0);
 }
