@@ -299,6 +299,9 @@ impl Replica {
             if self.raw.raft.election_elapsed < elapsed {
                 self.draw_election_timeout();
             }
+        } else {
+            // Until then Raft ignores requests for votes, and the shortest timeout ends a tick before.
+            self.raw.raft.election_elapsed = elapsed.max(self.cfg.election_ticks);
         }
         let alone = self.raw.raft.state == StateRole::Follower && self.is_alone();
         if may_campaign && !leads && (alone || self.founding_campaign_due()) {

@@ -165,3 +165,25 @@ fn a_joint_state_is_left_even_if_the_leader_changes_in_it() {
         cluster.elect();
     }
 }
+
+/// Only one election timeout in twenty has shown it.
+#[test]
+fn a_learner_votes_when_its_leader_is_gone() {
+    for seed in 0..80 {
+        let mut cluster = Cluster::new(1, World::calm(seed));
+        let (leader, other) = (cluster.elect(), RaftId(2));
+        cluster.add(other, Vec::new());
+        let add = MembershipChange { add_learners: vec![other], ..Default::default() };
+        change(&mut cluster, leader, add).unwrap();
+        cluster.run(Duration::from_secs(2));
+        // It does not hear that it has become a voter.
+        cluster.isolate(other, true);
+        let vote = MembershipChange { add_voters: vec![other], ..Default::default() };
+        change(&mut cluster, leader, vote).unwrap();
+        cluster.run(ms(200));
+        cluster.kill(leader);
+        cluster.start(leader).unwrap();
+        cluster.isolate(other, false);
+        assert!(cluster.run_until(Duration::from_secs(20), |it| it.leader().is_some()), "{seed}");
+    }
+}
