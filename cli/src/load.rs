@@ -24,6 +24,7 @@ const BATCH_KEYS: usize = 1000;
 pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Those of a load that is broken off go by themselves.
 const PIECES_LIVE_MS: &[u8] = b"900000";
+/// The pieces of so many attempts of an earlier run are deleted before a value is sent.
 const ATTEMPTS_CLEARED: usize = 8;
 const EVICTED: &[u8] = b"its pieces were evicted: raise maxmemory";
 /// A cluster that does not serve for so long is given up.

@@ -51,10 +51,11 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let access = cluster.access()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
-            // What a learner has may be long outdated.
+            // A node that was removed is still listed while it has copies.
             let is_there = |copy: &ReplicaInfo| {
                 topology.nodes.iter().any(|it| it.id == copy.node && !it.peer_addr.is_empty())
             };
+            // What a learner has may be long outdated.
             let is_whole = |copy: &&ReplicaInfo| {
                 [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&copy.role()) && is_there(copy)
             };
