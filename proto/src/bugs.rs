@@ -490,11 +490,35 @@ pub enum Bug {
     TrackingBeyondProxy = 284,
     /// A proxy that reaches all sentinels but their leader is retired.
     ProxyHeardByLeaderOnly = 285,
+    /// If no sentinel reaches a node, each leads for less than a minute, and none gets to its slow work.
+    LeadGoesRound = 286,
+    /// A sentinel that has no changes for a proxy keeps it from being retired.
+    LaggingSentinelVouches = 287,
+    /// A node that a single sentinel does not hear gets no copies or slots, for as long as that lasts.
+    OneSentinelVetoes = 288,
+    /// One of two copies goes on alone though it has missed the time of a third voter.
+    AloneAfterThird = 289,
+    /// An order that comes late gives a vote to a learner that has been replaced.
+    VoteForReplaced = 290,
+    /// The waiters that one record runs claim all that their groups have pending.
+    WaitersClaimAll = 291,
+    /// A list that comes with one element in each node stays so, and takes three times what it counts.
+    ShortNodesKept = 292,
+    /// `COPY` makes its copy before it looks whether there is room for it.
+    CopiedBeforeCounted = 293,
+    /// A thread that has read a very long entry from the log keeps a copy of it.
+    LongBlockKept = 294,
+    /// A shard of which only an unfinished copy is left cannot go on from its backups.
+    LearnerHidesBackups = 295,
+    /// The move of a large slot is begun again and again, and kills a node each time.
+    LargeSlotKills = 296,
+    /// Commands that store what they make of sets make all of it before they look whether there is room.
+    BuiltBeforeCounted = 297,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 185] = [
+    const OF_TESTS: [Self; 197] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -680,6 +704,18 @@ impl Bug {
         Self::CutOffSentinelLeads,
         Self::TrackingBeyondProxy,
         Self::ProxyHeardByLeaderOnly,
+        Self::LeadGoesRound,
+        Self::LaggingSentinelVouches,
+        Self::OneSentinelVetoes,
+        Self::AloneAfterThird,
+        Self::VoteForReplaced,
+        Self::WaitersClaimAll,
+        Self::ShortNodesKept,
+        Self::CopiedBeforeCounted,
+        Self::LongBlockKept,
+        Self::LearnerHidesBackups,
+        Self::LargeSlotKills,
+        Self::BuiltBeforeCounted,
     ];
 
     /// All others.
