@@ -35,17 +35,6 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
             () = sentinel.stepped.notified() => continue,
         }
         sentinel.step(Input::Seen(sentinel.sight.take(clock::monotonic())));
-        if sentinel.group.leads() {
-            give_way_if_cut_off(&sentinel);
-        }
-    }
-}
-
-fn give_way_if_cut_off(sentinel: &Sentinel) {
-    let observer = sentinel.observer();
-    if let Some(node) = sentinel.undelivered().give_way_for(clock::monotonic(), observer.view()) {
-        tracing::warn!(%node, "this sentinel does not reach a node that lives: another one is to lead");
-        sentinel.group.give_way();
     }
 }
 

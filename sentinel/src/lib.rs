@@ -32,7 +32,6 @@ mod shared;
 mod sight;
 mod snapshots;
 mod twin;
-mod undelivered;
 mod web;
 
 #[cfg(test)]

@@ -166,7 +166,8 @@ impl Service {
             short_of_room: node.short_of_room,
             follows_others: node.follows_others,
             misses_topology: node.misses_topology,
-            takes_no_orders: self.sentinel.undelivered().is_cut_off(now, *id),
+            takes_no_orders: observer.takes_no_orders(now, *id),
+            missed_by: observer.missed_by(now, *id).map(|sentinel| sentinel.0).collect(),
             unreached: node.is_unlinked(),
             persistence: node.persistence.into(),
         });

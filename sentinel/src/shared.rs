@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_platform::clock;
@@ -19,14 +18,12 @@ use crate::core::archive::Archivist;
 use crate::core::backups::Conductor;
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
-use crate::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
-use crate::core::quorum::Verdict;
+use crate::core::observer::{Delivery, Effect, Input, NodeOrder, Observer, ObserverConfig};
 use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
 use crate::orders::{Addressee, Orders};
 use crate::recall::Reminder;
 use crate::sight::Sight;
-use crate::undelivered::Undelivered;
 use crate::{certificates, now};
 
 /// What came of a planned hand-over.
@@ -68,7 +65,6 @@ pub(crate) struct Sentinel {
     drafts: Mutex<Drafts>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
-    undelivered: Mutex<Undelivered>,
     counters: Mutex<Counters>,
 }
 
@@ -102,7 +98,6 @@ impl Sentinel {
             is_behind: watch::Sender::new(false),
             operators: Mutex::default(),
             last_ticket: AtomicU64::new(0),
-            undelivered: Mutex::default(),
             counters: Mutex::default(),
         }
     }
@@ -123,10 +118,6 @@ impl Sentinel {
 
     pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
         lock(&self.drafts)
-    }
-
-    pub(crate) fn undelivered(&self) -> MutexGuard<'_, Undelivered> {
-        lock(&self.undelivered)
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
@@ -163,6 +154,7 @@ impl Sentinel {
         match effect {
             Effect::Share { opinion, with } => self.share(&opinion, &with),
             Effect::Order(order) => self.order(order),
+            Effect::GiveWay => self.group.give_way(),
             // It is asked for again.
             Effect::Propose(command) if self.awaits_operator(&command) => {}
             Effect::Propose(command) => self.record(command),
@@ -199,28 +191,14 @@ impl Sentinel {
                 Some(addr) => sentinel.orders.order(&addr, &order).await,
                 None => Err(tonic::Status::not_found("its address is not known")),
             };
-            sentinel.note_delivery(&order, reply.as_ref().err());
+            let delivery = reply.as_ref().err().map_or(Delivery::Arrived, delivery);
+            sentinel.observer().note_delivery(clock::monotonic(), &order, delivery);
             // Those have the data of clients in them.
             if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
                 tracing::debug!(?order, ?reply, "order answered");
             }
             sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
         });
-    }
-
-    fn note_delivery(&self, order: &NodeOrder, error: Option<&tonic::Status>) {
-        let is_late = error.is_some_and(|error| error.code() == tonic::Code::DeadlineExceeded);
-        // Those that may take long may have arrived.
-        if is_late && order.patience() >= Duration::from_secs(1) {
-            return;
-        }
-        // The addressee's own refusals have neither.
-        let is_astray = |error: &tonic::Status| {
-            error.source().is_some() || error.metadata().contains_key(grpc::NODE_HEADER)
-        };
-        let is_lost = (is_late || error.is_some_and(is_astray))
-            && self.observer().view().verdict(order.node) == Verdict::Up;
-        self.undelivered().note(clock::monotonic(), order.node, is_lost);
     }
 
     fn record(&self, command: Command) {
@@ -265,6 +243,15 @@ impl Sentinel {
         let member = self.config.members.iter().find(|m| m.id == leader.0)?;
         Some(member.api_addr.clone())
     }
+}
+
+fn delivery(error: &tonic::Status) -> Delivery {
+    if error.code() == tonic::Code::DeadlineExceeded {
+        return Delivery::Unanswered;
+    }
+    // The addressee's own refusals have neither.
+    let is_astray = error.source().is_some() || error.metadata().contains_key(grpc::NODE_HEADER);
+    if is_astray { Delivery::Astray } else { Delivery::Arrived }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -23,7 +23,9 @@ use holdfast_sentinel::core::group::{
 use holdfast_sentinel::core::heard::Heard;
 use holdfast_sentinel::core::metadata::command::RegisterNode;
 use holdfast_sentinel::core::metadata::{Command, Metadata, Outcome};
-use holdfast_sentinel::core::observer::{Effect, Input, NodeOrder, Observer, ObserverConfig};
+use holdfast_sentinel::core::observer::{
+    Delivery, Effect, Input, NodeOrder, Observer, ObserverConfig,
+};
 use holdfast_sentinel::core::proxies;
 use holdfast_sentinel::core::view::{ClusterView, Primary};
 
@@ -39,6 +41,8 @@ const SNAPSHOT_EVERY: u64 = 24;
 const PROXY_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Much shorter than in the product.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(2);
+/// Likewise.
+const LINK_PATIENCE: Duration = Duration::from_secs(1);
 /// Topologies are pushed again this often.
 const PUSH_EVERY: Duration = Duration::from_millis(500);
 
@@ -218,6 +222,7 @@ impl Sentinel {
             founding_nodes: plan.nodes,
             proxy_silence_max: PROXY_SILENCE_MAX,
             level_patience: LEVEL_PATIENCE,
+            link_patience: LINK_PATIENCE,
             ..ObserverConfig::new(SentinelId(self.id), Bytes::copy_from_slice(&CLUSTER), spec(plan))
         };
         Process {
@@ -281,6 +286,10 @@ impl World {
             Rpc::Ordered { number, reply } => {
                 let order = self.with_sentinel(at, |p, _| p.orders.remove(&number));
                 let Some(Some(order)) = order else { return };
+                let delivery = reply.as_ref().map_or(Delivery::Unanswered, |_| Delivery::Arrived);
+                self.with_sentinel(at, |p, now| {
+                    p.observer.note_delivery(now.monotonic, &order, delivery);
+                });
                 Input::Answered(order, reply.map(Box::new))
             }
             Rpc::ReportPrimary { shard, term, node } => Input::Primary {
@@ -460,6 +469,9 @@ impl World {
                     _ => {}
                 }
                 self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));
+            }
+            Effect::GiveWay => {
+                self.with_sentinel(at, |p, now| p.group().map(|group| group.hand_over(now)));
             }
             // No operator waits.
             Effect::HandedOver { .. } => {}

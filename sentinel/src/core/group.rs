@@ -342,7 +342,10 @@ impl<T> Group<T> {
     pub fn hand_over(&mut self, now: Now) -> bool {
         let own = self.replica.config().raft_id;
         let others = self.replica.progress().into_iter().filter(|p| p.raft_id != own);
-        let Some(best) = others.max_by_key(|p| (p.active, p.matched)) else { return false };
+        // Of equals the next in turn: leaders that give way must come to all of them.
+        let nearness = |id: RaftId| own.0.wrapping_sub(id.0);
+        let best = others.max_by_key(|p| (p.voter, p.active, p.matched, nearness(p.raft_id)));
+        let Some(best) = best else { return false };
         let begun = self.replica.transfer_leader(now.monotonic, best.raft_id);
         begun.inspect_err(|error| tracing::debug!(%error, "no hand-over")).is_ok()
     }

@@ -265,6 +265,21 @@ fn a_planned_end_needs_no_election_timeout() {
 }
 
 #[test]
+fn hand_overs_come_to_every_member() {
+    let mut cluster = Cluster::start();
+    cluster.propose_to_leader(found());
+    let leaders = [(); 4].map(|()| {
+        let leader = cluster.leader();
+        cluster.propose_to_leader(event("all have the same, and are heard"));
+        (0..2).for_each(|_| cluster.tick());
+        assert!(cluster.groups.get_mut(&leader).unwrap().hand_over(cluster.now));
+        cluster.tick();
+        leader
+    });
+    assert_eq!(leaders, [1, 2, 3, 1]);
+}
+
+#[test]
 fn a_change_that_a_lost_leader_proposed_has_no_known_outcome() {
     let mut cluster = Cluster::start();
     cluster.propose_to_leader(found());

@@ -43,6 +43,7 @@ pub mod refounding;
 pub mod repair;
 pub mod resharding;
 pub mod sites;
+mod undelivered;
 pub mod view;
 
 /// The clocks as a shell reads them.

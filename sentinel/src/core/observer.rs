@@ -21,6 +21,7 @@ use super::policy;
 use super::quorum::{OPINION_REPEAT, Opinions, Verdict};
 use super::refounding;
 use super::resharding::totals::Totals;
+use super::undelivered::Undelivered;
 use super::view::{ClusterView, Primary};
 
 /// A follower has the leader's entries within a moment, even on a busy machine.
@@ -31,6 +32,8 @@ const BEHIND: &str =
 const LOOK_AROUND: Duration = Duration::from_millis(500);
 /// Far beyond every hold deadline of a proxy (10 s), after which its workers cannot resend.
 const PROXY_SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Most sentinels would have called a node down by then, if it were, and its restart would show.
+const LINK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What a sentinel is told at its start.
 #[derive(Clone, Debug)]
@@ -47,14 +50,22 @@ pub struct ObserverConfig {
     pub proxy_silence_max: Duration,
     /// The behaviour level rises when all nodes have known the next for so long; default 10 min.
     pub level_patience: Duration,
+    /// If a sentinel misses a node for so long while others hear it, their link is to blame; default 10 s.
+    pub link_patience: Duration,
 }
 
 impl ObserverConfig {
     pub fn new(own: SentinelId, cluster_id: Bytes, spec: v1::ClusterSpec) -> Self {
-        let founding_nodes = spec.replicas as usize;
-        let (sentinels, proxy_silence_max) = (Vec::new(), PROXY_SILENCE_MAX);
-        let level_patience = super::levels::PATIENCE;
-        Self { own, sentinels, cluster_id, spec, founding_nodes, proxy_silence_max, level_patience }
+        Self {
+            own,
+            sentinels: Vec::new(),
+            cluster_id,
+            founding_nodes: spec.replicas as usize,
+            spec,
+            proxy_silence_max: PROXY_SILENCE_MAX,
+            level_patience: super::levels::PATIENCE,
+            link_patience: LINK_PATIENCE,
+        }
     }
 }
 
@@ -95,6 +106,19 @@ pub enum Effect {
         ticket: u64,
         result: Result<v1::FailoverReport, String>,
     },
+    /// Have another sentinel lead.
+    GiveWay,
+}
+
+/// What became of an order on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// Even if the node has refused it.
+    Arrived,
+    /// Nothing was heard in time.
+    Unanswered,
+    /// There was no connection, or one to somebody else.
+    Astray,
 }
 
 /// An order for the replica of a shard on a node.
@@ -144,6 +168,9 @@ pub struct Observer {
     voters: Vec<SentinelId>,
     /// Of this sentinel's leadership, with its term.
     leader: Option<(u64, Leader)>,
+    /// When its last leadership began.
+    leads_since: Duration,
+    undelivered: Undelivered,
 }
 
 impl Observer {
@@ -172,6 +199,8 @@ impl Observer {
             group_waits_for: String::new(),
             voters: Vec::new(),
             leader: None,
+            leads_since: now.monotonic,
+            undelivered: Undelivered::new(config.link_patience),
             config,
         }
     }
@@ -247,6 +276,26 @@ impl Observer {
         }
     }
 
+    /// Before the order's [`Input::Answered`].
+    pub fn note_delivery(&mut self, now: Duration, order: &NodeOrder, delivery: Delivery) {
+        // Those that may take long may have arrived.
+        if delivery == Delivery::Unanswered && order.patience() >= Duration::from_secs(1) {
+            return;
+        }
+        let is_lost = delivery != Delivery::Arrived && self.view.verdict(order.node) == Verdict::Up;
+        self.undelivered.note(now, order.node, is_lost);
+    }
+
+    /// Whether the orders to a node that lives have been lost for some seconds.
+    pub fn takes_no_orders(&self, now: Duration, node: NodeId) -> bool {
+        self.undelivered.is_cut_off(now, node)
+    }
+
+    /// The sentinels that have not heard a node for some seconds.
+    pub fn missed_by(&self, now: Duration, node: NodeId) -> impl Iterator<Item = SentinelId> {
+        self.opinions.missed_by(now, node, self.config.link_patience)
+    }
+
     /// When a proxy was last heard, by the leader.
     pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
         self.leader.as_ref()?.1.proxy_heard(proxy)
@@ -312,7 +361,10 @@ impl Observer {
                     let is_ahead = opinion.topology_version > self.opinion.topology_version;
                     self.missed = is_ahead.then_some(missed);
                 }
-                if let Some((_, leader)) = &mut self.leader {
+                // One that lags has no topologies for that proxy either, which must not go on with old passwords.
+                let is_current = opinion.topology_version >= self.opinion.topology_version
+                    || bugs::active(Bug::LaggingSentinelVouches);
+                if let Some((_, leader)) = self.leader.as_mut().filter(|_| is_current) {
                     let hear = |id: &u64| leader.hear_proxy(now.monotonic, ProxyId(*id));
                     opinion.proxies.iter().for_each(hear);
                 }
@@ -336,12 +388,30 @@ impl Observer {
                 }
             }
         }
+        let ObserverConfig { own, link_patience, .. } = self.config;
         for (id, node) in &mut self.view.nodes {
-            node.verdict = self.opinions.judge(now.monotonic, *id, node.incarnation);
+            node.verdict = match self.opinions.judge(now.monotonic, *id, node.incarnation) {
+                Verdict::SubjectivelyDown
+                    if self.opinions.blame_links(now.monotonic, *id, own, link_patience) =>
+                {
+                    Verdict::Up
+                }
+                verdict => verdict,
+            };
         }
         if let Some((_, leader)) = &mut self.leader {
             news.push(policy::Input::Wake);
             leader.step(now, &self.config, &self.view, news, out);
+            self.give_way_if_cut_off(now.monotonic, out);
+        }
+    }
+
+    fn give_way_if_cut_off(&mut self, now: Duration, out: &mut Vec<Effect>) {
+        let Self { undelivered, leads_since, view, opinions, .. } = self;
+        let is_heard = |node| opinions.heard_by(now, node).next().is_some();
+        if let Some(node) = undelivered.give_way_for(now, *leads_since, view, is_heard) {
+            tracing::warn!(%node, "this sentinel does not reach a node that lives: another one is to lead");
+            out.push(Effect::GiveWay);
         }
     }
 
@@ -411,6 +481,7 @@ impl Observer {
                 former.end(out);
             }
             self.leader = term.map(|term| (term, Leader::new(now)));
+            self.leads_since = now;
         }
         if let Some((_, leader)) = &mut self.leader {
             leader.look_again(now);
@@ -547,8 +618,42 @@ mod tests {
         let [Effect::Share { opinion, .. }] = &effects[..] else { panic!("{effects:?}") };
         assert!(opinion.proxies == [4] && follower.opinion().proxies.is_empty());
         let opinion = v1::SentinelOpinion { sentinel: 2, ..opinion.clone() };
-        step(&mut leader, 9000, Input::Opinion(opinion));
+        step(&mut leader, 9000, Input::Opinion(opinion.clone()));
         assert_eq!(leader.proxy_heard(ProxyId(4)), Some(ms(9000)));
+        let lags =
+            v1::SentinelOpinion { topology_version: opinion.topology_version - 1, ..opinion };
+        step(&mut leader, 9500, Input::Opinion(lags));
+        assert_eq!(leader.proxy_heard(ProxyId(4)), Some(ms(9000)), "it gets no changes there");
+    }
+
+    /// Of a leader, to which the sentinels, itself first, say for how many seconds they have missed node 2.
+    fn judged(silences: &[u64]) -> (Verdict, bool) {
+        let mut observer = observer();
+        let nodes = |seconds: u64| {
+            let health = if seconds == 0 { v1::NodeHealth::Up.into() } else { down(2)[0].health };
+            let silent_for_us = seconds * 1_000_000;
+            vec![v1::NodeOpinion { node: 2, health, silent_for_us, ..Default::default() }]
+        };
+        let heard_at = 60_000 - 1000 * silences[0];
+        step(&mut observer, heard_at, group(1, 7));
+        let fresh = vec![(ms(heard_at), reply(2))];
+        let seen = Seen { fresh, opinions: nodes(silences[0]), ..Default::default() };
+        let mut effects = step(&mut observer, 60_000, Input::Seen(seen));
+        for (sentinel, silence) in (2..).zip(&silences[1..]) {
+            let nodes = nodes(*silence);
+            let opinion = v1::SentinelOpinion { sentinel, nodes, ..Default::default() };
+            effects.extend(step(&mut observer, 60_000, Input::Opinion(opinion)));
+        }
+        (observer.view().verdict(NodeId(2)), effects.contains(&Effect::GiveWay))
+    }
+
+    #[test]
+    fn a_node_that_only_one_follower_keeps_missing_is_up() {
+        assert_eq!(judged(&[0, 0, 9]), (Verdict::SubjectivelyDown, false));
+        assert_eq!(judged(&[0, 0, 10]), (Verdict::Up, false));
+        assert_eq!(judged(&[0, 10]), (Verdict::SubjectivelyDown, false), "no majority hears it");
+        assert_eq!(judged(&[10, 0, 0]), (Verdict::SubjectivelyDown, true), "its picture is old");
+        assert_eq!(judged(&[10]), (Verdict::SubjectivelyDown, false), "nobody hears it");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Counts the sentinels' opinions: subjectively down becomes objectively down with a majority.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ pub enum Verdict {
     /// Too few opinions either way.
     Unknown,
     Up,
-    /// Somebody says down, no majority does.
+    /// Somebody says down, no majority does. If that lasts, see [`Opinions::blame_links`].
     SubjectivelyDown,
     /// `hard`: a majority has hard evidence. With a mix of silence and hard evidence it is not.
     ObjectivelyDown {
@@ -82,6 +83,51 @@ impl Opinions {
     pub fn waits_for(&self, now: Duration, sentinel: SentinelId) -> Option<&str> {
         let heard = self.by_sentinel.get(&sentinel).filter(|heard| !heard.is_old(now));
         heard.map(|heard| heard.waits_for.as_str())
+    }
+
+    /// What the sentinels have lately said of a node.
+    fn of(
+        &self,
+        now: Duration,
+        node: NodeId,
+    ) -> impl Iterator<Item = (SentinelId, &v1::NodeOpinion)> {
+        let fresh = self.by_sentinel.iter().filter(move |(_, heard)| !heard.is_old(now));
+        fresh.filter_map(move |(id, heard)| Some((*id, heard.nodes.get(&node)?)))
+    }
+
+    /// The sentinels that hear a node.
+    pub fn heard_by(&self, now: Duration, node: NodeId) -> impl Iterator<Item = SentinelId> {
+        self.of(now, node).filter(|(_, it)| it.health() == v1::NodeHealth::Up).map(|(id, _)| id)
+    }
+
+    /// The sentinels that have missed a node for at least so long.
+    pub fn missed_by(
+        &self,
+        now: Duration,
+        node: NodeId,
+        long: Duration,
+    ) -> impl Iterator<Item = SentinelId> {
+        let misses = move |opinion: &v1::NodeOpinion| {
+            opinion.health() != v1::NodeHealth::Up
+                && Duration::from_micros(opinion.silent_for_us) >= long
+        };
+        self.of(now, node).filter(move |(_, opinion)| misses(opinion)).map(|(id, _)| id)
+    }
+
+    /// Whether a majority hears a node, `own` among them, and all others have missed it for `long`. They have no news then, but
+    /// bad links, which must not keep copies or slots from that node.
+    pub fn blame_links(
+        &self,
+        now: Duration,
+        node: NodeId,
+        own: SentinelId,
+        long: Duration,
+    ) -> bool {
+        let heard = self.heard_by(now, node).count();
+        heard > self.sentinels / 2
+            && self.heard_by(now, node).any(|id| id == own)
+            && heard + self.missed_by(now, node, long).count() == self.of(now, node).count()
+            && !bugs::active(Bug::OneSentinelVetoes)
     }
 
     /// Judges a node whose current incarnation (as far as the judge knows) is given: hard evidence

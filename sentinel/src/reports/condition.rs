@@ -8,6 +8,8 @@ use holdfast_proto::v1::{
 
 /// A proxy reports each second.
 const PROXY_SILENCE_MS: u64 = 5_000;
+/// A move is settled within milliseconds, and clients of frozen slots get errors after ten seconds.
+const UNSETTLED_MS: u64 = 5_000;
 
 /// How a cluster is, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +63,7 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
         report.add(Condition::Down, "no shard is placed yet: are there enough nodes?".to_owned());
     }
     for shard in &topology.shards {
-        examine_shard(status, shard, &mut report);
+        examine_shard(status, topology, shard, &mut report);
     }
     for finding in &mut report.findings {
         *finding = names::annotate(topology, finding);
@@ -125,12 +127,19 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
                 );
                 report.add(Condition::Degraded, text);
             }
+            Some(seen) if !seen.missed_by.is_empty() => {
+                let sentinel = names::sentinel(topology, seen.missed_by[0]);
+                let at = &node.heartbeat_addr;
+                let text = format!("sentinel {sentinel} does not hear node {name} at {at}");
+                report.add(Condition::Degraded, text);
+            }
             Some(_) if node.duty() != NodeDuty::Serves => {
                 report.add(Condition::Healthy, format!("node {name} {}", duty_text(node.duty())));
             }
             Some(_) => {}
         }
     }
+    examine_move(status, topology, &mut report);
     examine_proxies(status, topology, uris, &mut report);
     examine_sentinels(status, topology, &mut report);
     for text in certificates::findings(&status.certificates) {
@@ -140,6 +149,19 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
         examine_backups(backups, &mut report);
     }
     report
+}
+
+fn examine_move(status: &StatusReply, topology: &Topology, report: &mut Report) {
+    let late = status.resharding.as_ref().filter(|it| it.unsettled_ms > UNSETTLED_MS);
+    if let Some((late, part)) = late.zip(topology.slot_move.and_then(|open| open.transfer)) {
+        let (first, last, for_s) = (part.first, part.last, late.unsettled_ms / 1000);
+        let mut text =
+            format!("slots {first}-{last} may be frozen: their move has not ended for {for_s} s");
+        if !late.trouble.is_empty() {
+            text = format!("{text}; {}", late.trouble);
+        }
+        report.add(Condition::Degraded, text);
+    }
 }
 
 fn examine_backups(backups: &BackupStatus, report: &mut Report) {
@@ -224,7 +246,20 @@ fn examine_pauses(primary: &ReplicaStatus, report: &mut Report) {
     report.add(condition, text);
 }
 
-fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
+/// Whether most of those who vote are on nodes that will not come back.
+fn has_lost_its_voters(topology: &Topology, shard: &ShardInfo) -> bool {
+    let is_there =
+        |id| topology.nodes.iter().any(|node| node.id == id && !node.link_addr.is_empty());
+    let voters = || shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
+    2 * voters().filter(|replica| is_there(replica.node)).count() < voters().count()
+}
+
+fn examine_shard(
+    status: &StatusReply,
+    topology: &Topology,
+    shard: &ShardInfo,
+    report: &mut Report,
+) {
     let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
     let replicas: Vec<&ReplicaStatus> =
         up.flat_map(|node| &node.replicas).filter(|replica| replica.shard == shard.id).collect();
@@ -237,6 +272,9 @@ fn examine_shard(status: &StatusReply, shard: &ShardInfo, report: &mut Report) {
         if let Some(heir) = shard.restoring_node() {
             text +=
                 &format!(": node {heir:#} is to restore it; `holdfast events` says if it cannot");
+        } else if has_lost_its_voters(topology, shard) {
+            text +=
+                &format!(", and has lost most of its copies for good: see `holdfast recover {id}`");
         }
         return report.add(Condition::Down, text);
     };
@@ -405,6 +443,27 @@ mod tests {
         );
         topology.shards[0].term = 1;
         assert_eq!(examine(&status, &topology, &[]).findings[0], "shard 1 has no primary");
+        topology.nodes.truncate(1);
+        assert!(examine(&status, &topology, &[]).findings[0].ends_with("`holdfast recover 1`"));
+    }
+
+    #[test]
+    fn bad_links_and_frozen_slots_are_named() {
+        let (mut status, mut topology) = cluster();
+        let api_addr = "s3:26379".to_owned();
+        topology.sentinels.push(SentinelInfo { id: 3, api_addr, ..Default::default() });
+        topology.nodes[0].heartbeat_addr = "db1:7003".to_owned();
+        status.nodes[0].missed_by.push(3);
+        let transfer = Some(holdfast_proto::v1::SlotTransfer { last: 9, ..Default::default() });
+        topology.slot_move.get_or_insert_default().transfer = transfer;
+        status.resharding.get_or_insert_default().unsettled_ms = 6_000;
+        let report = examine(&status, &topology, &[]);
+        let expected = [
+            "sentinel s3:26379 does not hear node db1 at db1:7003",
+            "slots 0-9 may be frozen: their move has not ended for 6 s",
+        ];
+        assert_eq!(report.findings, expected);
+        assert_eq!(report.condition, Condition::Degraded);
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub struct Mover {
     /// Nothing is asked before.
     resume_at: Option<Duration>,
     rate_max: u64,
+    /// Since when the move is as it was last seen.
+    seen_since: Duration,
     /// Since when nothing is left to move.
     ends_since: Option<Duration>,
     /// Since when how many bytes were staged.
@@ -101,6 +103,7 @@ impl Mover {
         let seen = (job.map(|job| job.nonce), view.topology.slot_move);
         if seen != self.seen {
             self.orders.forget();
+            self.seen_since = now;
             self.weights = None;
             self.ends_since = None;
             self.copy.take_if(|copy| {
@@ -114,6 +117,9 @@ impl Mover {
             self.resume_at = seen.1.is_none().then_some(now + NOTICE);
         }
         self.seen = seen;
+        let decided = seen.1.filter(|open| open.phase() != MovePhase::Copying);
+        self.progress.unsettled_ms =
+            decided.map_or(0, |_| now.saturating_sub(self.seen_since).as_millis() as u64);
         let rate_max = job.map_or(0, |job| job.bytes_per_second);
         if std::mem::replace(&mut self.rate_max, rate_max) != rate_max && seen.1.is_some() {
             self.resume_at = None;
