@@ -95,6 +95,27 @@ fn change(
     cluster.control(primary, async |mut client| client.order(request).await).unwrap()
 }
 
+#[test]
+fn a_learner_that_was_replaced_gets_no_vote_from_a_late_order() {
+    let mut cluster = Cluster::start_with_spares(2, 1, 1, PersistenceMode::AofEverysec);
+    let topology = cluster.topology.clone();
+    Client::new(&topology, 1, 1).write(&[b"SET", b"k", b"v"]);
+    let role = v1::ReplicaRole::Learner.into();
+    let learner = v1::ReplicaInfo { raft_id: 198, node: 2, role, ..Default::default() };
+    cluster.change_topology(|topology| topology.shards[0].replicas.push(learner));
+    assert!(change(&cluster, 1, vec![], vec![198], vec![]).done);
+    let applied = "holdfast_applied_log_index";
+    wait_until("it catches up", Duration::from_secs(60), || {
+        cluster.metric(2, applied) >= cluster.metric(1, applied)
+    });
+    cluster.change_topology(|topology| topology.shards[0].replicas[1].raft_id = 199);
+    // An order that removes the primary does nothing before the node has that topology.
+    wait_until("it is refused for that reason", Duration::from_secs(20), || {
+        change(&cluster, 1, vec![198], vec![], vec![101]).reason.contains("not in the topology")
+    });
+    assert!(!change(&cluster, 1, vec![198], vec![], vec![]).done);
+}
+
 /// Backups and the archive ask how far the log is committed; the answer needs no lease.
 #[test]
 fn a_primary_says_what_it_has_served_throughout_a_hand_over_that_fails() {

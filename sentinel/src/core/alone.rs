@@ -4,6 +4,7 @@
 //! on record, that the other goes on without it; whoever was given up learns again. So one node may be lost
 //! as with three copies, and no third one stores anything (`consensus/src/deputy.rs` says why that is safe).
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -147,10 +148,14 @@ fn intact<'a>(
 ) -> Option<(&'a v1::ReplicaInfo, &'a v1::ReplicaStatus)> {
     let left = other_of_two(shard, lost.0)?;
     let status = view.status(NodeId(left.node), shard.id(), RaftId(left.raft_id))?;
-    let members = status.membership.as_ref()?;
-    let both = members.voters.len() == 2
-        && members.voters_outgoing.is_empty()
-        && [lost, RaftId(left.raft_id)].iter().all(|id| members.voters.contains(&id.0));
+    let are_both = |members: &v1::Membership| {
+        members.voters.len() == 2
+            && members.voters_outgoing.is_empty()
+            && [lost, RaftId(left.raft_id)].iter().all(|id| members.voters.contains(&id.0))
+    };
+    // A third voter may have come and gone since it last heard its primary, and has acknowledged writes in its place.
+    let both = are_both(status.membership.as_ref()?)
+        && (status.pending_memberships.iter().all(are_both) || bugs::active(Bug::AloneAfterThird));
     let last = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
     let fit = !status.held && !status.disk_hangs && !status.recovering && status.recovery == last;
     let heard = now < view.nodes.get(&NodeId(left.node))?.last_reply + HEARD_WITHIN;
@@ -306,7 +311,12 @@ mod tests {
 
     #[test]
     fn who_may_have_lost_something_or_is_one_of_others_goes_nowhere() {
-        let spoil: [fn(&mut ClusterView); 5] = [
+        let spoil: [fn(&mut ClusterView); 6] = [
+            |view| {
+                let voters = vec![11, 12, 13];
+                let pending = v1::Membership { voters, ..Default::default() };
+                status_mut(view, 1).pending_memberships.push(pending);
+            },
             |view| status_mut(view, 1).disk_hangs = true,
             |view| status_mut(view, 1).held = true,
             |view| status_mut(view, 1).membership.as_mut().unwrap().voters = vec![11, 12, 13],

@@ -5,6 +5,7 @@ use crate::messages::{OrderAsker, ToExecutor};
 use holdfast_consensus::{
     CampaignError, Committed, EntryKind, ForgetError, MembershipChange, PeerProgress,
 };
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -82,6 +83,10 @@ impl Group {
             Order::ChangeMembership(order) if !self.are_members(&order.add_voters) => {
                 refused("who is to vote is no learner".to_owned())
             }
+            // Or the sentinels have replaced it since: nothing would reach it, nor would a recovery ask it.
+            Order::ChangeMembership(order) if !self.are_listed(shell, &order.add_voters) => {
+                refused("who is to vote is not in the topology".to_owned())
+            }
             Order::ChangeMembership(order) if !self.has_majority_after(&order) => {
                 refused("too few of those who would vote have answered this leader".to_owned())
             }
@@ -116,6 +121,11 @@ impl Group {
     fn are_members(&self, ids: &[u64]) -> bool {
         let members = self.replica.membership();
         ids.iter().all(|id| members.learners.contains(id) || members.voters.contains(id))
+    }
+
+    fn are_listed(&self, shell: &Shell, ids: &[u64]) -> bool {
+        ids.iter().all(|id| shell.node_of(self.shard(), RaftId(*id)) != NodeId(0))
+            || bugs::active(Bug::VoteForReplaced)
     }
 
     /// The members that are left are to go on without these.
