@@ -208,9 +208,12 @@ pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
         if handle.shared.is_serving() {
             let (shard, term) = (handle.shared.shard, handle.shared.term());
             link.push_response(&Response::PrimaryIs { shard, term, node: node.node });
-            if handle.shared.is_out_of_room() {
-                link.push_response(&Response::OutOfRoom { shard, out: true });
-            }
+            // Its end is told only once, and must not come first.
+            node.links.between_broadcasts(|| {
+                if handle.shared.is_out_of_room() {
+                    link.push_response(&Response::OutOfRoom { shard, out: true });
+                }
+            });
         }
     }
     link

@@ -327,6 +327,12 @@ impl LinkTable {
         lock(&self.links).values().filter(|link| link.is_heard(now)).count()
     }
 
+    /// For telling one link of a state whose changes are broadcast.
+    pub(crate) fn between_broadcasts(&self, tell: impl FnOnce()) {
+        let _held = lock(&self.links);
+        tell();
+    }
+
     pub(crate) fn broadcast(&self, response: &Response) {
         for link in lock(&self.links).values() {
             link.push_response(response);
