@@ -304,11 +304,8 @@ fn a_copy_of_a_stream_counts_its_groups() {
     let copy = holdfast_proto::command::lookup(b"copy").unwrap();
     assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
     let value = keys.peek_live(b"s").unwrap().value().to_value();
-    let fits = |level| {
-        let mut growth = crate::growth::Growth { limit: 5_000, ..Default::default() };
-        growth.add_copy(&value, 0, level, &EncodingLimits::REDIS)
-    };
-    assert!(fits(4).is_ok() && fits(5).is_err());
+    let counted = |level| crate::growth::of_copy((&value).into(), level, &EncodingLimits::REDIS);
+    assert!(counted(4) < 5_000 && counted(5) > 5_000);
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(crate) const CONSUMER: usize = 8 * ELEMENT;
 pub(crate) const GROUP: usize = 16 * ELEMENT;
 pub(crate) const PRODUCER: usize = 12 * ELEMENT;
 pub(crate) const PRODUCED: usize = 4 * ELEMENT;
+/// What a node of a stream takes besides its bytes.
+const STREAM_NODE: usize = 3 * ELEMENT;
 const NUMBER_LEN_MAX: usize = "-9223372036854775808".len();
 
 /// The count. Part of the replicated state and of its audits, but not of its digest: it tells how the data came about.
@@ -143,6 +145,11 @@ impl Growth {
         if self.take(bytes) { Ok(()) } else { Err(CommandError::Text(OUT_OF_MEMORY)) }
     }
 
+    /// To go through a value costs something, and without a limit nobody wants to know.
+    pub(crate) fn counts_copies(&self) -> bool {
+        self.limit != 0
+    }
+
     /// How much [`Self::tolerate`] would take.
     pub(crate) fn tolerance(&self, level: u16) -> usize {
         match self.limit {
@@ -163,29 +170,22 @@ impl Growth {
         }
         Ok(())
     }
+}
 
-    /// [`Self::add`] for a value of any type that takes the place of so many bytes.
-    pub(crate) fn add_copy(
-        &mut self,
-        value: &Value,
-        freed: usize,
-        level: u16,
-        limits: &EncodingLimits,
-    ) -> Result<(), CommandError> {
-        if self.limit == 0 {
-            return Ok(());
+/// What a copy of a value of any type counts.
+pub(crate) fn of_copy(value: ValueRef<'_>, level: u16, limits: &EncodingLimits) -> usize {
+    let beside = match value {
+        // A replica that has restarted keeps it as a number.
+        ValueRef::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return 0,
+        ValueRef::Stream(stream) if level >= 22 => {
+            let nodes = if level >= 23 { stream.log.nodes().len() } else { 0 };
+            let producers = stream.producers().map_or(0, Producers::len);
+            beside_entries(stream) + producers * PRODUCER + nodes * STREAM_NODE
         }
-        let beside = match value {
-            // A replica that has restarted keeps it as a number.
-            Value::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return self.add(0),
-            Value::Stream(stream) if level >= 22 => {
-                beside_entries(stream) + stream.producers().map_or(0, Producers::len) * PRODUCER
-            }
-            Value::Stream(stream) if level >= 5 => beside_entries(stream),
-            _ => 0,
-        };
-        self.add((stored_len(value.into(), level, limits) + beside).saturating_sub(freed))
-    }
+        ValueRef::Stream(stream) if level >= 5 => beside_entries(stream),
+        _ => 0,
+    };
+    stored_len(value, level, limits) + beside
 }
 
 /// Counts a collection that a command has made, and is about to store under `key`.
@@ -218,6 +218,50 @@ fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) ->
     // Replicas keep strings in different ways.
     let former = former.filter(|former| former.aggregate_len().is_some());
     former.map_or(0, |former| stored_len(former, level, limits))
+}
+
+/// What a write may hold for a moment beside the data, by content. It is refused before it takes more, even if what it would
+/// store is little: every replica would take it.
+#[derive(Clone, Copy)]
+pub(crate) struct Scratch(usize);
+
+impl Scratch {
+    pub(crate) const ANY: Self = Self(usize::MAX);
+    /// An element in a vector of its own, or in a table.
+    const ELEMENT_BYTES: usize = 4 * ELEMENT;
+
+    pub(crate) fn of_write(keys: &mut Keys<'_>) -> Self {
+        const ALWAYS_BYTES: usize = 16 << 20;
+        match keys.level() {
+            _ if bugs::active(Bug::BuiltBeforeCounted) => Self::ANY,
+            ..23 => Self::ANY,
+            level => Self(keys.space().growth.tolerance(level).max(ALWAYS_BYTES)),
+        }
+    }
+
+    pub(crate) fn bear_bytes(self, bytes: usize) -> Result<(), CommandError> {
+        Self(self.0.saturating_sub(bytes)).check()
+    }
+
+    /// Counts an element; false once they are too many. The same in whatever order they come.
+    #[inline]
+    pub(crate) fn take(&mut self, element: Item<'_>) -> bool {
+        self.0 = self.0.saturating_sub(Self::ELEMENT_BYTES + element.text_len());
+        self.0 > 0
+    }
+
+    pub(crate) fn check(self) -> Result<(), CommandError> {
+        if self.0 > 0 { Ok(()) } else { Err(CommandError::Text(OUT_OF_MEMORY)) }
+    }
+
+    /// Before these are all copied.
+    pub(crate) fn bear<'a>(
+        mut self,
+        mut elements: impl Iterator<Item = Item<'a>>,
+    ) -> Result<(), CommandError> {
+        _ = self.0 == usize::MAX || elements.all(|element| self.take(element));
+        self.check()
+    }
 }
 
 /// See [`Growth::tolerate`].

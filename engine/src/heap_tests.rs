@@ -9,6 +9,7 @@ use std::cell::Cell;
 thread_local! {
     /// Each test has its thread.
     static HELD: Cell<isize> = const { Cell::new(0) };
+    static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
 struct Counting;
@@ -18,6 +19,7 @@ static ALLOCATOR: Counting = Counting;
 
 fn count(freed: usize, taken: usize) {
     HELD.set(HELD.get() + allocated(taken) as isize - allocated(freed) as isize);
+    PEAK.set(PEAK.get().max(HELD.get()));
 }
 
 // SAFETY: all is passed on to the system's allocator, and counting allocates nothing.
@@ -170,4 +172,95 @@ fn so_do_waiters() {
         "XREAD BLOCK 0 STREAMS k# 0",
         "20*XREAD BLOCK 10000 STREAMS a#.$ b#.$ c#.$ 0 0 0",
     ]);
+}
+
+#[test]
+fn a_long_value_is_not_held_twice_for_a_look_or_for_nothing() {
+    let mut client = Client::new();
+    let mut rng = crate::random::Rng::new(1, 0, 0);
+    let noise: String = (0..1 << 14).map(|_| format!("{:016x}", rng.next())).collect();
+    run_for_key(&mut client, 0, &format!("80*RPUSH k# {noise}; SET other# v"));
+    client.grow_to = client.engine.growth() + (1 << 20);
+    let in_script = |command| format!("EVAL return\tredis.call({command},KEYS[1]) 1 k#");
+    for (command, expected) in [
+        ("COPY k# new#".to_owned(), "-OOM"),
+        ("COPY k# other#".to_owned(), ":0"),
+        ("DEBUG OBJECT k#".to_owned(), "+Value"),
+        (in_script("'memory','usage'"), ":2097"),
+        (in_script("'object','encoding'"), "$9\r\nquicklist"),
+    ] {
+        let before = HELD.get();
+        PEAK.set(before);
+        // In a transaction a long script is not put on trial first.
+        let reply = match expanded(&command, 0) {
+            script if script.starts_with("EVAL") => client.exec(&[], &[&script]).remove(0).2,
+            command => client.run(&command),
+        };
+        assert!(reply.trim_start_matches("*1\r\n").starts_with(expected), "{command}: {reply}");
+        assert!(PEAK.get() - before < 8 << 20, "{command}: {}", PEAK.get() - before);
+    }
+}
+
+#[test]
+fn nor_is_a_result_built_that_has_no_room() {
+    let mut client = Client::new();
+    let long = "x".repeat(1 << 20);
+    run_for_key(
+        &mut client,
+        0,
+        &format!("100*ZADD z# 1 ${long}; 100*SADD s# ${long}; 100*RPUSH l# {long}"),
+    );
+    for command in [
+        "ZRANGESTORE to# z# 0 -1",
+        "ZUNIONSTORE to# 1 z#",
+        "ZINTERSTORE to# 2 z# s#",
+        "ZDIFFSTORE to# 1 s#",
+        "SUNIONSTORE to# s#",
+        "SINTERSTORE to# s# s#",
+        "SDIFFSTORE to# s#",
+        "LMOVEM l# to# LEFT RIGHT COUNT 100 BULK",
+    ] {
+        client.grow_to = client.engine.growth() + (1 << 20);
+        let before = HELD.get();
+        PEAK.set(before);
+        let reply = client.run(&expanded(command, 0));
+        assert!(reply.starts_with("-OOM"), "{command}: {:.100}", reply);
+        assert!(PEAK.get() - before < 70 << 20, "{command}: {}", PEAK.get() - before);
+    }
+}
+
+#[test]
+fn nor_is_a_payload_that_no_reply_has_room_for() {
+    use crate::rdb::payload::{write, write_within};
+    let (mut list, mut rng) = (crate::value::list::List::new(), crate::random::Rng::new(1, 0, 0));
+    for _ in 0..100 {
+        let noise: Vec<u8> = (0..1 << 13).flat_map(|_| rng.next().to_le_bytes()).collect();
+        list.push(crate::value::list::End::Back, &noise, &crate::config::EncodingLimits::REDIS);
+    }
+    let value = crate::value::ValueRef::List(&list);
+    let whole = write(value, 0, false);
+    let before = HELD.get();
+    PEAK.set(before);
+    assert_eq!(write_within(value, 0, false, 1 << 20), Err(whole.len()));
+    assert!(PEAK.get() - before < 4 << 20);
+    assert!(write_within(value, 0, false, whole.len()) == Ok(whole));
+}
+
+#[test]
+fn lists_of_short_nodes_take_what_their_content_counts_once_loaded_or_copied() {
+    use crate::config::EncodingLimits;
+    use crate::value::list::{End, List};
+    use crate::value::{Value, ValueRef};
+    let limits = EncodingLimits { list_max_listpack_entries: 1, ..EncodingLimits::REDIS };
+    let mut list = List::new();
+    (0..10_000).for_each(|_| list.push(End::Back, b"x", &limits));
+    let value = ValueRef::List(&list);
+    let payload = crate::rdb::payload::write(value, 0, false);
+    let load = || crate::rdb::payload::read(&payload, 0, &EncodingLimits::REDIS).unwrap();
+    for make in [&load as &dyn Fn() -> Value, &|| value.to_value()] {
+        let before = HELD.get();
+        let Value::List(made) = make() else { unreachable!() };
+        assert!(HELD.get() - before < crate::growth::content_len(value) as isize);
+        assert!(made.iter().eq(list.iter()));
+    }
 }

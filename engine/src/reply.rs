@@ -132,16 +132,27 @@ impl<'a> Reply<'a> {
 
     pub(crate) fn bulk(&mut self, bytes: &[u8]) {
         if self.len() + bytes.len() > self.room {
-            self.cut += bulk_len(bytes);
+            self.cut += bulk_len(bytes.len());
             return;
         }
         self.hold(bytes);
     }
 
+    /// A longer string would not be written.
+    pub(crate) fn held_max(&self) -> usize {
+        self.room.saturating_sub(self.len()).min(self.held_until.saturating_sub(self.out.len()))
+    }
+
+    /// As [`Self::bulk`], for a string that is longer than [`Self::held_max`].
+    pub(crate) fn leave_bulk_out(&mut self, len: usize) {
+        let is_cut = self.len() + len > self.room;
+        *if is_cut { &mut self.cut } else { &mut self.skipped } += bulk_len(len);
+    }
+
     #[inline]
     fn hold(&mut self, bytes: &[u8]) {
         if self.out.len() + bytes.len() > self.held_until {
-            self.skipped += bulk_len(bytes);
+            self.skipped += bulk_len(bytes.len());
             return;
         }
         encode::bulk(self.out, bytes);
@@ -256,8 +267,8 @@ impl<'a> Reply<'a> {
     }
 }
 
-fn bulk_len(bytes: &[u8]) -> usize {
-    "$\r\n\r\n".len() + itoa::Buffer::new().format(bytes.len()).len() + bytes.len()
+fn bulk_len(len: usize) -> usize {
+    "$\r\n\r\n".len() + itoa::Buffer::new().format(len).len() + len
 }
 
 #[cfg(test)]

@@ -138,6 +138,48 @@ fn and_only_one_if_its_stream_has_a_long_node() {
 }
 
 #[test]
+fn the_waiters_of_one_record_claim_only_so_much() {
+    for (level, expected) in [(22, [3, 0]), (23, [2, 1])] {
+        let mut client = Client { level, ..Client::new() };
+        for _ in 0..10_000 {
+            client.run("XADD s * f v");
+        }
+        for group in 0..3 {
+            client.run(&format!("XGROUP CREATE s {group} 0"));
+            client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
+        }
+        let first = client.next;
+        for group in 0..3 {
+            client.all(&format!("XREADGROUP GROUP {group} d BLOCK 0 CLAIM 5000 STREAMS s >"));
+        }
+        let served = [0, 2].map(|nth| {
+            client.time_ms += 6000;
+            client.unblock(first + nth, UnblockReason::Timeout).len()
+        });
+        assert_eq!(served, expected);
+        client.time_ms += 6000;
+        let own = client.all("XREADGROUP GROUP 0 e CLAIM 5000 STREAMS s >");
+        assert!(own[0].2.contains("*10000\r\n"), "a command that has not waited gets all");
+    }
+}
+
+#[test]
+fn nor_do_many_run_together_that_have_much_pending() {
+    let mut client = Client::new();
+    for _ in 0..1000 {
+        client.run("XADD s * f v");
+    }
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    let first = client.next;
+    for _ in 0..64 {
+        client.all("XREADGROUP GROUP g d BLOCK 0 COUNT 1 CLAIM 5000 STREAMS s >");
+    }
+    client.time_ms += 6000;
+    assert!((2..64).contains(&client.unblock(first, UnblockReason::Timeout).len()));
+}
+
+#[test]
 fn long_waiters_share_half_of_the_room() {
     let mut client = Client::new();
     let mut waits = |name: String| {

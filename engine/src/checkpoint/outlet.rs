@@ -27,6 +27,10 @@ pub(crate) struct Spill {
     /// What was pending, and aside, when the outlet was asked last.
     looked_at: usize,
     aside_looked_at: usize,
+    /// Of a payload: beyond so many bytes only its length is of use.
+    pub(crate) held_max: Option<usize>,
+    /// Bytes that were thrown away for that.
+    pub(crate) dropped: usize,
 }
 
 impl Spill {
@@ -40,6 +44,9 @@ impl Spill {
 
     #[cold]
     fn look(&mut self, pending: &mut Vec<u8>) {
+        if self.held_max.is_some_and(|max| self.dropped + pending.len() > max) {
+            self.dropped += std::mem::take(pending).len();
+        }
         self.looked_at = pending.len();
         if let Some(mut outlet) = self.outlet.take() {
             if outlet.is_short(0) {

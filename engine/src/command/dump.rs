@@ -3,7 +3,7 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
-use crate::growth::OUT_OF_MEMORY;
+use crate::growth::{self, OUT_OF_MEMORY};
 use crate::num::int_arg;
 use crate::overdue::Overdue;
 use crate::rdb::{self, kind, payload};
@@ -22,14 +22,21 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let content_only = ctx.keys.clock().shows_content_only();
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let for_valkey = ctx.keys.space().for_valkey;
+    let (scratch, level) = (growth::Scratch::of_write(&mut ctx.keys), ctx.keys.level());
     match ctx.keys.get(args[1]) {
         Some(value) if content_only => {
+            scratch.bear_bytes(2 * growth::of_copy(value, level, ctx.limits))?;
             let len = value.aggregate_len().unwrap_or(1);
             let entry = Entry::new(&[], value.made_anew(ctx.limits), None);
             ctx.reply.bulk(&payload::write(entry.value(), ahead_ms, for_valkey));
             ctx.keys.charge(len);
         }
-        Some(value) => ctx.reply.bulk(&payload::write(value, ahead_ms, for_valkey)),
+        Some(value) => {
+            match payload::write_within(value, ahead_ms, for_valkey, ctx.reply.held_max()) {
+                Ok(payload) => ctx.reply.bulk(&payload),
+                Err(len) => ctx.reply.leave_bulk_out(len),
+            }
+        }
         None => ctx.reply.null(),
     }
     Ok(())
@@ -68,7 +75,10 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        ctx.keys.space().growth.add_copy(&value, counted, level, ctx.limits)?;
+        if ctx.keys.space().growth.counts_copies() {
+            let bytes = growth::of_copy((&value).into(), level, ctx.limits);
+            ctx.keys.space().growth.add(bytes.saturating_sub(counted))?;
+        }
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);

@@ -4,6 +4,8 @@ use super::database::db_arg;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::growth;
+use crate::value::Value;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -102,21 +104,36 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if from_db == to_db && from == to {
         return Err(SAME_OBJECT);
     }
-    let Some(value) = ctx.keys.get(from).map(|value| value.to_value()) else {
+    if ctx.keys.get(from).is_none() {
         ctx.reply.int(0);
         return Ok(());
-    };
+    }
     let expire_at = ctx.keys.expire_at(from).flatten();
     ctx.keys.set_db(to_db);
     let free = replace || !ctx.keys.exists(to);
     if free {
-        let level = ctx.keys.level();
-        ctx.keys.space().growth.add_copy(&value, 0, level, ctx.limits)?;
+        ctx.keys.set_db(from_db);
+        let value = copy_if_it_fits(ctx, from);
+        ctx.keys.set_db(to_db);
+        let value = value?;
         ctx.keys.replace(to, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "copy_to", to);
     }
     ctx.reply.flag(free);
     Ok(())
+}
+
+/// It is counted before it is made: a node may not bear its largest value twice, even for a moment.
+fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError> {
+    const SEEN: &str = "it was just seen";
+    if ctx.keys.space().growth.counts_copies() {
+        let level = ctx.keys.level();
+        let value = ctx.keys.peek_live(key).expect(SEEN).value();
+        let _early = bugs::active(Bug::CopiedBeforeCounted).then(|| value.to_value());
+        let bytes = growth::of_copy(value, level, ctx.limits);
+        ctx.keys.space().growth.add(bytes)?;
+    }
+    Ok(ctx.keys.peek_live(key).expect(SEEN).value().to_value())
 }
 
 fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

@@ -425,9 +425,11 @@ impl MoveMany<'_> {
             return Ok(false);
         }
         ctx.keys.list_mut(self.target)?;
+        let scratch = crate::growth::Scratch::of_write(&mut ctx.keys);
         let list = ctx.keys.list_mut(self.source)?.ok_or(CommandError::NoSuchKey)?;
         let count = self.how.count.min(available);
         let start = if self.from == End::Front { 0 } else { available - count };
+        scratch.bear(list.range(start, count))?;
         let mut block: Vec<_> = list.range(start, count).map(|item| item.to_vec()).collect();
         list.remove_run(start, count);
         if self.how.one_by_one && self.from == self.to {

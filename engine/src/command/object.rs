@@ -5,6 +5,7 @@ use crate::config::EncodingLimits;
 use crate::entry::{ACCOUNT_UNIT, Entry};
 use crate::error::CommandError;
 use crate::evict::Access;
+use crate::growth::{beside_entries, content_len, of_copy};
 use crate::num::int_arg;
 use crate::rdb::{DUMP_FOOTER_LEN, payload};
 use crate::value::{Aggregate, ValueRef};
@@ -26,18 +27,23 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let now_s = (ctx.keys.now_ms() / 1000) as u32;
     let config = ctx.keys.space().eviction;
-    let content_only = ctx.keys.clock().shows_content_only();
+    let (content_only, level) = (ctx.keys.clock().shows_content_only(), ctx.keys.level());
     let Some(entry) = ctx.keys.peek_entry(args[2]) else {
         ctx.reply.null();
         return Ok(());
     };
     if content_only && (is_option(sub, "ENCODING") || is_option(sub, "REFCOUNT")) {
         let len = entry.value().aggregate_len().unwrap_or(1);
-        let anew = made_anew(args[2], entry, ctx.limits);
-        if is_option(sub, "ENCODING") {
-            ctx.reply.bulk(anew.encoding().as_bytes());
+        let (encoding, refcount) = if is_long(entry.value(), level) {
+            (encoding_of_long(entry.value()), 1)
         } else {
-            ctx.reply.int(refcount(anew.value()));
+            let anew = made_anew(args[2], entry, ctx.limits);
+            (anew.encoding(), refcount(anew.value()))
+        };
+        if is_option(sub, "ENCODING") {
+            ctx.reply.bulk(encoding.as_bytes());
+        } else {
+            ctx.reply.int(refcount);
         }
         ctx.keys.charge(len);
         return Ok(());
@@ -79,6 +85,23 @@ fn made_anew(key: &[u8], entry: &Entry, limits: &EncodingLimits) -> Entry {
     Entry::new(key, entry.value().made_anew(limits), entry.expire_at())
 }
 
+/// Too long to be made anew for a look at it: a node may not bear it twice.
+fn is_long(value: ValueRef<'_>, level: u16) -> bool {
+    const BYTES_MAX: usize = 16 << 20;
+    let beside = if let ValueRef::Stream(stream) = value { beside_entries(stream) } else { 0 };
+    level >= 23 && content_len(value) + beside > BYTES_MAX
+}
+
+fn encoding_of_long(value: ValueRef<'_>) -> &'static str {
+    match value {
+        ValueRef::Int(_) | ValueRef::Str(_) => "raw",
+        ValueRef::List(_) => "quicklist",
+        ValueRef::Set(_) | ValueRef::Hash(_) => "hashtable",
+        ValueRef::ZSet(_) => "skiplist",
+        ValueRef::Stream(_) => "stream",
+    }
+}
+
 /// DEBUG OBJECT; all other subcommands are the proxy's.
 fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let &[_, sub, key] = args else { return Err(CommandError::Syntax) };
@@ -90,7 +113,9 @@ fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let entry = ctx.keys.peek_entry(key).ok_or(no_key)?;
     let idle_s = entry.access().idle_s(now_s);
     let used_s = now_s.wrapping_sub(idle_s) & 0xff_ffff;
-    let serialized = payload::write(entry.value(), 0, false).len() - 1 - DUMP_FOOTER_LEN;
+    let serialized =
+        payload::write_within(entry.value(), 0, false, 0).map_or_else(|len| len, |it| it.len());
+    let serialized = serialized - 1 - DUMP_FOOTER_LEN;
     let encoding = entry.encoding();
     // The address would be this replica's own affair.
     let text = format!(
@@ -130,6 +155,11 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     // The table's share: a bucket of 64 bytes for about five entries.
     let usage = |entry: &Entry| own(entry) + entry.accounted() + 64 / 5;
     match ctx.keys.peek_entry(args[2]) {
+        Some(entry) if content_only && is_long(entry.value(), level) => {
+            let len = entry.value().aggregate_len().unwrap_or(1);
+            ctx.reply.count(args[2].len() + of_copy(entry.value(), level, ctx.limits));
+            ctx.keys.charge(len);
+        }
         Some(entry) if content_only => {
             let len = entry.value().aggregate_len().unwrap_or(1);
             let entry = made_anew(args[2], entry, ctx.limits);

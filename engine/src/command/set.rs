@@ -7,6 +7,7 @@ use super::collection::{
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::hyperloglog;
 use crate::overhead::Before;
 use crate::random::Rng;
@@ -285,13 +286,13 @@ enum Operation {
 fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult {
     let members = match operation {
         Operation::Union => {
-            let union = union(ctx, keys)?;
+            let union = union(ctx, keys, Scratch::ANY)?;
             ctx.reply.set(union.len());
             union.iter().for_each(|member| ctx.reply.item(member));
             return Ok(());
         }
-        Operation::Intersection => intersection(ctx, keys)?,
-        Operation::Difference => difference(ctx, keys)?,
+        Operation::Intersection => intersection(ctx, keys, Scratch::ANY)?,
+        Operation::Difference => difference(ctx, keys, Scratch::ANY)?,
     };
     ctx.reply.set(members.len());
     members.iter().for_each(|member| ctx.reply.bulk(member));
@@ -299,14 +300,14 @@ fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandRe
 }
 
 fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> CommandResult {
-    let mut set = Set::new();
+    let (mut set, scratch) = (Set::new(), Scratch::of_write(&mut ctx.keys));
     let members = match operation {
         Operation::Union => {
-            set = union(ctx, &args[2..])?;
+            set = union(ctx, &args[2..], scratch)?;
             Vec::new()
         }
-        Operation::Intersection => intersection(ctx, &args[2..])?,
-        Operation::Difference => difference(ctx, &args[2..])?,
+        Operation::Intersection => intersection(ctx, &args[2..], scratch)?,
+        Operation::Difference => difference(ctx, &args[2..], scratch)?,
     };
     for member in members {
         set.add(&member, ctx.limits);
@@ -364,14 +365,14 @@ impl<'a, 'b> Counting<'a, 'b> {
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Intersection)?;
-    let count = intersection(ctx, keys)?.len().min(limit);
+    let count = intersection(ctx, keys, Scratch::ANY)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
 }
 
 fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Difference)?;
-    let count = difference(ctx, keys)?.len().min(limit);
+    let count = difference(ctx, keys, Scratch::ANY)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
 }
@@ -383,7 +384,7 @@ fn sunioncard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     } else if let [key] = keys {
         ctx.keys.set(key)?.map_or(0, Set::len)
     } else {
-        union(ctx, keys)?.len()
+        union(ctx, keys, Scratch::ANY)?.len()
     };
     ctx.reply.count(count.min(limit));
     Ok(())
@@ -407,7 +408,7 @@ fn estimated_union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<usize, CommandEr
 }
 
 /// A new set, whose encoding follows from the members of the keys alone.
-fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Set, CommandError> {
+fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]], mut scratch: Scratch) -> Result<Set, CommandError> {
     /// In a packed result, each of which goes through all of it.
     const LOOKUPS_MAX: usize = 16 * 1024;
     let small_max = ctx.limits.set_max_intset_entries.max(ctx.limits.set_max_listpack_entries);
@@ -417,6 +418,7 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Set, CommandError> {
     for key in keys {
         let Some(set) = ctx.keys.set(key)? else { continue };
         if union.is_empty() && set.len() > small_max {
+            scratch.bear(set.iter())?;
             union = Set::with_room(set.len());
         }
         let len = set.len();
@@ -426,15 +428,22 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Set, CommandError> {
             ValueMut::Set(&mut union).unpack();
         }
         for member in set.members(by_content) {
-            union.add(member.bytes(&mut IntText::new()), ctx.limits);
+            if union.add(member.bytes(&mut IntText::new()), ctx.limits) && !scratch.take(member) {
+                break;
+            }
         }
+        scratch.check()?;
         ctx.keys.charge(len);
     }
     Ok(union)
 }
 
 /// Starts from the smallest set. The type of every key is checked, even if a set is missing.
-fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
+fn intersection(
+    ctx: &mut Ctx<'_>,
+    keys: &[&[u8]],
+    scratch: Scratch,
+) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut smallest = (usize::MAX, 0);
     for (index, key) in keys.iter().enumerate() {
         let len = ctx.keys.set(key)?.map_or(0, Set::len);
@@ -444,7 +453,7 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
     if len == 0 {
         return Ok(Vec::new());
     }
-    let mut members = members_of(ctx, keys[first])?;
+    let mut members = members_of(ctx, keys[first], scratch)?;
     for (index, key) in keys.iter().enumerate() {
         if index == first || members.is_empty() {
             continue;
@@ -458,8 +467,12 @@ fn intersection(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Comma
     Ok(members)
 }
 
-fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
-    let mut members = members_of(ctx, keys[0])?;
+fn difference(
+    ctx: &mut Ctx<'_>,
+    keys: &[&[u8]],
+    scratch: Scratch,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let mut members = members_of(ctx, keys[0], scratch)?;
     // Much smaller sets are taken away together: a pass for each of thousands would take minutes.
     let mut small = Set::with_room(0);
     let bytes_of = |members: &[Vec<u8>]| members.iter().map(Vec::len).sum::<usize>();
@@ -483,9 +496,14 @@ fn difference(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, Command
     Ok(members)
 }
 
-fn members_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, CommandError> {
+fn members_of(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    scratch: Scratch,
+) -> Result<Vec<Vec<u8>>, CommandError> {
     let by_content = ctx.keys.clock().shows_content_only();
     let set = ctx.keys.set(key)?;
+    scratch.bear(set.into_iter().flat_map(Set::iter))?;
     let members: Vec<_> =
         set.into_iter().flat_map(|set| set.members(by_content)).map(Item::to_vec).collect();
     ctx.keys.charge(members.len());

@@ -41,11 +41,20 @@ struct Allowance {
     taken: usize,
     /// What the reply has no room for counts too.
     counts_whole: bool,
+    /// See [`crate::blocking::Waiters::claims_left`].
+    claims_left: Option<usize>,
 }
 
 impl Allowance {
-    const ANY: Self =
-        Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0, counts_whole: true };
+    const ANY: Self = Self {
+        entries_max: usize::MAX,
+        bytes_max: usize::MAX,
+        taken: 0,
+        counts_whole: true,
+        claims_left: None,
+    };
+    /// What a claimed entry counts besides its reply, if its node is of the usual length: it is looked up there.
+    const CLAIM_BYTES: usize = 1 << 10;
 
     /// The first entry goes in however long it is.
     fn is_spent(&self, reply: &Reply<'_>) -> bool {
@@ -59,6 +68,17 @@ impl Allowance {
         let by_size =
             if self.counts_whole { self.bytes_max / ENTRY_BYTES_MIN + 1 } else { usize::MAX };
         by_size.min(self.entries_max.saturating_sub(self.taken))
+    }
+
+    /// No more than so many further entries are claimed.
+    fn claims_max(&self) -> usize {
+        self.claims_left.map_or(usize::MAX, |left| left.div_ceil(Self::CLAIM_BYTES))
+    }
+
+    fn count_claim(&mut self, log: &Log, id: StreamId, reply_len: usize) {
+        let Some(left) = &mut self.claims_left else { return };
+        let node_len = log.node_of(id).map_or(0, |at| log.nodes()[at].packed().byte_len());
+        *left = left.saturating_sub(Self::CLAIM_BYTES.max(node_len / 4) + reply_len);
     }
 
     /// Counts an entry, if there is room for one.
@@ -370,6 +390,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         let more = ctx.keys.space().growth.tolerance(level) / PENDING;
         allowance.entries_max = allowance.entries_max.min(1 + more);
     }
+    allowance.claims_left = ctx.keys.space().waiters.claims_left;
     let whole = ctx.reply.deferred();
     let mut served = 0;
     let mut look_again_ms = None;
@@ -409,6 +430,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", key);
         }
     }
+    ctx.keys.space().waiters.claims_left = allowance.claims_left;
     if adds_pending {
         growth::tolerate(&mut ctx.keys, allowance.taken.saturating_sub(1) * PENDING)
             .expect("no more are delivered than there is room for");
@@ -449,14 +471,18 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     /// Entries that are pending for at least `idle_ms`, with the longest first; and when there may be others.
     fn claimable(&self, log: &Log, group: &mut Group, idle_ms: u64) -> (Vec<Pending>, Option<u64>) {
-        let mut claimable = Vec::new();
+        let (mut claimable, claims_max) = (Vec::new(), self.allowance.claims_max());
+        if claims_max == 0 {
+            return (claimable, Some(self.now_ms + LOOK_AGAIN_MS_MIN));
+        }
+        let most = self.count.min(self.allowance.entries_left()).min(claims_max);
         // What is delivered from now on may be claimed as much later.
         let mut next_ms = self.now_ms.saturating_add(idle_ms);
         group.visit_oldest(log, |pending| {
             let at = pending.delivered_ms.saturating_add(idle_ms);
             if at <= self.now_ms {
                 claimable.push(pending);
-                return claimable.len() < self.count.min(self.allowance.entries_left());
+                return claimable.len() < most;
             }
             next_ms = next_ms.min(at);
             false
@@ -477,10 +503,12 @@ impl Delivery<'_> {
         let mut len = 0;
         for pending in claimed {
             let Some(entry) = log.get(pending.id) else { continue };
-            if !self.allowance.take(reply) {
+            if self.allowance.claims_max() == 0 || !self.allowance.take(reply) {
                 break;
             }
+            let before = reply.whole_len();
             reply.claimed_entry(&entry, self.now_ms - pending.delivered_ms, pending.deliveries);
+            self.allowance.count_claim(log, pending.id, reply.whole_len() - before);
             self.set_pending(group, pending.id, Pending::one_more(pending.deliveries, self.level));
             len += 1;
         }

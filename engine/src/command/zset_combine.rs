@@ -5,6 +5,7 @@ use super::zset::reply_scored;
 use super::zset_range::store;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::hash;
 use crate::num::{int_arg, parse_f64};
 use crate::value::packed::Item;
@@ -12,6 +13,7 @@ use crate::value::set::Set;
 use crate::value::zset::{ZSet, compare};
 use crate::value::{PACKED_LOOKUPS_MAX, ValueRef};
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zdiff", |ctx, args| combine(ctx, args, Operation::Difference)),
@@ -78,6 +80,7 @@ struct Request<'a> {
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
+    scratch: Scratch,
 }
 
 impl<'a> Request<'a> {
@@ -105,6 +108,11 @@ impl<'a> Request<'a> {
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: usize::MAX,
+            scratch: if form == Form::Store {
+                Scratch::of_write(&mut ctx.keys)
+            } else {
+                Scratch::ANY
+            },
         };
         request.options(options, operation, form)?;
         Ok(request)
@@ -168,22 +176,26 @@ impl<'a> Request<'a> {
     }
 
     fn union(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
-        let mut scores = score_table();
+        let (mut scores, mut scratch) = (score_table(), self.scratch);
         for (key, weight) in &self.sources {
             source(ctx, key)?.visit(|member, score| {
                 let score = not_nan(self.aggregate.weighted(score, *weight));
-                scores
-                    .entry(member.to_vec())
-                    .and_modify(|sum| *sum = self.aggregate.join(*sum, score))
-                    .or_insert(score);
+                match scores.entry(member.to_vec()) {
+                    Entry::Occupied(mut sum) => {
+                        _ = sum.insert(self.aggregate.join(*sum.get(), score))
+                    }
+                    Entry::Vacant(place) if scratch.take(member) => _ = place.insert(score),
+                    Entry::Vacant(_) => {}
+                }
             });
+            scratch.check()?;
         }
         Ok(scores.into_iter().collect())
     }
 
     fn intersection(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
         let (first, first_weight) = self.sources[0];
-        let mut members = source(ctx, first)?.members();
+        let mut members = source(ctx, first)?.members_within(self.scratch)?;
         for (_, score) in &mut members {
             *score = not_nan(self.aggregate.weighted(*score, first_weight));
         }
@@ -204,7 +216,7 @@ impl<'a> Request<'a> {
     }
 
     fn difference(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
-        let mut members = source(ctx, self.sources[0].0)?.members();
+        let mut members = source(ctx, self.sources[0].0)?.members_within(self.scratch)?;
         // As for sets: much smaller ones are taken away together.
         let mut small = std::collections::BTreeSet::new();
         for (key, _) in &self.sources[1..] {
@@ -299,6 +311,16 @@ impl Source<'_> {
         }
     }
 
+    fn members_within(&self, mut scratch: Scratch) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
+        let mut members = Vec::with_capacity(self.len());
+        self.visit(|member, score| {
+            if scratch.take(member) {
+                members.push((member.to_vec(), score));
+            }
+        });
+        scratch.check().map(|()| members)
+    }
+
     fn members(&self) -> Vec<(Vec<u8>, f64)> {
         let mut members = Vec::with_capacity(self.len());
         self.visit(|member, score| members.push((member.to_vec(), score)));
@@ -325,8 +347,8 @@ fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Com
     // In order, the result is built by appending.
     members.sort_unstable_by(|a, b| compare(a.1, &a.0, b.1, &b.0));
     let mut zset = ZSet::new();
-    for (member, score) in &members {
-        zset.append(member, *score, ctx.limits);
+    for (member, score) in members {
+        zset.append(&member, score, ctx.limits);
     }
     let event = match operation {
         Operation::Union => "zunionstore",

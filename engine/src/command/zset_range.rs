@@ -226,12 +226,15 @@ fn range(
 
 fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let request = Request::parse(&args[3..], None, None, true)?;
-    let mut result = ZSet::new();
+    let (mut result, mut scratch) = (ZSet::new(), crate::growth::Scratch::of_write(&mut ctx.keys));
     if let Some(zset) = ctx.keys.zset(args[2])? {
         zset.visit(request.ranks(zset), false, |member, score| {
-            result.append(member.bytes(&mut itoa::Buffer::new()), score, ctx.limits);
+            if scratch.take(member) {
+                result.append(member.bytes(&mut itoa::Buffer::new()), score, ctx.limits);
+            }
         });
     }
+    scratch.check()?;
     store(ctx, args[1], result, "zrangestore")
 }
 

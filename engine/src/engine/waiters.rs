@@ -1,12 +1,13 @@
 //! Blocked commands: how they are served, and how they end otherwise.
 
 use super::{Engine, Place};
-use crate::blocking::{BlockKind, Waiter, WaiterName};
+use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
 use crate::entry::Entry;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
+use crate::value::stream::group::Groups;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
@@ -19,7 +20,12 @@ struct Turn {
     index: u32,
     /// Bytes of their replies. Beyond the longest reply the others get an error: any number of them may read one long entry.
     replied: usize,
+    /// See [`crate::blocking::Waiters::claims_left`].
+    claims_left: Option<usize>,
 }
+
+/// Of all waiters that a record runs. Each may have a group of its own, in which a whole stream is pending.
+const CLAIMED_BYTES_MAX: usize = 16 << 20;
 
 impl Engine {
     /// Ends the wait of a blocked command and answers it (unless its client is gone); whether it
@@ -84,6 +90,8 @@ impl Engine {
         const BYTES_MAX: usize = 4 << 20;
         /// What it is worth to look how long a node is.
         const NODE_BYTES: usize = 16;
+        // A pending entry that was deleted is looked up once, and counts as no claim.
+        let pending_bytes = if self.space.level >= 23 { 64 } else { 0 };
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         // About what they go through, by content alone: a look-up takes one node.
@@ -98,7 +106,10 @@ impl Engine {
                     let lens = stream.log.nodes().iter().map(|node| node.packed().byte_len());
                     let node_bytes = *longest.entry((db, name)).or_insert_with(|| {
                         bytes += lens.len() * NODE_BYTES;
+                        let groups = stream.groups().into_iter().flat_map(Groups::iter);
+                        let pending = groups.map(|group| group.pending_len()).max().unwrap_or(0);
                         lens.take(BYTES_MAX / NODE_BYTES).max().unwrap_or(0)
+                            + pending * pending_bytes
                     });
                     bytes += node_bytes;
                 }
@@ -119,7 +130,9 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let turn = &mut Turn { seed, index, replied: 0 };
+        let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
+        let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
+        let turn = &mut Turn { seed, index, replied: 0, claims_left };
         if let Some(order) = self.space.waiters.take_resumed()
             && let Some(waiter) = self.space.waiters.get(order)
         {
@@ -201,7 +214,7 @@ impl Engine {
         self.holding.begin_reply(start);
         if turn.replied > REPLY_BYTES_MAX && self.space.level >= 5 {
             Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
-        } else if let Some(request) = self.execute_command(place, &waiter.command, &mut out.buf) {
+        } else if let Some(request) = self.run_again(place, &waiter, turn, out) {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
@@ -213,6 +226,19 @@ impl Engine {
         self.space.waiters.remove(order);
         self.answer_waiter(&waiter, start, out);
         false
+    }
+
+    fn run_again(
+        &mut self,
+        place: Place,
+        waiter: &Waiter,
+        turn: &mut Turn,
+        out: &mut Outcomes,
+    ) -> Option<BlockRequest> {
+        self.space.waiters.claims_left = turn.claims_left;
+        let request = self.execute_command(place, &waiter.command, &mut out.buf);
+        turn.claims_left = self.space.waiters.claims_left.take();
+        request
     }
 
     /// Keeps and sends the final reply of a blocked command, which stands from `start` on.

@@ -17,6 +17,23 @@ pub(crate) fn write(value: ValueRef<'_>, clock_ahead_ms: i64, for_valkey: bool) 
     write_with(value, &mut strings)
 }
 
+/// The same if it has no more than about `held_max` bytes; else only its length.
+pub(crate) fn write_within(
+    value: ValueRef<'_>,
+    clock_ahead_ms: i64,
+    for_valkey: bool,
+    held_max: usize,
+) -> Result<Vec<u8>, usize> {
+    let mut strings = StringWriter::compressing();
+    (strings.clock_ahead_ms, strings.for_valkey) = (clock_ahead_ms, for_valkey);
+    strings.spill.held_max = Some(held_max);
+    let payload = write_with(value, &mut strings);
+    match strings.spill.dropped {
+        0 => Ok(payload),
+        dropped => Err(dropped + payload.len()),
+    }
+}
+
 /// The same, as `strings` says.
 pub(crate) fn write_with(value: ValueRef<'_>, strings: &mut StringWriter) -> Vec<u8> {
     let kind = value::kind_of(value);

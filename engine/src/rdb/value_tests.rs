@@ -399,10 +399,8 @@ proptest! {
     /// Or a value would be refused that fits.
     #[test]
     fn a_payload_needs_no_more_room_than_its_value_counts(value in values()) {
-        let mut growth = crate::growth::Growth { limit: u64::MAX, ..Default::default() };
-        growth.add_copy(&value, 0, crate::LEVEL, &BIG).unwrap();
         let payload = payload::write(reference(&value), 0, false);
-        let room = growth.taken as usize + 1024;
+        let room = crate::growth::of_copy(reference(&value), crate::LEVEL, &BIG) + 1024;
         prop_assert!(payload::read_at_level(&payload, 0, &BIG, crate::LEVEL, room).is_ok());
     }
 }

@@ -6,6 +6,7 @@ use super::packed::{IntText, Item, Packed};
 use crate::config::{EncodingLimits, LIST_ENTRIES_MAX};
 use crate::digest::Digest;
 use crate::memory::allocated;
+use holdfast_proto::bugs::{self, Bug};
 use std::collections::VecDeque;
 
 /// A list of byte strings.
@@ -85,8 +86,10 @@ impl List {
         self.nodes_mut().push(end, bytes, limits);
     }
 
-    /// Appends all elements of `packed` as one node: for loading.
+    /// Appends all elements of `packed` as one node: for loading. Very short nodes are joined, as far as that does not show in
+    /// the encoding: each takes some 48 bytes, which no count by content knows of.
     pub(crate) fn append_packed(&mut self, packed: Packed) {
+        const JOINED_BYTES_MAX: usize = 1 << 10;
         if packed.is_empty() {
             return;
         }
@@ -94,8 +97,21 @@ impl List {
             self.0 = Repr::Packed(packed);
         } else {
             let nodes = self.nodes_mut();
-            nodes.insert_node(nodes.nodes.len(), packed);
+            let last = nodes.nodes.len() - 1;
+            let joined_len = nodes.nodes[last].packed.byte_len() + packed.byte_len();
+            if last > 0 && joined_len <= JOINED_BYTES_MAX && !bugs::active(Bug::ShortNodesKept) {
+                nodes.change(last, |node| node.append(&packed));
+            } else {
+                nodes.insert_node(last + 1, packed);
+            }
         }
+    }
+
+    /// Without the short nodes that removals have left.
+    pub(crate) fn copy(&self) -> Self {
+        let mut list = Self::new();
+        self.packs(0..usize::MAX).for_each(|packed| list.append_packed(packed.clone()));
+        list
     }
 
     pub(crate) fn pop(&mut self, end: End) -> Option<Vec<u8>> {

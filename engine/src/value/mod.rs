@@ -168,7 +168,7 @@ impl ValueRef<'_> {
         match self {
             Self::Int(value) => Value::Int(value),
             Self::Str(bytes) => Value::Str(bytes.to_vec()),
-            Self::List(list) => Value::List(list.clone()),
+            Self::List(list) => Value::List(list.copy()),
             Self::Set(set) => Value::Set(set.clone()),
             Self::ZSet(zset) => Value::ZSet(zset.clone()),
             Self::Hash(hash) => Value::Hash(hash.clone()),
