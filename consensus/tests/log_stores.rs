@@ -741,3 +741,24 @@ fn an_old_file_among_newer_ones_is_told_to_the_next_process() {
         Err(holdfast_consensus::LogError::Corrupt(_))
     ));
 }
+
+#[test]
+fn a_very_long_entry_is_read_unless_the_reader_has_no_room_for_it() {
+    let (dir, shard) = (tempfile::tempdir().unwrap(), ShardId(1));
+    let mut store = open(dir.path());
+    let entries = [entry(2, 1, vec![1; 10]), entry(3, 1, vec![2; 17 << 20])];
+    store.write(&[start(shard, 1)], true).unwrap();
+    for entry in &entries {
+        let entries = vec![entry.clone()];
+        store
+            .write(&[LogWrite { shard, raft_id: RaftId(1), entries, ..Default::default() }], true)
+            .unwrap();
+    }
+    assert_eq!(store.load(shard).unwrap().unwrap().last, (LogIndex(3), Term(1)));
+    let mut reader = store.reader();
+    assert!(read(&*reader, shard, 2, 4, u64::MAX) == entries);
+    reader.refuse_beyond(|| 1 << 20);
+    assert_eq!(read(&*reader, shard, 2, 4, 1000).len(), 1);
+    let long = reader.entries(shard, LogIndex(3), LogIndex(4), 1000, &mut Vec::new());
+    assert!(matches!(long, Err(LogError::TooLong(bytes)) if bytes > 17 << 20));
+}

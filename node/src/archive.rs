@@ -110,6 +110,8 @@ struct Next {
     reader: Box<dyn LogReader>,
     /// The entry before.
     before: Place,
+    /// Of the log.
+    end: Place,
     gap: bool,
 }
 
@@ -140,8 +142,14 @@ impl Archiver {
             self.store.put_complete(&self.cluster_id, shared.shard.0, &complete).await?;
         }
         while next.before.0 < last && clock::monotonic() - begun < ENOUGH {
-            let (reader, gathered) = self.gather(next.reader, next.before, last, until_ms).await?;
+            let (reader, gathered) =
+                self.gather(next.reader, (next.before, next.end), last, until_ms).await?;
             next.reader = reader;
+            let Some(gathered) = gathered else {
+                (next.before, next.gap) = (next.end, true);
+                shared.note_archived(last);
+                break;
+            };
             next.gap |= gathered.piece.first > next.before.0.0 + 1;
             next.before = (LogIndex(gathered.piece.last), Term(gathered.piece.term));
             let (size, sent_at) = (shared.piece_size.before_upload(), clock::monotonic());
@@ -179,12 +187,13 @@ impl Archiver {
         );
         let (log, read) = (self.node.log.clone(), self.piece_reader());
         let found = tokio::task::spawn_blocking(move || {
-            let (stored, reader) = log.load(shard).context("the log writer stopped")??;
+            let (stored, mut reader) = log.load(shard).context("the log writer stopped")??;
+            reader.refuse_beyond(entry_bytes_max);
             let stored = stored.context("there is no log")?;
             let is_own = archive.is_none_or(|it| may_have(shard, &stored, &*reader, &it, read));
             let (before, gap) =
                 follow(shard, &stored, &*reader, archived).filter(|_| is_own).context(parted)?;
-            anyhow::Ok(Next { reader, before, gap: gap || has_old_gap })
+            anyhow::Ok(Next { reader, before, end: stored.last, gap: gap || has_old_gap })
         });
         found.await.context("look for the log")?
     }
@@ -234,14 +243,14 @@ impl Archiver {
         }
     }
 
-    /// Reads entries after `before`, up to `last` or as many as make a piece.
+    /// Reads entries after `before`, up to `last` or as many as make a piece. `None`: all up to `end` are left out.
     async fn gather(
         &self,
         reader: Box<dyn LogReader>,
-        before: Place,
+        (before, end): (Place, Place),
         last: LogIndex,
         until_ms: u64,
-    ) -> anyhow::Result<(Box<dyn LogReader>, Gathered)> {
+    ) -> anyhow::Result<(Box<dyn LogReader>, Option<Gathered>)> {
         let shared = &self.handle.shared;
         let (shard, ahead_ms) = (shared.shard, shared.clock_ahead_ms());
         let engine = shared.engine.get().context("the replica is being opened")?;
@@ -252,8 +261,18 @@ impl Archiver {
             // After a failure another replica is asked, which may have the entry.
             let may_skip = |index| shared.unarchivable.swap(index, Ordering::Relaxed) == index;
             let (before, found) =
-                read_around_damage(&*reader, shard, (before, last), bytes, may_skip)?;
-            anyhow::Ok((reader, gathered(&heading, &found, before, last, until_ms)?))
+                match read_around_damage(&*reader, shard, (before, last), bytes, may_skip) {
+                    // It may be the last write for long, and only the backup that follows a gap will have it.
+                    Err(LogError::TooLong(_))
+                        if end.0 == last
+                            && is_at_end(before.0, last)
+                            && may_skip(before.0.0 + 1) =>
+                    {
+                        return Ok((reader, None));
+                    }
+                    found => found?,
+                };
+            anyhow::Ok((reader, Some(gathered(&heading, &found, before, last, until_ms)?)))
         });
         gathered.await.context("read the log")?
     }
@@ -277,8 +296,20 @@ impl Archiver {
     }
 }
 
-/// Entries after `before`, and the place before them: a later one if the next entry is damaged. That leaves a gap, after
-/// which a backup is made.
+/// Whether too few entries follow the next one to begin a piece.
+fn is_at_end(before: LogIndex, last: LogIndex) -> bool {
+    last.0 <= before.0 + 2
+}
+
+/// The longest entry that this node could hold twice now, and go on serving. It would be asked for it again and again, and so would
+/// the others.
+fn entry_bytes_max() -> u64 {
+    let pool = holdfast_platform::memory::Pool::find();
+    pool.unused().map_or(u64::MAX, |unused| unused.saturating_sub(pool.limit.bytes / 8) / 2)
+}
+
+/// Entries after `before`, and the place before them: a later one if the next entry is damaged, or too long for the memory that
+/// is left. That leaves a gap, after which a backup is made.
 fn read_around_damage(
     reader: &dyn LogReader,
     shard: ShardId,
@@ -299,10 +330,17 @@ fn read_around_damage(
             Err(damage @ LogError::Corrupt(_)) if !bugs::active(Bug::ArchiveStopsAtDamage) => {
                 damage
             }
+            Err(too_long @ LogError::TooLong(_)) => too_long,
             found => return Ok((before, found?)),
         };
-        // No more than a piece, since the damage is within that.
-        let sound: Vec<Entry> = (next..=last.0).map_while(one).collect();
+        // No more than a piece, since the damage is within that; unless memory has become free meanwhile.
+        let mut taken = 0;
+        let fits = |entry: &Entry| {
+            let before = taken;
+            taken += entry.data.len() as u64;
+            before <= bytes
+        };
+        let sound: Vec<Entry> = (next..=last.0).map_while(one).take_while(fits).collect();
         if !sound.is_empty() {
             return Ok((before, sound));
         }
@@ -326,9 +364,7 @@ pub(crate) fn follow(
     Some(match archived {
         Some((index, _)) if index < first.0 => (first, true),
         Some((index, term)) if index > last.0 && term >= last.1 => return None,
-        Some(archived) if term_at(shard, stored, reader, archived.0) == Some(archived.1) => {
-            (archived, false)
-        }
+        Some(archived) if has(shard, stored, reader, archived) => (archived, false),
         // The shard has lost what was archived last, and went on from an earlier entry: from there on all is
         // archived again. The last backup may have those writes too, so a new one is needed, as after a gap.
         Some(_) => (first, true),
@@ -374,6 +410,14 @@ fn may_have(
         && overlaps.find_map(are_equal).unwrap_or(true)
 }
 
+/// Whether the log has this entry, or begins after it. One that is too long to look at is taken to be the same.
+fn has(shard: ShardId, stored: &StoredState, reader: &dyn LogReader, place: Place) -> bool {
+    match read_term(shard, stored, reader, place.0) {
+        Err(LogError::TooLong(_)) => true,
+        term => term.is_ok_and(|term| term == Some(place.1)),
+    }
+}
+
 /// The term of an entry, if the log has it or begins after it.
 pub(crate) fn term_at(
     shard: ShardId,
@@ -381,12 +425,21 @@ pub(crate) fn term_at(
     reader: &dyn LogReader,
     index: LogIndex,
 ) -> Option<Term> {
-    if index == stored.truncated.0 {
-        return Some(stored.truncated.1);
+    read_term(shard, stored, reader, index).ok()?
+}
+
+fn read_term(
+    shard: ShardId,
+    stored: &StoredState,
+    reader: &dyn LogReader,
+    index: LogIndex,
+) -> Result<Option<Term>, LogError> {
+    if let Some((_, term)) = [stored.truncated, stored.last].iter().find(|it| it.0 == index) {
+        return Ok(Some(*term));
     }
     let mut found = Vec::new();
-    reader.entries(shard, index, LogIndex(index.0 + 1), u64::MAX, &mut found).ok()?;
-    found.first().map(|entry| Term(entry.term))
+    reader.entries(shard, index, LogIndex(index.0 + 1), u64::MAX, &mut found)?;
+    Ok(found.first().map(|entry| Term(entry.term)))
 }
 
 pub(crate) fn gathered(
@@ -456,8 +509,8 @@ mod tests {
         (store.load(SHARD).unwrap().unwrap(), store.reader())
     }
 
-    /// Entry 5 is damaged.
-    struct Damaged(Box<dyn LogReader>);
+    /// Entry 5 cannot be read.
+    struct Damaged(Box<dyn LogReader>, fn() -> LogError);
 
     impl LogReader for Damaged {
         fn entries(
@@ -470,24 +523,35 @@ mod tests {
         ) -> Result<(), LogError> {
             self.0.entries(shard, low, high, max_bytes, out)?;
             let is_sound = out.iter().all(|entry| entry.index != 5);
-            is_sound.then_some(()).ok_or_else(|| LogError::Corrupt("a checksum".to_owned()))
+            is_sound.then_some(()).ok_or_else(self.1)
         }
     }
 
     #[test]
     fn the_archive_goes_on_behind_a_damaged_entry() {
-        let reader = Damaged(log().1);
+        goes_on_behind(&Damaged(log().1, || LogError::Corrupt("a checksum".to_owned())));
+    }
+
+    #[test]
+    fn and_behind_one_that_is_too_long() {
+        let (stored, reader) = log();
+        let reader = Damaged(reader, || LogError::TooLong(1 << 30));
+        goes_on_behind(&reader);
+        let archived = place(5, 1);
+        assert_eq!(follow(SHARD, &stored, &reader, Some(archived)), Some((archived, false)));
+    }
+
+    fn goes_on_behind(reader: &Damaged) {
         let read = |before, last| {
             let (before, found) =
-                read_around_damage(&reader, SHARD, (before, LogIndex(last)), 1000, |_| true)
-                    .ok()?;
+                read_around_damage(reader, SHARD, (before, LogIndex(last)), 1000, |_| true).ok()?;
             Some((before, found.iter().map(|entry| entry.index).collect::<Vec<_>>()))
         };
         assert_eq!(read(place(1, 1), 9), Some((place(1, 1), vec![2, 3, 4])));
         assert_eq!(read(place(4, 1), 6), None, "nothing would follow");
         assert_eq!(read(place(4, 1), 9), Some((place(6, 3), vec![7, 8, 9])));
         let first_time =
-            read_around_damage(&reader, SHARD, (place(4, 1), LogIndex(9)), 1000, |_| false);
+            read_around_damage(reader, SHARD, (place(4, 1), LogIndex(9)), 1000, |_| false);
         assert!(first_time.is_err());
     }
 

@@ -591,6 +591,8 @@ fn find(
         Decision::Amnesiac(_) if is_refounded => None,
         Decision::Amnesiac(reason) => return Err(OpenError::Amnesia(reason)),
     };
+    // While the memory is still free.
+    let last_entry_ms = last_entry_ms(&*reader, shard, stored.as_ref());
     // A state without a checkpoint is the empty one, whose index is the founding members'.
     let recorded = stored.as_ref().map_or(LogIndex(0), |stored| stored.checkpoint.index);
     let engine = if recorded <= StoredState::GENESIS {
@@ -609,7 +611,6 @@ fn find(
             if newer { OpenError::Newer(reason) } else { OpenError::Amnesia(reason) }
         })?
     };
-    let last_entry_ms = last_entry_ms(&*reader, shard, stored.as_ref());
     Ok(Found { engine, applied: recorded, stored, reader, last_entry_ms, cut_in })
 }
 

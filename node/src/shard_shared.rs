@@ -96,6 +96,8 @@ pub(crate) struct ShardShared {
     pub(crate) piece_size: PieceSize,
     /// The damaged entry at which archiving has failed last; 0: none.
     pub(crate) unarchivable: AtomicU64,
+    /// The last one in the log that the node may not bear to read again, as far as the executor has met it; 0: none.
+    pub(crate) long_entry: AtomicU64,
     /// When this replica first and last went on from what the store itself has.
     pub(crate) store_listed: Mutex<Option<(Duration, Duration)>>,
     /// By the executor, for metrics.
@@ -234,6 +236,7 @@ impl ShardShared {
             archived: Mutex::default(),
             piece_size: PieceSize::default(),
             unarchivable: AtomicU64::new(0),
+            long_entry: AtomicU64::new(0),
             store_listed: Mutex::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),

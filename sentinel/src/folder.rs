@@ -97,6 +97,7 @@ impl From<LogError> for Trouble {
     fn from(error: LogError) -> Self {
         match error {
             LogError::Io(error) => error.into(),
+            LogError::TooLong(_) => std::io::Error::other(error).into(),
             LogError::Corrupt(_) | LogError::Missing { .. } => Self::Lost(error.to_string()),
         }
     }

@@ -8,6 +8,7 @@
 //! Each installed snapshot moves a group to a new *generation*, a group of its own for raft-engine.
 //! So no entry of a longer, divergent log can survive behind the snapshot.
 
+mod long_reads;
 mod purge;
 mod torn;
 
@@ -141,6 +142,8 @@ impl Default for RaftEngineOptions {
 
 /// Logs of all groups of one process in one directory.
 pub struct RaftEngineStore {
+    /// Index and term of last entries that are too long to be read for that. Groups are loaded each time that they are archived.
+    long_ends: BTreeMap<ShardId, (u64, u64)>,
     dir: PathBuf,
     engine: Arc<Engine>,
     groups: Groups,
@@ -196,7 +199,17 @@ impl RaftEngineStore {
         let (dir, groups) = (dir.to_owned(), Arc::new(Mutex::new(groups)));
         let RaftEngineOptions { file_bytes, purge_bytes } = *options;
         let purge = Arc::new(Purge::new(Arc::clone(&engine), dir.clone(), purge_bytes));
-        Ok(Self { dir, engine, groups, end, file_bytes, purge, open, given_up: false })
+        Ok(Self {
+            dir,
+            engine,
+            groups,
+            end,
+            file_bytes,
+            purge,
+            open,
+            given_up: false,
+            long_ends: BTreeMap::new(),
+        })
     }
 
     /// Moves the files of a log that cannot be read to the folder `aside`. Its replicas must have been condemned.
@@ -369,8 +382,8 @@ impl LogStore for RaftEngineStore {
         let truncated = (LogIndex(base.truncated_index), Term(base.truncated_term));
         let last = match self.engine.last_index(id) {
             Some(last) if last > truncated.0.0 => {
-                let term = match despite_purge(|| self.engine.get_entry::<Entries>(id, last)) {
-                    Ok(Some(entry)) => Some(entry.term).filter(|term| *term >= truncated.1.0),
+                let term = match self.term_of_last(shard, id, last) {
+                    Ok(Some(term)) => Some(term).filter(|term| *term >= truncated.1.0),
                     Ok(None) => return Err(LogError::Corrupt(format!("last entry of {shard}"))),
                     Err(raft_engine::Error::Corruption(_)) if self.given_up => Some(0),
                     Err(raft_engine::Error::Corruption(damage)) => {
@@ -425,6 +438,9 @@ impl LogStore for RaftEngineStore {
         let mut out = LogBatch::with_capacity(batch.len() * 2);
         for write in batch {
             self.add(&mut out, write)?;
+            if write.reset.is_some() || !write.entries.is_empty() {
+                self.note_end(write.shard, write.entries.last());
+            }
         }
         if out.is_empty() {
             if !sync {
@@ -443,6 +459,7 @@ impl LogStore for RaftEngineStore {
 
     fn destroy(&mut self, shard: ShardId) -> Result<(), LogError> {
         let mut batch = LogBatch::default();
+        self.note_end(shard, None);
         {
             let mut groups = lock(&self.groups);
             let Some(group) = groups.get_mut(&shard).filter(|group| group.in_use()) else {
@@ -462,6 +479,7 @@ impl LogStore for RaftEngineStore {
 
     fn reader(&self) -> Box<dyn LogReader> {
         Box::new(Reader {
+            block_bytes_max: || u64::MAX,
             dir: self.dir.clone(),
             engine: Arc::clone(&self.engine),
             groups: Arc::clone(&self.groups),
@@ -481,6 +499,33 @@ impl LogStore for RaftEngineStore {
     }
 }
 
+impl RaftEngineStore {
+    fn note_end(&mut self, shard: ShardId, last: Option<&Entry>) {
+        match last.filter(|entry| entry.data.len() > long_reads::LONG_BYTES) {
+            Some(entry) => self.long_ends.insert(shard, (entry.index, entry.term)),
+            None => self.long_ends.remove(&shard),
+        };
+    }
+
+    fn term_of_last(
+        &mut self,
+        shard: ShardId,
+        id: u64,
+        last: u64,
+    ) -> raft_engine::Result<Option<u64>> {
+        if let Some((_, term)) = self.long_ends.get(&shard).filter(|(index, _)| *index == last) {
+            return Ok(Some(*term));
+        }
+        let engine = &self.engine;
+        let read = || despite_purge(|| engine.get_entry::<Entries>(id, last));
+        let bytes_of = |entry: &Option<Entry>| entry.as_ref().map_or(0, |it| it.data.len());
+        let entry =
+            long_reads::bounded(read, bytes_of, || u64::MAX).expect("no block is longer")?;
+        self.note_end(shard, entry.as_ref());
+        Ok(entry.map(|entry| entry.term))
+    }
+}
+
 impl Drop for RaftEngineStore {
     fn drop(&mut self) {
         // Operators delete those that were given up.
@@ -491,6 +536,7 @@ impl Drop for RaftEngineStore {
 }
 
 struct Reader {
+    block_bytes_max: fn() -> u64,
     dir: PathBuf,
     engine: Arc<Engine>,
     groups: Groups,
@@ -509,25 +555,27 @@ impl LogReader for Reader {
         let generation =
             lock(&self.groups).get(&shard).map(|g| g.generation).ok_or_else(missing)?;
         let max = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-        let before = out.len();
+        let (engine, id) = (&self.engine, group_id(shard, generation));
         let fetch = || {
-            out.truncate(before);
-            self.engine.fetch_entries_to::<Entries>(
-                group_id(shard, generation),
-                low.0,
-                high.0,
-                Some(max),
-                out,
-            )
+            let mut found = Vec::new();
+            engine.fetch_entries_to::<Entries>(id, low.0, high.0, Some(max), &mut found)?;
+            Ok(found)
         };
-        despite_purge(fetch).map_err(|error| match error {
+        let bytes_of = |found: &Vec<Entry>| found.iter().map(|entry| entry.data.len()).sum();
+        let found = long_reads::bounded(|| despite_purge(fetch), bytes_of, self.block_bytes_max);
+        let found = found.map_err(LogError::TooLong)?.map_err(|error| match error {
             raft_engine::Error::EntryCompacted | raft_engine::Error::EntryNotFound => missing(),
             other => read_error(&self.dir, other),
         })?;
-        if out.len() == before && low < high {
+        if found.is_empty() && low < high {
             return Err(missing());
         }
+        out.extend(found);
         Ok(())
+    }
+
+    fn refuse_beyond(&mut self, bytes_max: fn() -> u64) {
+        self.block_bytes_max = bytes_max;
     }
 }
 

@@ -27,6 +27,18 @@ thread_local! {
     pub(super) static LAST_READ: Cell<Option<u64>> = const { Cell::new(None) };
     /// And from where in it.
     pub(super) static LAST_READ_AT: Cell<u64> = const { Cell::new(0) };
+    /// This thread's reads of more bytes at once fail.
+    pub(super) static READ_BYTES_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
+    /// Of the last one that did.
+    pub(super) static REFUSED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(super) fn admit_read(bytes: usize) -> Result<()> {
+    if bytes <= READ_BYTES_MAX.get() {
+        return Ok(());
+    }
+    REFUSED_BYTES.set(bytes);
+    Err(ErrorKind::OutOfMemory.into())
 }
 
 /// Of a file that entries are appended to.
@@ -247,6 +259,7 @@ impl WriteExt for LogFileWriter {
 
 impl Read for LogFileReader {
     fn read(&mut self, bytes: &mut [u8]) -> Result<usize> {
+        admit_read(bytes.len())?;
         self.reader
             .read(bytes)
             .map_err(with_number)

@@ -35,6 +35,9 @@ pub enum LogError {
     /// The entries asked for are not (or no longer) there.
     #[error("entries {low} to {high} of {shard} are not stored")]
     Missing { shard: ShardId, low: LogIndex, high: LogIndex },
+    /// See [`LogReader::refuse_beyond`].
+    #[error("there is no memory to read an entry of {0} bytes")]
+    TooLong(u64),
 }
 
 /// One atomic change of one group's log.
@@ -91,6 +94,10 @@ pub trait LogReader: Send {
         max_bytes: u64,
         out: &mut Vec<Entry>,
     ) -> Result<(), LogError>;
+
+    /// For a reader that can do without some entries: a very long one is read only if it has no more bytes than this says
+    /// just then. It is held twice meanwhile.
+    fn refuse_beyond(&mut self, _bytes_max: fn() -> u64) {}
 }
 
 /// The data of the newest entry that was proposed with some, if it is among the last few.
@@ -98,9 +105,13 @@ pub fn newest_data(reader: &dyn LogReader, shard: ShardId, stored: &StoredState)
     const LOOKED_AT: u64 = 8;
     let last = stored.last.0.0;
     let first = (stored.truncated.0.0 + 1).max(last.saturating_sub(LOOKED_AT - 1));
-    let mut entries = Vec::new();
-    reader.entries(shard, LogIndex(first), LogIndex(last + 1), u64::MAX, &mut entries).ok()?;
-    entries.into_iter().rfind(has_data).map(|entry| entry.data)
+    // One by one: each may be as long as a node bears.
+    let read = |index| {
+        let mut found = Vec::new();
+        reader.entries(shard, LogIndex(index), LogIndex(index + 1), u64::MAX, &mut found).ok()?;
+        found.pop()
+    };
+    (first..=last).rev().map_while(read).find(has_data).map(|entry| entry.data)
 }
 
 /// The data of all entries after the checkpoint, in order; membership changes have none.

@@ -269,8 +269,25 @@ impl Group {
         }
     }
 
-    /// Not before it is archived, nor under a follower that is on its way there.
-    fn drop_log(&mut self, now: Duration, to: LogIndex) {
+    /// See [`ShardShared::long_entry`](crate::shard_shared::ShardShared::long_entry).
+    fn drop_entry_beyond_memory(&mut self, now: Duration) {
+        let long = self.handle.shared.long_entry.load(Ordering::Relaxed);
+        if long > 0
+            && long <= self.replica.status().checkpoint_index
+            && self.drop_log(now, LogIndex(long))
+        {
+            // Unless there is a later one by now.
+            let _ = self.handle.shared.long_entry.compare_exchange(
+                long,
+                0,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
+        }
+    }
+
+    /// Not before it is archived, nor under a follower that is on its way there: false then.
+    fn drop_log(&mut self, now: Duration, to: LogIndex) -> bool {
         let shared = &self.handle.shared;
         let followers = shared.followers();
         let is_stuck = |id| followers.iter().any(|it| it.raft_id == id && it.lag >= STUCK_AFTER);
@@ -281,6 +298,7 @@ impl Group {
         if !is_needed {
             self.replica.drop_log(to);
         }
+        !is_needed
     }
 
     /// Whether to leave these entries: they would take the room of the checkpoint that alone can free any. A leader that
@@ -319,6 +337,7 @@ impl Group {
         } else {
             self.drop_long_entry(now, room);
         }
+        self.drop_entry_beyond_memory(now);
     }
 
     /// Writes need room on a majority of the disks, and on the primary's.

@@ -433,6 +433,7 @@ impl Executor {
         }
         let is_awaited = self.primary && entry.term == self.shared.term();
         self.wait_for_other_shards(&entry.data, is_awaited);
+        self.note_length(entry);
         let reached = self.shared.begin_entry(entry.index);
         self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
         self.mark.enter(entry.index, reached);

@@ -102,18 +102,20 @@ pub(super) struct Replay {
     pass: Option<(Pass<'static>, Instant)>,
     /// Its data have been within their share. Those that a lowered limit has left beyond it are no passing matter.
     was_within: bool,
+    /// The least memory that they have taken.
+    least: u64,
 }
 
 impl Replay {
     pub(super) fn new(end: LogIndex) -> Self {
-        Self { opened: clock::instant(), end, pass: None, was_within: false }
+        Self { opened: clock::instant(), end, pass: None, was_within: false, least: u64::MAX }
     }
 }
 
 impl Executor {
     /// Before an entry. `is_awaited`: this primary has written it.
     pub(super) fn wait_for_other_shards(&mut self, entry: &[u8], is_awaited: bool) {
-        let Some(opened) = self.replay.as_ref().map(|replay| replay.opened) else { return };
+        let Some(Replay { opened, least, .. }) = self.replay else { return };
         let Ok((batch, records)) = replay::records(0, entry) else { return };
         let moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
         let is_late = (self.node.clock.unix_us() / 1000).abs_diff(moment_ms) >= LATE_MS;
@@ -125,8 +127,10 @@ impl Executor {
         if shards == 1 || growth_bytes_max() / shards >= AMPLE_BYTES || !self.effort.is_in_turn() {
             return;
         }
-        let is_beyond = self.is_beyond_share();
+        let least = least.min(self.engine.memory_used() as u64);
+        let is_beyond = self.is_beyond_share(least);
         let Some(replay) = &mut self.replay else { return };
+        replay.least = least;
         replay.was_within |= !is_beyond;
         let waits = (is_beyond && replay.was_within
             || records.flatten().any(|record| may_take_much(record.header.op, record.body)))
@@ -143,7 +147,7 @@ impl Executor {
         let Some(replay) = self.replay.as_ref().filter(|replay| replay.pass.is_some()) else {
             return;
         };
-        if index >= replay.end || !replay.was_within || !self.is_beyond_share() {
+        if index >= replay.end || !replay.was_within || !self.is_beyond_share(replay.least) {
             self.replay.iter_mut().for_each(|replay| replay.pass = None);
         }
     }
