@@ -4,7 +4,8 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{
-    RecoverShardReply, RefoundSentinelsRequest, SentinelIntroduction, ShardCopy, Topology,
+    RecoverShardReply, RefoundSentinelsRequest, ReplicaRole, SentinelIntroduction, ShardCopy,
+    Topology,
 };
 use holdfast_sentinel::core::entrance::{WAY_OUT, are_two_foundings, has_metadata};
 use holdfast_sentinel::core::metadata::state::date_and_time;
@@ -21,11 +22,11 @@ pub(crate) struct RecoverArgs {
     /// Go on without a question; NAME is what it would have you type: `shard-1`, `sentinels`.
     #[arg(long, value_name = "NAME")]
     yes: Option<String>,
-    /// For a shard of which only damaged copies are left: go on from its backups instead.
+    /// For a shard of which only damaged or unfinished copies are left: go on from its backups instead.
     #[arg(long)]
     from_backups: bool,
-    /// For a shard whose logs are gone or end before a checkpoint: go on from that, though the log is archived.
-    #[arg(long, conflicts_with = "from_backups")]
+    /// For a shard whose best copy is a checkpoint without a log, or was still being made: go on from that, though the log is archived.
+    #[arg(long, visible_alias = "from-copy", conflicts_with = "from_backups")]
     from_checkpoint: bool,
     /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.
     #[arg(long, value_name = "HOST:PORT")]
@@ -90,10 +91,12 @@ async fn recover_shard(
         }
         found.copies.clear();
     }
-    if !args.from_checkpoint && is_checkpoint_beside_archive(&found, &topology) {
+    if let Some((what, option)) = doubt_beside_archive(shard, &found, &topology)
+        && !args.from_checkpoint
+    {
         found.refusal = format!(
-            "the best copy is a checkpoint without a log. If `holdfast backup log` reaches further: holdfast recover {shard} \
-             --from-backups. Otherwise: holdfast recover {shard} --from-checkpoint"
+            "the best copy {what}. If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups. \
+             Otherwise: holdfast recover {shard} {option}"
         );
     }
     if !cluster.json {
@@ -128,12 +131,22 @@ async fn recover_shard(
     Ok(())
 }
 
-/// The archive is seconds old as a rule, and a checkpoint hours; but the store may have been away for longer.
-fn is_checkpoint_beside_archive(found: &RecoverShardReply, topology: &Topology) -> bool {
+/// Why the best copy may have less than the archive, and the option that takes it all the same. The archive is seconds old as a
+/// rule, and a checkpoint hours; but the store may have been away for longer.
+fn doubt_beside_archive(
+    shard: u32,
+    found: &RecoverShardReply,
+    topology: &Topology,
+) -> Option<(&'static str, &'static str)> {
     let is_archived = found.restore_epoch > 0 && topology.settings().backup_log_interval > 0;
-    is_archived
-        && found.refusal.is_empty()
-        && found.copies.first().is_some_and(ShardCopy::is_checkpoint_alone)
+    let best = found.copies.first().filter(|_| is_archived && found.refusal.is_empty())?;
+    if best.is_checkpoint_alone() {
+        return Some(("is a checkpoint without a log", "--from-checkpoint"));
+    }
+    let shard = topology.shards.iter().find(|info| info.id == shard)?;
+    let role = shard.replicas.iter().find(|replica| replica.raft_id == best.raft_id)?.role();
+    let is_unmade = matches!(role, ReplicaRole::Learner | ReplicaRole::Reserve);
+    is_unmade.then_some(("was still being made", "--from-copy"))
 }
 
 /// The shard has all it needs but a decision about one record.

@@ -3,6 +3,7 @@
 //! the others had.
 
 use super::recovery::{is_majority, is_outdated, knowledge, memberships};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -69,7 +70,8 @@ pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::Re
             && best.into_iter().flat_map(memberships).all(|members| is_majority(members, is_left));
     // A learner that is away, or still being opened, may have everything.
     let is_empty = |r: &v1::ReplicaInfo| gone(&r) || is_unmade(r) && is_open(view, shard, r);
-    let is_lost = copies.is_empty() && shard.replicas.iter().all(is_empty);
+    let have_no_votes = shard.replicas.iter().all(is_empty);
+    let is_lost = copies.is_empty() && have_no_votes;
     // Such as the one of two that went on alone, and is only stopped, or still being opened.
     let best_learns = copies.first().is_some_and(|best| {
         shard.replicas.iter().any(|r| r.raft_id == best.raft_id && is_unmade(r))
@@ -89,6 +91,12 @@ pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::Re
     if restores {
         refusal.clear();
     }
+    // A copy that was still being made may be far behind the archive, or ahead of it: the operator chooses.
+    let only_learners = have_no_votes && refusal.is_empty();
+    let restores = restores
+        || only_learners
+            && from_backups(view, shard).is_some()
+            && !bugs::active(Bug::LearnerHidesBackups);
     if let Some(ahead) = ahead.filter(|_| refusal.is_empty()) {
         refusal = format!(
             "shard {} has only a copy that is behind: start node {} and let it load. If its disk is gone for good, say so with \
@@ -381,6 +389,19 @@ mod tests {
         assert_eq!(look(&view, &[]).restore_epoch, 0);
         assert_ne!(look(&view, &[12]).restore_epoch, 0);
         assert_eq!(from_backups(&view, &view.topology.shards[0]).unwrap().from.unwrap().node, 2);
+    }
+
+    #[test]
+    fn an_unfinished_copy_leaves_the_choice_of_the_backups() {
+        for (role, has_choice) in [(ReplicaRole::Voter, false), (ReplicaRole::Reserve, true)] {
+            let mut view = broken(&[1, 2]);
+            let topology = topology_mut(&mut view);
+            (topology.level, topology.nodes[2].stores_backups) = (2, true);
+            topology.shards[0].replicas[2].role = role.into();
+            let found = look(&view, &[]);
+            assert_eq!((found.copies.len(), &*found.refusal), (1, ""));
+            assert_eq!(found.restore_epoch > 0, has_choice);
+        }
     }
 
     /// Nodes 1 and 2 live, and their copies have lost all after these entries. That on node 3 ends at 42.

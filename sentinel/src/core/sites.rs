@@ -235,6 +235,11 @@ pub(super) fn lacks_room(
     bearable_memory(node).is_some_and(exceeds).then_some("memory")
 }
 
+/// Whether it could not hold so many bytes more, even for some seconds.
+pub(super) fn would_burst(view: &ClusterView, node: &v1::NodeInfo, bytes: u64) -> bool {
+    node.memory_bytes > 0 && used_memory(view, node) + bytes > node.memory_bytes / 10 * 9
+}
+
 /// `None`: the node does not know its machine's.
 fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
     (node.memory_bytes > 0).then_some(node.memory_bytes / 100 * MEMORY_PERCENT)

@@ -201,6 +201,20 @@ fn a_move_waits_for_a_target_that_is_full_and_says_why() {
 }
 
 #[test]
+fn a_large_slot_waits_for_nodes_that_can_hold_it_on_its_way() {
+    let mut view = cluster(2);
+    view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 9_000 * MIB);
+    for node in &mut topology_mut(&mut view).nodes {
+        (node.memory_bytes, node.memory_pool) = (512 * MIB, node.id as _);
+    }
+    status_mut(&mut view, 1).used_memory = 180 * MIB;
+    let part = |mib| v1::SlotTransfer { from: 1, to: 2, bytes: mib * MIB, ..Default::default() };
+    assert_eq!(obstacle(&view, &part(80)), None);
+    let reason = "node 1 has too little memory to move slot 0 of 120 MiB at once";
+    assert_eq!(obstacle(&view, &part(120)).unwrap(), reason);
+}
+
+#[test]
 fn proxies_have_to_confirm_rules_once_there_are_any() {
     let behind = |view: &ClusterView| Vec::from_iter(view.proxies_behind_rules().map(|id| id.0));
     let mut view = cluster(1);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::migration::SlotSet;
 use holdfast_proto::parameters::EvictPolicy;
@@ -13,7 +14,7 @@ use holdfast_proto::v1::order_request::Order;
 
 use super::orders;
 use crate::core::observer::NodeOrder;
-use crate::core::sites::{lacks_room, size};
+use crate::core::sites::{lacks_room, size, would_burst};
 use crate::core::view::ClusterView;
 
 /// Of one move, unless it is a single slot. Its keys are installed, and dropped, in one go: some milliseconds.
@@ -218,7 +219,21 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     let hosts = |node: &&v1::NodeInfo| {
         view.is_live(node.id()) && target.replicas.iter().any(|r| r.node() == node.id())
     };
-    view.topology.nodes.iter().filter(hosts).find_map(|node| {
+    let lack = view.topology.nodes.iter().filter(hosts).find_map(|node| {
         Some(format!("node {:#} has too little {}", node.id(), lacks_room(view, node, part.bytes)?))
+    });
+    // Only a single slot is larger than a move. Its source's primary holds it once more, and each copy of its target twice.
+    let source = view.serving(part.from())?.node;
+    let bursts = |node: &&v1::NodeInfo| {
+        let times = 2 * u64::from(hosts(node)) + u64::from(node.id() == source);
+        times > 0
+            && would_burst(view, node, times * part.bytes)
+            && !bugs::active(Bug::LargeSlotKills)
+    };
+    lack.or_else(|| {
+        let node =
+            view.topology.nodes.iter().filter(|_| part.bytes > MOVE_BYTES_MAX).find(bursts)?;
+        let (id, slot, mib) = (node.id(), part.first, part.bytes >> 20);
+        Some(format!("node {id:#} has too little memory to move slot {slot} of {mib} MiB at once"))
     })
 }
