@@ -102,7 +102,7 @@ pub(crate) struct Waiters {
     resumed: Option<u64>,
     /// Those that the current record runs again because their time has come, in the order in which they blocked.
     looking: Vec<u64>,
-    /// While a waiter runs: the bytes that those of this record may still claim.
+    /// While a waiter runs: the bytes that those of this record may still claim, or get for their groups.
     pub(crate) claims_left: Option<usize>,
 }
 

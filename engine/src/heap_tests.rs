@@ -218,6 +218,7 @@ fn nor_is_a_result_built_that_has_no_room() {
         "SUNIONSTORE to# s#",
         "SINTERSTORE to# s# s#",
         "SDIFFSTORE to# s#",
+        "SPOP s# 100",
         "LMOVEM l# to# LEFT RIGHT COUNT 100 BULK",
     ] {
         client.grow_to = client.engine.growth() + (1 << 20);

@@ -57,9 +57,9 @@
 //! | 22 | the producers of a stream and entries that were given back count what they take, in `MEMORY USAGE` and in copies |
 //! | 22 | the time-out of a waiter that claims runs some whose time has come, not all of its key; waiters of over 4 KiB share half of the room |
 //! | 22 | the sentinels give each password from before a rotation a name of its own |
-//! | 23 | the waiters that one record runs claim some 16,000 entries or 16 MiB together; the others do so 100 ms later |
+//! | 23 | the waiters that one record runs claim some 16,000 entries or get 16 MiB for their groups together; beyond that each gets one new entry, or claims 100 ms later |
 //! | 23 | the copy of a stream counts its nodes; in scripts, `MEMORY USAGE` and `OBJECT ENCODING` of a value of over 16 MiB go by its content, without a copy |
-//! | 23 | commands that store what they make of sets, `LMOVEM`, and `DUMP` in scripts are refused before they hold 64 MiB more than there is room for |
+//! | 23 | commands that store what they make of sets, `LMOVEM`, `SPOP` of a whole set, and `DUMP` in scripts are refused before they hold 64 MiB more than there is room for |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -164,6 +164,22 @@ fn the_waiters_of_one_record_claim_only_so_much() {
 }
 
 #[test]
+fn nor_do_they_get_all_of_a_stream_that_is_new_again() {
+    let mut client = Client::new();
+    for _ in 0..10 {
+        client.run(&format!("XADD s * f {}", "x".repeat(1 << 20)));
+    }
+    for group in 0..3 {
+        client.run(&format!("XGROUP CREATE s {group} $"));
+        client.all(&format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS s >"));
+        client.run(&format!("XGROUP SETID s {group} 0"));
+    }
+    let mib: Vec<_> =
+        client.all("XADD s * f v").iter().map(|answer| answer.2.len() >> 20).collect();
+    assert_eq!(mib, [0, 10, 3, 1]);
+}
+
+#[test]
 fn nor_do_many_run_together_that_have_much_pending() {
     let mut client = Client::new();
     for _ in 0..1000 {

@@ -186,10 +186,12 @@ fn spop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> CommandResult {
 }
 
 fn spop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> CommandResult {
+    let scratch = Scratch::of_write(&mut ctx.keys);
     let taken = match ctx.keys.set_mut(key)? {
         None => Vec::new(),
         Some(_) if count == 0 => Vec::new(),
         Some(set) if count >= set.len() => {
+            scratch.bear(set.iter())?;
             // All of them, in an order that does not depend on the layout.
             let mut all: Vec<_> = set.iter().map(Item::to_vec).collect();
             all.sort_unstable();

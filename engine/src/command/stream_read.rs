@@ -55,6 +55,8 @@ impl Allowance {
     };
     /// What a claimed entry counts besides its reply, if its node is of the usual length: it is looked up there.
     const CLAIM_BYTES: usize = 1 << 10;
+    /// And a new one.
+    const NEW_BYTES: usize = 64;
 
     /// The first entry goes in however long it is.
     fn is_spent(&self, reply: &Reply<'_>) -> bool {
@@ -76,9 +78,21 @@ impl Allowance {
     }
 
     fn count_claim(&mut self, log: &Log, id: StreamId, reply_len: usize) {
-        let Some(left) = &mut self.claims_left else { return };
         let node_len = log.node_of(id).map_or(0, |at| log.nodes()[at].packed().byte_len());
-        *left = left.saturating_sub(Self::CLAIM_BYTES.max(node_len / 4) + reply_len);
+        self.count_cost(Self::CLAIM_BYTES.max(node_len / 4) + reply_len);
+    }
+
+    /// `node`: that of the entry before. Each is gone through, also where its entries are deleted.
+    fn count_new(&mut self, log: &Log, id: StreamId, reply_len: usize, node: &mut Option<usize>) {
+        if self.claims_left.is_some() {
+            let entered = log.node_of(id).filter(|at| node.replace(*at) != Some(*at));
+            let node_len = entered.map_or(0, |at| log.nodes()[at].packed().byte_len());
+            self.count_cost(Self::NEW_BYTES + node_len / 4 + reply_len);
+        }
+    }
+
+    fn count_cost(&mut self, bytes: usize) {
+        self.claims_left = self.claims_left.map(|left| left.saturating_sub(bytes));
     }
 
     /// Counts an entry, if there is room for one.
@@ -514,15 +528,19 @@ impl Delivery<'_> {
         }
         let start = group.last_id.next();
         let new = start.into_iter().flat_map(|start| log.range(start, StreamId::MAX));
+        let mut node = None;
         for entry in new.take(self.count - len) {
-            if !self.allowance.take(reply) {
+            // A group that was set back has all of its stream for new, and that has woken nobody.
+            if len > 0 && self.allowance.claims_max() == 0 || !self.allowance.take(reply) {
                 break;
             }
+            let before = reply.whole_len();
             group.advance(log, entry.id);
             match request.claim_ms {
                 Some(_) => reply.claimed_entry(&entry, 0, 0),
                 None => reply.stream_entry(&entry),
             }
+            self.allowance.count_new(log, entry.id, reply.whole_len() - before, &mut node);
             len += 1;
             if !request.noack {
                 self.set_pending(group, entry.id, 1);
