@@ -85,6 +85,9 @@ pub(crate) async fn archive(
         return Ok(v1::ArchiveLogReply { index, term, ..Default::default() });
     }
     let config = backups.config()?.clone();
+    let Ok(_inside) = tokio::time::timeout(ENOUGH, backups.archiving.enter()).await else {
+        return Ok(v1::ArchiveLogReply { index, term, more: true, ..Default::default() });
+    };
     let archived = async {
         let store = Store::open(&config)?;
         let keys = KeyRing::load(&config.key_file)?;
@@ -261,17 +264,10 @@ impl Archiver {
             // After a failure another replica is asked, which may have the entry.
             let may_skip = |index| shared.unarchivable.swap(index, Ordering::Relaxed) == index;
             let (before, found) =
-                match read_around_damage(&*reader, shard, (before, last), bytes, may_skip) {
-                    // It may be the last write for long, and only the backup that follows a gap will have it.
-                    Err(LogError::TooLong(_))
-                        if end.0 == last
-                            && is_at_end(before.0, last)
-                            && may_skip(before.0.0 + 1) =>
-                    {
-                        return Ok((reader, None));
-                    }
-                    found => found?,
-                };
+                read_around_damage(&*reader, shard, (before, last, end), bytes, may_skip)?;
+            if found.is_empty() {
+                return Ok((reader, None));
+            }
             anyhow::Ok((reader, Some(gathered(&heading, &found, before, last, until_ms)?)))
         });
         gathered.await.context("read the log")?
@@ -296,11 +292,6 @@ impl Archiver {
     }
 }
 
-/// Whether too few entries follow the next one to begin a piece.
-fn is_at_end(before: LogIndex, last: LogIndex) -> bool {
-    last.0 <= before.0 + 2
-}
-
 /// The longest entry that this node could hold twice now, and go on serving. It would be asked for it again and again, and so would
 /// the others.
 fn entry_bytes_max() -> u64 {
@@ -309,11 +300,11 @@ fn entry_bytes_max() -> u64 {
 }
 
 /// Entries after `before`, and the place before them: a later one if the next entry is damaged, or too long for the memory that
-/// is left. That leaves a gap, after which a backup is made.
+/// is left. That leaves a gap, after which a backup is made. It may reach to the `end` of the log.
 fn read_around_damage(
     reader: &dyn LogReader,
     shard: ShardId,
-    (mut before, last): (Place, LogIndex),
+    (mut before, last, end): (Place, LogIndex, Place),
     bytes: u64,
     may_skip: impl Fn(u64) -> bool,
 ) -> Result<(Place, Vec<Entry>), LogError> {
@@ -346,6 +337,12 @@ fn read_around_damage(
         }
         // A piece names the term before it, so it begins behind an entry that can be read.
         let readable = (next + 1..last.0).find_map(one);
+        // A long write may be the last one for long, and only that backup will have it.
+        let is_last = readable.is_none() && end.0 == last && matches!(damage, LogError::TooLong(_));
+        if is_last && may_skip(next) {
+            tracing::error!(%shard, %damage, from = next, to = %last, "the archived log has a gap");
+            return Ok((end, Vec::new()));
+        }
         let Some(entry) = readable.filter(|_| may_skip(next)) else { return Err(damage) };
         tracing::error!(%shard, %damage, from = next, to = entry.index, "the archived log has a gap");
         before = (LogIndex(entry.index), Term(entry.term));
@@ -410,10 +407,11 @@ fn may_have(
         && overlaps.find_map(are_equal).unwrap_or(true)
 }
 
-/// Whether the log has this entry, or begins after it. One that is too long to look at is taken to be the same.
+/// Whether the log has this entry, or begins after it. Of one that is too long to look at, that is known if the same leader
+/// wrote the last one.
 fn has(shard: ShardId, stored: &StoredState, reader: &dyn LogReader, place: Place) -> bool {
     match read_term(shard, stored, reader, place.0) {
-        Err(LogError::TooLong(_)) => true,
+        Err(LogError::TooLong(_)) => place.1 == stored.last.1,
         term => term.is_ok_and(|term| term == Some(place.1)),
     }
 }
@@ -537,21 +535,35 @@ mod tests {
         let (stored, reader) = log();
         let reader = Damaged(reader, || LogError::TooLong(1 << 30));
         goes_on_behind(&reader);
-        let archived = place(5, 1);
-        assert_eq!(follow(SHARD, &stored, &reader, Some(archived)), Some((archived, false)));
+        let end = place(6, 3);
+        let rest = read_around_damage(&reader, SHARD, (place(4, 1), end.0, end), 1000, |_| true);
+        assert_eq!(rest.unwrap(), (end, Vec::new()));
+        let has_gap = |archived| follow(SHARD, &stored, &reader, Some(archived)).unwrap().1;
+        assert_eq!([place(5, 3), place(5, 1)].map(has_gap), [false, true]);
     }
 
     fn goes_on_behind(reader: &Damaged) {
         let read = |before, last| {
-            let (before, found) =
-                read_around_damage(reader, SHARD, (before, LogIndex(last)), 1000, |_| true).ok()?;
+            let (before, found) = read_around_damage(
+                reader,
+                SHARD,
+                (before, LogIndex(last), place(9, 3)),
+                1000,
+                |_| true,
+            )
+            .ok()?;
             Some((before, found.iter().map(|entry| entry.index).collect::<Vec<_>>()))
         };
         assert_eq!(read(place(1, 1), 9), Some((place(1, 1), vec![2, 3, 4])));
         assert_eq!(read(place(4, 1), 6), None, "nothing would follow");
         assert_eq!(read(place(4, 1), 9), Some((place(6, 3), vec![7, 8, 9])));
-        let first_time =
-            read_around_damage(reader, SHARD, (place(4, 1), LogIndex(9)), 1000, |_| false);
+        let first_time = read_around_damage(
+            reader,
+            SHARD,
+            (place(4, 1), LogIndex(9), place(9, 3)),
+            1000,
+            |_| false,
+        );
         assert!(first_time.is_err());
     }
 

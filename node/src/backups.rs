@@ -6,6 +6,7 @@
 
 use crate::archive;
 use crate::checkpoint_files::{self, CheckedReader};
+use crate::gate::Gate;
 use crate::lock::lock;
 use crate::messages::{HostEvent, ShardHandle, ToExecutor};
 use crate::shared::NodeShared;
@@ -41,6 +42,8 @@ pub(crate) struct Backups {
     config: Option<StoreConfig>,
     /// By backup and shard.
     uploads: Mutex<BTreeMap<(String, u32), Arc<Upload>>>,
+    pub(crate) archiving: Gate,
+    uploading: Arc<Gate>,
 }
 
 /// The storing of one shard.
@@ -75,8 +78,16 @@ impl From<Failure> for Status {
 }
 
 impl Backups {
-    pub(crate) fn new(config: Option<StoreConfig>) -> Self {
-        Self { config, uploads: Mutex::default() }
+    pub(crate) fn new(config: Option<StoreConfig>, memory_bytes: u64) -> Self {
+        /// With the parts that are on their way to a bucket.
+        const UPLOAD_BYTES: u64 = 32 << 20;
+        Self {
+            config,
+            uploads: Mutex::default(),
+            // A piece is held as entries, as content, and in parts.
+            archiving: Gate::new(memory_bytes, 3 * holdfast_backup::archive::PIECE_BYTES),
+            uploading: Arc::new(Gate::new(memory_bytes, UPLOAD_BYTES)),
+        }
     }
 
     pub(crate) fn config(&self) -> Result<&StoreConfig, Status> {
@@ -125,6 +136,7 @@ impl Backups {
             handle,
             log: node.log.clone(),
             folder,
+            gate: Arc::clone(&self.uploading),
         };
         tokio::spawn(async move {
             let stored = job.run(&upload).await;
@@ -196,6 +208,7 @@ pub(crate) async fn served_index(handle: &ShardHandle) -> Option<(LogIndex, u64)
 
 /// One shard's way into the store.
 struct Job {
+    gate: Arc<Gate>,
     config: StoreConfig,
     cluster_id: String,
     node: u64,
@@ -235,6 +248,8 @@ impl Job {
         let object = format!("shard-{shard}-{unique}.rdb.zst.enc");
         let name = format!("{}/{object}", manifest::folder(&self.cluster_id, &self.backup));
         let done = Arc::clone(&upload.done_bytes);
+        // Only now, so that the shards' checkpoints are of about the same moment.
+        let _inside = self.gate.enter().await;
         let stored = transfer::upload(
             &store,
             &keys,

@@ -49,6 +49,7 @@ mod damaged_log;
 mod drill;
 mod executor;
 mod footprint;
+mod gate;
 mod hearsay;
 mod heartbeat;
 mod host;

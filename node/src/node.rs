@@ -224,7 +224,7 @@ impl Node {
         if let Some(inquiry) = cluster.inquiry.take() {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
-        let backups = Arc::new(Backups::new(config.backup));
+        let backups = Arc::new(Backups::new(config.backup, shared.memory_bytes));
         let threads = Vec::new();
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)

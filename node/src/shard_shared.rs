@@ -20,6 +20,21 @@ use std::time::Duration;
 /// Longer than sentinels need for anything: the log is not archived any more.
 const ARCHIVE_SILENCE_MAX: Duration = Duration::from_secs(3600);
 
+/// See [`ShardShared::long_entries`].
+#[derive(Clone, Copy)]
+pub(crate) struct LongEntries {
+    pub(crate) last: LogIndex,
+    /// Of the longest.
+    pub(crate) bytes: u64,
+}
+
+impl LongEntries {
+    /// Whether a node of so much memory, with so much data, could still hold one three times.
+    pub(crate) fn are_borne(self, memory_bytes: u64, data_bytes: u64) -> bool {
+        data_bytes + 3 * self.bytes <= memory_bytes - memory_bytes / 10
+    }
+}
+
 /// One replica as the consensus thread and the executor publish it.
 pub(crate) struct ShardShared {
     pub(crate) shard: ShardId,
@@ -96,8 +111,8 @@ pub(crate) struct ShardShared {
     pub(crate) piece_size: PieceSize,
     /// The damaged entry at which archiving has failed last; 0: none.
     pub(crate) unarchivable: AtomicU64,
-    /// The last one in the log that the node may not bear to read again, as far as the executor has met it; 0: none.
-    pub(crate) long_entry: AtomicU64,
+    /// Entries in the log that the node may not bear to read again, as far as the executor has met them.
+    pub(crate) long_entries: Mutex<Option<LongEntries>>,
     /// When this replica first and last went on from what the store itself has.
     pub(crate) store_listed: Mutex<Option<(Duration, Duration)>>,
     /// By the executor, for metrics.
@@ -236,7 +251,7 @@ impl ShardShared {
             archived: Mutex::default(),
             piece_size: PieceSize::default(),
             unarchivable: AtomicU64::new(0),
-            long_entry: AtomicU64::new(0),
+            long_entries: Mutex::default(),
             store_listed: Mutex::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),

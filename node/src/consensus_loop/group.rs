@@ -345,6 +345,7 @@ impl Group {
         self.seen.tick(now, self.attempted());
         self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(now, &shell.node.room);
+        self.drop_entries_beyond_memory(now, shell);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();
         }

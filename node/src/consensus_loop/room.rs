@@ -2,6 +2,7 @@
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
 use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
+use crate::lock::lock;
 use crate::messages::{HostEvent, ToExecutor};
 use crate::records::{InternalRecord, without_commands};
 use bytes::Bytes;
@@ -34,6 +35,8 @@ const HUGE_NAME_BYTES: u64 = 2 * holdfast_engine::NAMES_BYTES_MAX as u64;
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 /// One that has stored nothing for so long gets no further by itself.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// Between two checkpoints that are to replace long entries.
+const HURRY_EVERY: Duration = Duration::from_secs(30);
 /// Between two lines about entries that do not fit.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
@@ -56,6 +59,8 @@ pub(super) struct Disks {
     /// When the way is next cleared for them.
     clear_from: Duration,
     complain_from: Duration,
+    /// When a checkpoint is next asked for, to be rid of a long entry.
+    hurry_from: Duration,
 }
 
 /// What a follower has had no room for.
@@ -269,21 +274,28 @@ impl Group {
         }
     }
 
-    /// See [`ShardShared::long_entry`](crate::shard_shared::ShardShared::long_entry).
-    fn drop_entry_beyond_memory(&mut self, now: Duration) {
-        let long = self.handle.shared.long_entry.load(Ordering::Relaxed);
-        if long > 0
-            && long <= self.replica.status().checkpoint_index
-            && self.drop_log(now, LogIndex(long))
-        {
-            // Unless there is a later one by now.
-            let _ = self.handle.shared.long_entry.compare_exchange(
-                long,
-                0,
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            );
+    /// Such entries leave the log once a checkpoint has them. The archive and followers are waited for only while this node could
+    /// read them: else each primary in turn would end at the try.
+    pub(super) fn drop_entries_beyond_memory(&mut self, now: Duration, shell: &Shell) {
+        let Some(long) = *lock(&self.handle.shared.long_entries) else { return };
+        let shards = shell.node.shards.all();
+        let data = shards.iter().map(|it| it.shared.used_memory.load(Ordering::Relaxed)).sum();
+        let is_urgent = !long.are_borne(shell.node.memory_bytes, data);
+        let checkpoint = LogIndex(self.replica.status().checkpoint_index);
+        if long.last > checkpoint {
+            if is_urgent && now >= self.disks.hurry_from {
+                self.disks.hurry_from = now + HURRY_EVERY;
+                self.handle.executor.send(ToExecutor::Checkpoint(None));
+            }
+            return;
         }
+        if is_urgent {
+            // The term of any other entry may have to be read.
+            self.replica.drop_log(checkpoint);
+        } else if !self.drop_log(now, long.last) {
+            return;
+        }
+        lock(&self.handle.shared.long_entries).take_if(|now| now.last == long.last);
     }
 
     /// Not before it is archived, nor under a follower that is on its way there: false then.
@@ -337,7 +349,6 @@ impl Group {
         } else {
             self.drop_long_entry(now, room);
         }
-        self.drop_entry_beyond_memory(now);
     }
 
     /// Writes need room on a majority of the disks, and on the primary's.

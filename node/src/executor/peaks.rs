@@ -7,17 +7,18 @@
 
 use super::Executor;
 use crate::allocator::{bytes_touched, limit_bytes};
+use crate::lock::lock;
+use crate::shard_shared::LongEntries;
 use holdfast_consensus::Committed;
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
-use std::sync::atomic::Ordering;
 use std::thread::{ThreadId, current};
 use std::time::{Duration, Instant};
 
 /// Much is this part of the node's memory.
 const PART: u64 = 8;
 /// A long entry is this part of it.
-const LONG_ENTRY_PART: u64 = 10;
+const LONG_ENTRY_PART: u64 = 16;
 /// Nothing takes so much in less time, so shorter entries cost no system call.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -107,8 +108,11 @@ impl Executor {
     /// leaves the log as soon as a checkpoint has it.
     #[inline]
     pub(super) fn note_length(&mut self, entry: &Committed) {
-        if limit_bytes().is_some_and(|limit| entry.data.len() as u64 >= limit / LONG_ENTRY_PART) {
-            self.shared.long_entry.store(entry.index.0, Ordering::Relaxed);
+        let bytes = entry.data.len() as u64;
+        if limit_bytes().is_some_and(|limit| bytes >= limit / LONG_ENTRY_PART) {
+            let mut long = lock(&self.shared.long_entries);
+            let bytes = long.map_or(bytes, |before| before.bytes.max(bytes));
+            *long = Some(LongEntries { last: entry.index, bytes });
             self.checkpoint.note_peak();
         }
     }

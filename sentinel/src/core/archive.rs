@@ -141,6 +141,13 @@ impl Archivist {
         let progress = self.shards.get_mut(&order.shard)?;
         progress.asked = false;
         match answer {
+            // It has not had its turn on that node, which says nothing about the store.
+            Ok(reply)
+                if reply.more && !reply.gap && (reply.index, reply.term) == order.archived =>
+            {
+                progress.more = true;
+                None
+            }
             Ok(reply) => {
                 progress.archived = (reply.index, reply.term);
                 // Also an earlier one: the clocks may have been ahead.
@@ -272,6 +279,9 @@ mod tests {
             now += 100;
         }
         assert_eq!((nodes, told), ([2, 3, 1, 2, 3, 1].map(NodeId).to_vec(), vec![3]));
+        let order = only(archivist.step(ms(now + 60_000), MINUTE, &view));
+        let busy = v1::ArchiveLogReply { more: true, ..Default::default() };
+        assert_eq!(archivist.answered(ms(now + 60_000), 7, &order, Ok(busy)), None);
         assert_eq!(archivist.status().1, "503");
         let order = only(archivist.step(ms(now + 60_000), MINUTE, &view));
         assert!(archivist.answered(ms(now + 60_000), 7, &order, Ok(reply(50))).is_some());
