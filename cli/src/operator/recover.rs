@@ -89,6 +89,11 @@ async fn recover_shard(
                 "shard {shard} cannot go on from backups: it has a copy that is not damaged, or no node has a store ([backup])"
             );
         }
+        let intact = found.copies.iter().filter(|copy| !found.damaged.contains(&copy.node));
+        for copy in intact.filter(|_| !cluster.json) {
+            let (node, at) = (names::name(&topology, copy.node), time(copy.last_entry_ms));
+            say!("The unfinished copy on {node}, whose last write is of {at}, would be given up.");
+        }
         found.copies.clear();
     }
     if let Some((what, option)) = doubt_beside_archive(shard, &found, &topology)
@@ -221,7 +226,8 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     if found.restore_epoch > 0 && !found.copies.is_empty() {
         say!("If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups");
     } else if found.restore_epoch > 0 {
-        let left = if found.damaged.is_empty() { "no copy is" } else { "only damaged copies are" };
+        let left =
+            if found.damaged.is_empty() { "no whole copy is" } else { "only damaged copies are" };
         say!(
             "{left} left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
              was not archived: everything, if `holdfast backup list` and `backup log` show nothing. If a node was only started on the wrong folder, start it on the right one instead."

@@ -225,7 +225,9 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     // Only a single slot is larger than a move. Its source's primary holds it once more, and each copy of its target twice.
     let source = view.serving(part.from())?.node;
     let bursts = |node: &&v1::NodeInfo| {
-        let times = 2 * u64::from(hosts(node)) + u64::from(node.id() == source);
+        let sharing = view.topology.nodes.iter().filter(|it| it.memory_pool == node.memory_pool);
+        let times: u64 =
+            sharing.map(|it| 2 * u64::from(hosts(&it)) + u64::from(it.id() == source)).sum();
         times > 0
             && would_burst(view, node, times * part.bytes)
             && !bugs::active(Bug::LargeSlotKills)
