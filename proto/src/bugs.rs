@@ -514,11 +514,27 @@ pub enum Bug {
     LargeSlotKills = 296,
     /// Commands that store what they make of sets make all of it before they look whether there is room.
     BuiltBeforeCounted = 297,
+    /// What all shards write at once is one block of the log, which each of them reads whole.
+    BlocksOfAllShards = 298,
+    /// A restart forgets which entries of the log are very long.
+    LongEntryForgotten = 299,
+    /// Each follower takes entries up to its own bound, whatever the others on its node hold.
+    ArrearsOfEachAlone = 300,
+    /// What a leader sends ahead does not go by the number of shards on a small node.
+    WindowsOfAnyNode = 301,
+    /// Each interpreter keeps 16 MiB of what scripts have left, however many share a node.
+    EachInterpreterKeepsMuch = 302,
+    /// Each leader reads entries for its followers, however many those of other shards have waiting.
+    AllShardsReadAtOnce = 303,
+    /// Scripts that `EVAL` brings are added to the cache while memory is short, as at other times.
+    EvaluatedBeyondLimit = 304,
+    /// A long append that a follower has left is sent again only when it cannot be under way any more.
+    LeftEntriesComeLate = 305,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 197] = [
+    const OF_TESTS: [Self; 205] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -716,6 +732,14 @@ impl Bug {
         Self::LearnerHidesBackups,
         Self::LargeSlotKills,
         Self::BuiltBeforeCounted,
+        Self::BlocksOfAllShards,
+        Self::LongEntryForgotten,
+        Self::ArrearsOfEachAlone,
+        Self::WindowsOfAnyNode,
+        Self::EachInterpreterKeepsMuch,
+        Self::AllShardsReadAtOnce,
+        Self::EvaluatedBeyondLimit,
+        Self::LeftEntriesComeLate,
     ];
 
     /// All others.
