@@ -52,7 +52,17 @@ pub(crate) struct Effects {
     spared: usize,
 }
 
+impl Effect {
+    /// A list that is used again keeps room for so many.
+    pub const KEPT_MAX: usize = 1024;
+}
+
 impl Effects {
+    pub(crate) fn move_to(&mut self, out: &mut Vec<Effect>) {
+        out.append(&mut self.list);
+        self.list.shrink_to(Effect::KEPT_MAX);
+    }
+
     pub(crate) fn bound(&mut self, bytes_max: usize) {
         self.spared = BYTES_MAX.saturating_sub(bytes_max);
     }

@@ -175,7 +175,7 @@ impl Engine {
         }
         self.space.end_lookups(&self.cfg.limits);
         if !self.space.effects.list.is_empty() {
-            out.effects.append(&mut self.space.effects.list);
+            self.space.effects.move_to(&mut out.effects);
         }
     }
 
@@ -338,6 +338,11 @@ impl Engine {
     /// From now on `busy` tells what script runs, and may end one that only reads.
     pub fn report_scripts_to(&mut self, busy: Arc<BusyScript>) {
         self.space.scripting.busy = Some(busy);
+    }
+
+    /// The interpreter keeps no more than this of what scripts have left behind. Nothing that they see depends on it.
+    pub fn bound_script_garbage(&mut self, bytes: usize) {
+        self.space.scripting.garbage_max = bytes;
     }
 
     /// Equal where the same libraries of functions are loaded.

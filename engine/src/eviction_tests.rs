@@ -91,6 +91,23 @@ fn without_memory_commands_that_need_some_are_refused() {
 }
 
 #[test]
+fn evaluated_scripts_make_room_while_memory_is_short() {
+    let mut client = Client::new();
+    let empty = client.engine.memory_used();
+    let evaluate = |client: &mut Client, number| {
+        assert_eq!(
+            client.run(&format!("EVAL return(1)--{number}{} 0", "x".repeat(100_000))),
+            ":1\r\n"
+        );
+        client.engine.memory_used() - empty
+    };
+    assert!((0..60).map(|number| evaluate(&mut client, number)).max() > Some(6_000_000));
+    client.flags = flags::OUT_OF_MEMORY;
+    let kept = (60..70).map(|number| evaluate(&mut client, number)).collect::<Vec<_>>();
+    assert!(kept[0] < 4_000_000 && (1_000_000..1_600_000).contains(&kept[9]), "{kept:?}");
+}
+
+#[test]
 fn a_transaction_without_memory_is_refused_for_a_script_that_declares_itself() {
     let mut client = Client::new();
     client.flags = flags::OUT_OF_MEMORY;

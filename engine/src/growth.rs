@@ -239,6 +239,11 @@ impl Scratch {
         }
     }
 
+    /// For any other command that all replicas execute, such as a read in a script that writes.
+    pub(crate) fn of_record(keys: &mut Keys<'_>) -> Self {
+        if keys.level() >= 24 && keys.clock().apply { Self::of_write(keys) } else { Self::ANY }
+    }
+
     pub(crate) fn bear_bytes(self, bytes: usize) -> Result<(), CommandError> {
         Self(self.0.saturating_sub(bytes)).check()
     }

@@ -208,7 +208,9 @@ fn nor_is_a_result_built_that_has_no_room() {
     run_for_key(
         &mut client,
         0,
-        &format!("100*ZADD z# 1 ${long}; 100*SADD s# ${long}; 100*RPUSH l# {long}"),
+        &format!(
+            "100*ZADD z# 1 ${long}; 100*SADD s# ${long}; 100*RPUSH l# {long}; 100*GEOADD g# 1 1 ${long}"
+        ),
     );
     for command in [
         "ZRANGESTORE to# z# 0 -1",
@@ -218,16 +220,37 @@ fn nor_is_a_result_built_that_has_no_room() {
         "SUNIONSTORE to# s#",
         "SINTERSTORE to# s# s#",
         "SDIFFSTORE to# s#",
+        "GEOSEARCHSTORE to# g# FROMLONLAT 1 1 BYRADIUS 1 km",
+        "SORT s# ALPHA LIMIT 0 1 STORE to#",
+        "EVAL return(redis.call('SUNION',KEYS[1])) 1 s#",
         "SPOP s# 100",
         "LMOVEM l# to# LEFT RIGHT COUNT 100 BULK",
     ] {
         client.grow_to = client.engine.growth() + (1 << 20);
         let before = HELD.get();
         PEAK.set(before);
-        let reply = client.run(&expanded(command, 0));
-        assert!(reply.starts_with("-OOM"), "{command}: {:.100}", reply);
+        // In a transaction a script is not put on trial.
+        let reply = client.exec(&[], &[&expanded(command, 0)]).remove(0).2;
+        assert!(reply.starts_with("*1\r\n-OOM"), "{command}: {:.100}", reply);
         assert!(PEAK.get() - before < 70 << 20, "{command}: {}", PEAK.get() - before);
     }
+    client.grow_to = 0;
+    client.run(&format!("SETRANGE bits {} x", 80 << 20));
+    for (room_mib, is_refused) in [(90, true), (110, false)] {
+        client.grow_to = client.engine.growth() + (room_mib << 20);
+        assert_eq!(client.run("BITOP NOT bits bits").starts_with("-OOM"), is_refused);
+    }
+}
+
+#[test]
+fn a_database_takes_memory_only_for_slots_that_it_uses() {
+    let mut client = Client::new();
+    client.run("SET key x EX 100");
+    let before = HELD.get();
+    for db in 1..16 {
+        assert_eq!(client.run(&format!("COPY key key DB {db}")), ":1\r\n");
+    }
+    assert!(HELD.get() - before < 15 * 10_000, "{}", HELD.get() - before);
 }
 
 #[test]

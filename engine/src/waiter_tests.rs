@@ -180,6 +180,26 @@ fn nor_do_they_get_all_of_a_stream_that_is_new_again() {
 }
 
 #[test]
+fn nor_an_entry_of_each_of_many_streams() {
+    let mut client = Client::new();
+    let streams: Vec<_> = (0..20).map(|number| format!("s{number}")).collect();
+    for stream in &streams {
+        client.run(&format!("XADD {stream} * f {}", "x".repeat(1 << 20)));
+        client.run(&format!("XGROUP CREATE {stream} g $"));
+    }
+    client.all(&format!(
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS {}{}",
+        streams.join(" "),
+        " >".repeat(20)
+    ));
+    for stream in &streams {
+        client.run(&format!("XGROUP SETID {stream} g 0"));
+    }
+    assert_eq!(client.all("XADD s0 * f v")[1].2.len() >> 20, 13);
+    assert_eq!(client.run("XREADGROUP GROUP g c STREAMS s19 >").len() >> 20, 1);
+}
+
+#[test]
 fn nor_do_many_run_together_that_have_much_pending() {
     let mut client = Client::new();
     for _ in 0..1000 {

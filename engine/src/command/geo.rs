@@ -6,6 +6,7 @@ use super::zset_range::store;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::geo::{Point, Shape, as_i64};
+use crate::growth::Scratch;
 use crate::num::{float_arg, int_arg, parse_f64};
 use crate::value::zset::{ZSet, compare};
 use holdfast_proto::text;
@@ -381,6 +382,7 @@ impl Search<'_> {
         shape: Shape,
     ) -> Result<Vec<Found>, CommandError> {
         let mut found = Vec::new();
+        let mut scratch = Scratch::of_record(&mut ctx.keys);
         let enough = if self.any { self.count } else { usize::MAX };
         // Looked up a second time, but counted once.
         let Some(crate::value::ValueRef::ZSet(zset)) = ctx.keys.peek(key) else {
@@ -397,11 +399,14 @@ impl Search<'_> {
                     return;
                 }
                 let point = Point::decode(score);
-                if let Some(distance) = shape.distance_inside(center, point) {
+                if let Some(distance) = shape.distance_inside(center, point)
+                    && scratch.take(member)
+                {
                     found.push(Found { member: member.to_vec(), score, point, distance });
                 }
             });
         }
+        scratch.check()?;
         Ok(found)
     }
 

@@ -286,15 +286,16 @@ enum Operation {
 }
 
 fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult {
+    let scratch = Scratch::of_record(&mut ctx.keys);
     let members = match operation {
         Operation::Union => {
-            let union = union(ctx, keys, Scratch::ANY)?;
+            let union = union(ctx, keys, scratch)?;
             ctx.reply.set(union.len());
             union.iter().for_each(|member| ctx.reply.item(member));
             return Ok(());
         }
-        Operation::Intersection => intersection(ctx, keys, Scratch::ANY)?,
-        Operation::Difference => difference(ctx, keys, Scratch::ANY)?,
+        Operation::Intersection => intersection(ctx, keys, scratch)?,
+        Operation::Difference => difference(ctx, keys, scratch)?,
     };
     ctx.reply.set(members.len());
     members.iter().for_each(|member| ctx.reply.bulk(member));
@@ -367,26 +368,29 @@ impl<'a, 'b> Counting<'a, 'b> {
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Intersection)?;
-    let count = intersection(ctx, keys, Scratch::ANY)?.len().min(limit);
+    let scratch = Scratch::of_record(&mut ctx.keys);
+    let count = intersection(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
 }
 
 fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Difference)?;
-    let count = difference(ctx, keys, Scratch::ANY)?.len().min(limit);
+    let scratch = Scratch::of_record(&mut ctx.keys);
+    let count = difference(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
 }
 
 fn sunioncard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, approximately } = Counting::parse(args, Operation::Union)?;
+    let scratch = Scratch::of_record(&mut ctx.keys);
     let count = if approximately {
         estimated_union(ctx, keys)?
     } else if let [key] = keys {
         ctx.keys.set(key)?.map_or(0, Set::len)
     } else {
-        union(ctx, keys, Scratch::ANY)?.len()
+        union(ctx, keys, scratch)?.len()
     };
     ctx.reply.count(count.min(limit));
     Ok(())

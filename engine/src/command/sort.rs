@@ -279,14 +279,17 @@ impl Elements {
     /// The elements of a value, in its order, and whether it is a set, which has none.
     fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(Self, bool), CommandError> {
         let mut elements = Self::default();
+        let mut scratch = growth::Scratch::of_record(&mut ctx.keys);
         let value = ctx.keys.get(key);
+        let mut take = |item: Item<'_>| scratch.take(item).then(|| elements.push(item));
         match value {
-            None => {}
-            Some(ValueRef::List(list)) => list.iter().for_each(|item| elements.push(item)),
-            Some(ValueRef::Set(set)) => set.iter().for_each(|item| elements.push(item)),
-            Some(ValueRef::ZSet(zset)) => zset.iter().for_each(|(item, _)| elements.push(item)),
+            None => None,
+            Some(ValueRef::List(list)) => list.iter().try_for_each(take),
+            Some(ValueRef::Set(set)) => set.iter().try_for_each(take),
+            Some(ValueRef::ZSet(zset)) => zset.iter().try_for_each(|(item, _)| take(item)),
             Some(_) => return Err(CommandError::WrongType),
-        }
+        };
+        scratch.check()?;
         Ok((elements, matches!(value, Some(ValueRef::Set(_)))))
     }
 

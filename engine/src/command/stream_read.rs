@@ -298,7 +298,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             break;
         }
         let Some(stream) = ctx.keys.stream(key)? else { continue };
-        if stream.log.last_live_id().is_none_or(|last| last <= after) {
+        if !stream.log.has_live_after(after) {
             continue;
         }
         let start = after.next().expect("an id after it was just seen");
@@ -409,7 +409,9 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut served = 0;
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
-        if allowance.is_spent(&ctx.reply) {
+        // A waiter that has got something leaves its other streams to the next call.
+        let is_served = level >= 24 && served > 0 && allowance.claims_max() == 0;
+        if is_served || allowance.is_spent(&ctx.reply) {
             break;
         }
         let Some(stream) = ctx.keys.stream_mut(key)? else { continue };
@@ -425,7 +427,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                     None => (Vec::new(), None),
                 };
                 look_again_ms = look_again_ms.into_iter().chain(next_ms).min();
-                let has_new = log.last_live_id().is_some_and(|last| last > group.last_id);
+                let has_new = log.has_live_after(group.last_id);
                 if has_new || !claimed.is_empty() {
                     stream_header(&mut ctx.reply, key);
                     delivery.entries(&mut ctx.reply, log, &mut group, &request, &claimed);

@@ -19,7 +19,7 @@ impl Engine {
 
     /// Moves the effects of reads (`keymiss` events, what scripts did) to `out`.
     pub fn take_read_effects(&mut self, out: &mut Vec<Effect>) {
-        out.append(&mut self.space.effects.list);
+        self.space.effects.move_to(out);
     }
 
     /// Executes a read-only command, or tells the versions of watched keys, and appends the reply.

@@ -4,10 +4,12 @@
 //! in one mode: in *apply* mode a key whose time has come is deleted when it is looked up, in *read*
 //! mode it is only treated as missing.
 
+mod by_slot;
 mod fields;
 mod lookups;
 mod view;
 
+use self::by_slot::BySlot;
 use crate::blocking::Waiters;
 use crate::checkpoint::Checkpoint;
 use crate::command::hyperloglog::Cardinalities;
@@ -108,12 +110,11 @@ pub(crate) struct KeyStats {
 /// One logical database.
 #[derive(Default)]
 pub(crate) struct Db {
-    /// One per slot; empty until the database is first written.
-    slots: Vec<Option<Box<SlotKeys>>>,
-    /// Bit per slot: has keys.
+    slots: BySlot<Option<Box<SlotKeys>>>,
+    /// Bit per slot: has keys. Empty until the database is first written.
     occupied: Vec<u64>,
     /// Per slot: no key expires before this time. A hint of this replica, not replicated.
-    next_expiry: Vec<u64>,
+    next_expiry: BySlot<u64>,
     keys: u64,
     expires: u64,
     /// Hashes some of whose fields expire.
@@ -205,8 +206,10 @@ impl Keyspace {
     /// Where the tables of a slot are …
     #[inline]
     pub(crate) fn prefetch_pointer(&self, db: u16, slot: Slot) {
-        if let Some(db) = self.dbs.get(usize::from(db)) {
-            prefetch(db.slots.as_ptr().wrapping_add(slot.index()));
+        if let Some(pointer) =
+            self.dbs.get(usize::from(db)).and_then(|db| db.slots.get(slot.index()))
+        {
+            prefetch(pointer);
         }
     }
 
@@ -412,8 +415,7 @@ impl Keyspace {
         db.keys -= 1;
         db.expires -= u64::from(entry.expire_at().is_some());
         if empty {
-            db.slots[slot] = None;
-            db.occupied[slot / 64] &= !(1 << (slot % 64));
+            db.drop_slot(slot);
         }
         Some(entry)
     }
@@ -541,7 +543,7 @@ impl Keyspace {
     /// Frees about so many bytes of flushed databases, taking all slots of each to be alike.
     pub(crate) fn collect_garbage_for(&mut self, mut bytes: usize) {
         while let Some(db) = self.garbage.last().filter(|_| bytes > 0) {
-            bytes = bytes.saturating_sub(db.memory.div_ceil(db.slots.len().max(1)));
+            bytes = bytes.saturating_sub(db.memory.div_ceil(usize::from(SLOT_COUNT)));
             self.collect_garbage(1);
         }
     }
@@ -626,9 +628,9 @@ impl Db {
         Some(word * 64 + bits.trailing_zeros() as usize)
     }
 
-    /// Drops the keys of a slot without accounting, for a database that is out of use.
+    /// Drops the keys of a slot without accounting: it has none left, or its database is out of use.
     pub(crate) fn drop_slot(&mut self, slot: usize) {
-        self.slots[slot] = None;
+        self.slots.get_mut(slot).map(Option::take);
         self.occupied[slot / 64] &= !(1 << (slot % 64));
     }
 
@@ -665,7 +667,8 @@ impl Db {
     fn note_expiry(&mut self, slot: usize, at: Option<Deadline>) {
         if let Some(at) = at {
             self.expires += 1;
-            self.next_expiry[slot] = self.next_expiry[slot].min(at.ms());
+            let next = self.next_expiry.get_or_new(slot, || u64::MAX);
+            *next = at.ms().min(*next);
         }
     }
 
@@ -674,21 +677,18 @@ impl Db {
         if self.expires == 0 {
             return None;
         }
-        let rest = self.next_expiry.get(from..)?;
-        rest.iter().position(|&at| at <= now_ms).map(|after| from + after)
+        self.next_expiry.find(from, |&at| at <= now_ms)
     }
 
     pub(crate) fn set_next_expiry(&mut self, slot: usize, at: u64) {
-        self.next_expiry[slot] = at;
+        *self.next_expiry.get_or_new(slot, || u64::MAX) = at;
     }
 
     fn slot_or_new(&mut self, slot: usize, seed: u64) -> &mut SlotKeys {
-        if self.slots.is_empty() {
-            self.slots.resize_with(usize::from(SLOT_COUNT), || None);
+        if self.occupied.is_empty() {
             self.occupied = vec![0; usize::from(SLOT_COUNT) / 64];
-            self.next_expiry = vec![u64::MAX; usize::from(SLOT_COUNT)];
         }
-        self.slots[slot].get_or_insert_with(|| Box::new(SlotKeys::new(seed)))
+        self.slots.get_or_new(slot, || None).get_or_insert_with(|| Box::new(SlotKeys::new(seed)))
     }
 }
 

@@ -12,6 +12,8 @@ pub(crate) type Sha = [u8; 20];
 /// keeps 500). Scripts of SCRIPT LOAD stay until SCRIPT FLUSH. Guesses.
 const EVALUATED_MAX: usize = 4096;
 pub(super) const EVALUATED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// So much stays while memory is short: the scripts of a large library of jobs.
+const EVALUATED_BYTES_MIN: usize = 1024 * 1024;
 
 /// What a script takes besides its body.
 const SCRIPT_BYTES: usize = size_of::<Sha>() * 2 + size_of::<Script>() + 48;
@@ -58,17 +60,22 @@ impl Cache {
                 if !loaded {
                     self.evaluated.push_back(sha);
                     self.evaluated_bytes += body.len();
-                    self.forget_old();
+                    self.forget_old(EVALUATED_BYTES_MAX);
                 }
             }
         }
         sha
     }
 
+    /// While memory is short. No eviction takes scripts, and a shard may be smaller than their bound.
+    pub(crate) fn make_room(&mut self) {
+        self.forget_old(EVALUATED_BYTES_MIN.max(self.evaluated_bytes / 2));
+    }
+
     /// The newest script always stays.
-    fn forget_old(&mut self) {
+    fn forget_old(&mut self, bytes_max: usize) {
         while self.evaluated.len() > 1
-            && (self.evaluated.len() > EVALUATED_MAX || self.evaluated_bytes > EVALUATED_BYTES_MAX)
+            && (self.evaluated.len() > EVALUATED_MAX || self.evaluated_bytes > bytes_max)
         {
             let Some(oldest) = self.evaluated.pop_front() else { return };
             if let Some(script) = self.scripts.remove(&oldest) {

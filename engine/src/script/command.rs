@@ -73,7 +73,14 @@ fn run_script(
         // It would push keys out: for a user who may only read, or with no bound but that of a command.
         let is_passing = (read_only || body.len() > EVALUATED_BYTES_MAX) && ctx.keys.level() >= 10;
         if ctx.keys.clock().apply && !is_passing {
-            ctx.keys.space().scripting.cache.insert(body, false);
+            let is_short = ctx.out_of_memory
+                && ctx.keys.level() >= 24
+                && !bugs::active(Bug::EvaluatedBeyondLimit);
+            let cache = &mut ctx.keys.space().scripting.cache;
+            cache.insert(body, false);
+            if is_short {
+                cache.make_room();
+            }
         }
     }
     if read_only && flags.is_some_and(|flags| !flags.has(Flags::NO_WRITES)) {

@@ -153,6 +153,8 @@ pub(crate) struct Scripting {
     pub(crate) busy: Option<Arc<BusyScript>>,
     /// Not replicated; `None` until the first script.
     vm: Option<Box<vm::Vm>>,
+    /// Bytes that scripts may leave in it. Not replicated.
+    pub(crate) garbage_max: usize,
 }
 
 impl Scripting {
@@ -175,6 +177,7 @@ impl Scripting {
             seed,
             busy: None,
             vm: None,
+            garbage_max: usize::MAX,
         }
     }
 
@@ -289,7 +292,8 @@ impl Scripting {
 
     /// What a script has left goes at once: the next one may never come.
     fn put_vm_back(&mut self, mut vm: Box<vm::Vm>) {
-        self.vm = vm.tidy().then_some(vm);
+        let is_bounded = !bugs::active(Bug::EachInterpreterKeepsMuch);
+        self.vm = vm.tidy(if is_bounded { self.garbage_max } else { usize::MAX }).then_some(vm);
     }
 
     /// Approximate bytes. Without the interpreter, as in Redis: no eviction would make it smaller.

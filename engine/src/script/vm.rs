@@ -24,6 +24,10 @@ const COMPILE_BUDGET: u64 = 100_000_000;
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
 const KEPT_SOURCE_MAX: usize = 4 * 1024 * 1024;
+/// So many stay however little memory there is.
+const KEPT_SCRIPTS_MIN: usize = 32;
+/// In a row, to be rid of less than [`KEPT_MEMORY_MAX`].
+const COLLECTIONS_MAX: usize = 7;
 /// Or when compiling them took so many instructions. No record must take much longer on a replica that has none of
 /// them, or it ends the processes of followers after its primary has answered it.
 const KEPT_WORK_MAX: u64 = COMPILE_BUDGET + COMPILE_BUDGET / 2;
@@ -225,7 +229,7 @@ impl Vm {
             compiled: BTreeMap::new(),
             compiled_work: 0,
             compiled_len: 0,
-            lasting_memory: 0,
+            lasting_memory: lua.used_memory(),
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -239,17 +243,33 @@ impl Vm {
     /// Readies it for the next script; false: that needs a new one.
     ///
     /// Its memory differs between replicas, so that decides only where compiling again is cheap: one replica would compile
-    /// for each call what another one keeps.
-    pub(super) fn tidy(&mut self) -> bool {
+    /// for each call what another one keeps. Of garbage it keeps no more than `garbage_max`, and of the code of many scripts
+    /// twice that.
+    pub(super) fn tidy(&mut self, garbage_max: usize) -> bool {
         let is_fit = !self.spoiled
             && self.compiled.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
-            && self.compiled_len < KEPT_SOURCE_MAX;
+            && self.compiled_len < KEPT_SOURCE_MAX
+            && (self.compiled.len() <= KEPT_SCRIPTS_MIN
+                || self.compiled_work > CHEAP_WORK_MAX
+                || self.lasting_memory / 2 < garbage_max);
         let memory = self.lua.used_memory() + self.shared.host().error_bytes;
-        if !is_fit || memory < KEPT_MEMORY_MAX + self.lasting_memory {
+        // A collection goes through all that lasts, so it waits for half as much.
+        let garbage_max = garbage_max.max(self.lasting_memory / 2).min(KEPT_MEMORY_MAX);
+        let garbage = memory.saturating_sub(self.lasting_memory);
+        if !is_fit || garbage < garbage_max {
             return is_fit;
         }
         self.shared.host().error_bytes = 0;
+        // Each one only halves the interpreter's own buffers.
+        for _ in (0..COLLECTIONS_MAX).take_while(|_| garbage < KEPT_MEMORY_MAX) {
+            if self.lua.gc_collect().is_err() {
+                return false;
+            }
+            if self.lua.used_memory() < self.lasting_memory + garbage_max / 2 {
+                return true;
+            }
+        }
         let is_kept = self.compiled_work > CHEAP_WORK_MAX && self.lua.gc_collect().is_ok();
         self.lasting_memory = self.lua.used_memory();
         is_kept
@@ -486,7 +506,7 @@ mod tests {
         let slow = format!("while true do {} end", "do break end ".repeat(10_000));
         let kept = (0..10).take_while(|number| {
             vm.compile(&[*number; 20], slow.as_bytes(), "@user_script").unwrap();
-            vm.tidy()
+            vm.tidy(usize::MAX)
         });
         assert!((1..10).contains(&kept.count()));
         assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX);
@@ -497,7 +517,7 @@ mod tests {
         let mut vm = Vm::new(0).unwrap();
         let large = format!("return {{ {} }}", "function() end,".repeat(150_000));
         vm.compile(&[0; 20], large.as_bytes(), "@user_script").unwrap();
-        assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy());
+        assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy(usize::MAX));
     }
 
     #[test]
@@ -507,7 +527,27 @@ mod tests {
             let code = format!("while true do {} end", "do break end ".repeat(breaks));
             vm.compile(&[0; 20], code.as_bytes(), "@user_script").unwrap();
             let _held = vm.lua.create_string(vec![0; 2 * KEPT_MEMORY_MAX]).unwrap();
-            assert_eq!(vm.tidy(), is_kept);
+            assert_eq!(vm.tidy(usize::MAX), is_kept);
+        }
+    }
+
+    #[test]
+    fn an_interpreter_among_many_keeps_little() {
+        let mut scripting = super::super::Scripting::new(0, 0);
+        scripting.garbage_max = 512 << 10;
+        let mut vm = scripting.take_vm();
+        let code = b"local t = {} for i = 1, 3 do t[i] = ('x'):rep(2^20 + i) end";
+        vm.compile(&[0; 20], code, "@user_script").unwrap().call::<()>(()).unwrap();
+        scripting.put_vm_back(vm);
+        let vm = scripting.take_vm();
+        assert!(vm.lua.used_memory() < 1 << 20 && !vm.compiled.is_empty());
+        scripting.put_vm_back(vm);
+        for number in 0..200 {
+            let (mut vm, code) =
+                (scripting.take_vm(), format!("return '{number}{}'", "x".repeat(16_000)));
+            vm.compile(&[number; 20], code.as_bytes(), "@user_script").unwrap();
+            assert!(vm.lua.used_memory() < 2 << 20);
+            scripting.put_vm_back(vm);
         }
     }
 
@@ -517,6 +557,6 @@ mod tests {
         let code =
             b"local s = ('x'):rep(2^20) for i = 1, 20 do pcall(cjson.encode_keep_buffer, s) end";
         vm.compile(&[0; 20], code, "@user_script").unwrap().call::<()>(()).unwrap();
-        assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX && !vm.tidy());
+        assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX && !vm.tidy(usize::MAX));
     }
 }

@@ -286,6 +286,11 @@ impl Log {
         self.range_back(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id)
     }
 
+    /// Readers that wait ask this again and again, and an entry may be megabytes wide: mostly none is gone through.
+    pub(crate) fn has_live_after(&self, id: StreamId) -> bool {
+        id < self.last_id && self.last_live_id().is_some_and(|last| id < last)
+    }
+
     /// The live entry with an id.
     pub(crate) fn get(&self, id: StreamId) -> Option<Entry<'_>> {
         self.range(id, id).next()
