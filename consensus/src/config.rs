@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 
+use crate::read_budget::ReadBudget;
 use crate::state::Recovery;
 
 /// Options of one replica. [`ReplicaConfig::new`] has the defaults that the project runs with.
@@ -57,6 +58,11 @@ pub struct ReplicaConfig {
     pub max_size_per_msg: u64,
     /// Append messages in flight to one follower; default 128.
     pub max_inflight_msgs: usize,
+    /// Stored entries that are read for followers in one step, and one more however long; default 8 MiB. Raft joins all that
+    /// it may send into one message, and counts only how many it has joined.
+    pub read_to_send_bytes: u64,
+    /// For such reads, together with other groups.
+    pub read_budget: ReadBudget,
     /// Uncommitted payload of a leader beyond which proposals are refused as busy, and payload that a follower's
     /// disk has not taken beyond which it takes no more; default 64 MiB.
     pub max_uncommitted_size: u64,
@@ -108,6 +114,8 @@ impl ReplicaConfig {
             drift_margin: Duration::from_millis(25),
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 128,
+            read_to_send_bytes: 8 << 20,
+            read_budget: ReadBudget::default(),
             max_uncommitted_size: 64 << 20,
             max_committed_size_per_ready: 16 << 20,
             cache_bytes: 16 << 20,
@@ -125,10 +133,19 @@ impl ReplicaConfig {
     pub fn limit_queues(&mut self, bytes: u64) {
         /// Fewer would show in the throughput of short entries between zones.
         const INFLIGHT_MIN: usize = 8;
+        /// Less of what waits for a disk would show under a load that goes to one shard.
+        const UNWRITTEN_MIN: u64 = 1 << 20;
+        /// A block of the log is read whole for each part.
+        const PART_MIN: u64 = 256 << 10;
+        if !bugs::active(Bug::WindowsOfAnyNode) {
+            self.max_size_per_msg = self.max_size_per_msg.min(bytes / INFLIGHT_MIN as u64).max(1);
+            self.read_to_send_bytes = self.read_to_send_bytes.min(bytes);
+        }
         let messages = usize::try_from(bytes / self.max_size_per_msg).unwrap_or(usize::MAX);
         self.max_inflight_msgs = self.max_inflight_msgs.min(messages.max(INFLIGHT_MIN));
-        self.max_uncommitted_size = self.max_uncommitted_size.min(bytes);
-        self.max_committed_size_per_ready = self.max_committed_size_per_ready.min(bytes / 4);
+        self.max_uncommitted_size = self.max_uncommitted_size.min(bytes.max(UNWRITTEN_MIN));
+        self.max_committed_size_per_ready =
+            self.max_committed_size_per_ready.min(PART_MIN.max(bytes / 4));
         self.cache_bytes = self.cache_bytes.min(usize::try_from(bytes / 2).unwrap_or(usize::MAX));
     }
 

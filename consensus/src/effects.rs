@@ -413,6 +413,14 @@ impl Replica {
         false
     }
 
+    /// Whether what this follower would get next [is still under way](Self::is_still_under_way).
+    pub(crate) fn is_probe_under_way(&self, to: u64) -> bool {
+        let is_next =
+            |index| self.raw.raft.prs().get(to).is_some_and(|it| it.next_idx == index + 1);
+        let mut under_way = self.long_appends.iter().filter(|(_, until)| self.last_tick < *until);
+        under_way.any(|((whom, index), _)| *whom == to && is_next(*index))
+    }
+
     fn send(&mut self, mut message: Message) {
         let kind = message.get_msg_type();
         match kind {

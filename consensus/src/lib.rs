@@ -25,7 +25,8 @@ mod lease;
 pub mod log;
 mod membership;
 pub mod output;
-pub mod recovery;
+pub mod read_budget;
+mod recovery;
 mod replay;
 pub mod replica;
 mod snapshot;
@@ -42,5 +43,6 @@ pub use error::{
 pub use log::{LogError, LogReader, LogStore, LogWrite};
 pub use membership::MembershipChange;
 pub use output::{Committed, EntryKind, Outputs, Role, RoleChange, SnapshotToInstall};
+pub use read_budget::ReadBudget;
 pub use replica::{PeerProgress, Replica};
 pub use state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};

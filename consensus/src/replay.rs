@@ -14,11 +14,13 @@ pub(crate) struct Replay {
     end: u64,
     /// The end of the part before the last.
     before_last: u64,
+    /// See [`Replica::hold_replay`].
+    is_held: bool,
 }
 
 impl Replay {
     pub(crate) fn new(first: u64, end: u64) -> Option<Self> {
-        (first < end).then_some(Self { end, before_last: first })
+        (first < end).then_some(Self { end, before_last: first, is_held: false })
     }
 }
 
@@ -27,6 +29,11 @@ impl Replica {
     /// is applied.
     pub fn is_replaying(&self) -> bool {
         self.replay.is_some()
+    }
+
+    /// No further part is read while `is_held`: each is one entry at least, and all groups of a process replay at once.
+    pub fn hold_replay(&mut self, is_held: bool) {
+        self.replay.iter_mut().for_each(|replay| replay.is_held = is_held);
     }
 
     /// What was handed over cannot be applied, and how the group goes on is decided by its members together: the
@@ -49,7 +56,7 @@ impl Replica {
             self.replay = None;
             return true;
         }
-        let applied = self.applied >= replay.before_last;
+        let applied = self.applied >= replay.before_last && !replay.is_held;
         if applied {
             replay.before_last = taken;
         }

@@ -179,7 +179,7 @@ impl Replica {
         let mut hard_state = stored.hard_state;
         // The stored commit index lags; a checkpoint is made of committed entries.
         hard_state.commit = hard_state.commit.max(stored.checkpoint.index);
-        let storage = GroupStorage::new(cfg.shard, &stored, hard_state, reader);
+        let storage = GroupStorage::new(&cfg, &stored, hard_state, reader);
         let checkpoint = stored.checkpoint;
         let raw = RawNode::new(
             &cfg.raft_config(checkpoint.index.0),
@@ -379,8 +379,12 @@ impl Replica {
 
     /// A disk that is full or stalls must not fill the memory with what it does not take.
     fn is_written_slowly(&self) -> bool {
-        let waits = self.in_flight.iter().map(InFlight::bytes).sum::<usize>();
-        waits as u64 >= self.cfg.max_uncommitted_size
+        self.unwritten_bytes() as u64 >= self.cfg.max_uncommitted_size
+    }
+
+    /// Of the entries whose writes are not reported as done.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.in_flight.iter().map(InFlight::bytes).sum()
     }
 
     fn is_alone(&self) -> bool {

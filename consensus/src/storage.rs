@@ -9,8 +9,10 @@ use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use raft::eraftpb::{ConfState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
+use crate::config::ReplicaConfig;
 use crate::convert::membership_from_wire;
 use crate::log::{LogError, LogReader};
+use crate::read_budget::ReadBudget;
 use crate::snapshot::wrap_snapshot;
 use crate::state::{CheckpointMeta, Entry, HardState, StoredState};
 
@@ -19,10 +21,6 @@ const MARK_BYTES: u64 = 256 << 10;
 
 /// What an entry costs besides its data: an estimate of its struct and allocation.
 const ENTRY_OVERHEAD: u64 = 64;
-
-/// Of stored entries that are read for followers between two `Ready`s; one entry more, however long. Raft joins all that
-/// it may send into one message, and counts only how many it has joined.
-const READ_TO_SEND_BYTES_MAX: u64 = 8 << 20;
 
 fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD
@@ -56,13 +54,16 @@ pub(crate) struct GroupStorage {
     snapshot_data: Bytes,
     /// Raft asked for a snapshot that the checkpoint cannot serve.
     snapshot_wanted: Cell<bool>,
-    /// See [`READ_TO_SEND_BYTES_MAX`].
+    /// Since the last `Ready`; see [`ReplicaConfig::read_to_send_bytes`].
     read_to_send: Cell<u64>,
+    read_to_send_max: u64,
+    read_budget: ReadBudget,
+    refuses_reads_to_send: Cell<bool>,
 }
 
 impl GroupStorage {
     pub(crate) fn new(
-        shard: ShardId,
+        cfg: &ReplicaConfig,
         stored: &StoredState,
         hard_state: HardState,
         reader: Box<dyn LogReader>,
@@ -73,7 +74,7 @@ impl GroupStorage {
         hard.commit = hard_state.commit.0;
         let conf = membership_from_wire(&stored.checkpoint.membership);
         Self {
-            shard,
+            shard: cfg.shard,
             reader,
             initial: RaftState::new(hard, conf),
             truncated: (stored.truncated.0.0, stored.truncated.1.0),
@@ -87,6 +88,9 @@ impl GroupStorage {
             snapshot_data: Bytes::new(),
             snapshot_wanted: Cell::new(false),
             read_to_send: Cell::new(0),
+            read_to_send_max: cfg.read_to_send_bytes,
+            read_budget: cfg.read_budget.clone(),
+            refuses_reads_to_send: Cell::new(false),
         }
     }
 
@@ -194,6 +198,10 @@ impl GroupStorage {
         self.marks.iter().rfind(|m| m.bytes > bytes).map_or(0, |m| m.index)
     }
 
+    pub(crate) fn refuse_reads_to_send(&self, refuses: bool) {
+        self.refuses_reads_to_send.set(refuses);
+    }
+
     /// What was read for followers has left.
     pub(crate) fn note_sent(&self) {
         self.read_to_send.set(0);
@@ -271,13 +279,22 @@ impl Storage for GroupStorage {
         if low < cached {
             let stored_high = high.min(cached);
             // Only sending can wait: the follower's next answer has it go on.
+            if context.can_async() && self.refuses_reads_to_send.get() {
+                return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+            }
             let is_to_send = context.can_async() && !bugs::active(Bug::CatchUpInOneMessage);
-            if is_to_send && self.read_to_send.get() >= READ_TO_SEND_BYTES_MAX {
+            let is_used_up =
+                self.read_budget.is_used_up() && !bugs::active(Bug::AllShardsReadAtOnce);
+            if is_to_send && (is_used_up || self.read_to_send.get() >= self.read_to_send_max) {
                 return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
             }
             self.read_stored(low, stored_high, max_bytes, &mut out)?;
             if is_to_send {
-                self.read_to_send.update(|read| read + out.iter().map(entry_bytes).sum::<u64>());
+                let bytes: u64 = out.iter().map(entry_bytes).sum();
+                self.read_to_send.update(|read| read + bytes);
+                if let Some(longest) = out.iter_mut().max_by_key(|entry| entry.data.len()) {
+                    self.read_budget.charge(bytes, &mut longest.data);
+                }
             }
             if (out.len() as u64) < stored_high - low {
                 return Ok(out);
@@ -382,8 +399,8 @@ mod tests {
     #[test]
     fn terms_are_known_without_the_entries() {
         let stored = StoredState::founding(RaftId(1), &[RaftId(1)]);
-        let mut log =
-            GroupStorage::new(ShardId(1), &stored, stored.hard_state, Box::new(Unreadable));
+        let cfg = ReplicaConfig::new(ShardId(1), RaftId(1), Default::default(), 0);
+        let mut log = GroupStorage::new(&cfg, &stored, stored.hard_state, Box::new(Unreadable));
         let entry = |(index, term)| Entry { index, term, ..Default::default() };
         log.append(&[(2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)].map(entry));
         // Another leader's.

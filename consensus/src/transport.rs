@@ -85,7 +85,8 @@ pub struct TransportConfig {
     pub start: Start,
     /// Until [`TransportHandle::set_founding`].
     pub founding: Founding,
-    /// Payload that may wait for one peer on its bulk connection; more is dropped.
+    /// Payload that may wait for one peer on its bulk connection, and one message more; twice as much with short ones.
+    /// Further ones are dropped.
     pub queue_bytes_max: usize,
     /// Messages that may wait for one peer on either connection.
     pub queue_messages_max: usize,
@@ -384,8 +385,11 @@ impl Outbox {
         if queue.has_already(&message) {
             return true;
         }
-        let full = queue.messages.len() >= cfg.queue_messages_max
-            || queue.bytes + bytes > cfg.queue_bytes_max && !queue.messages.is_empty();
+        // A long one gets in like any other, or it would wait for a moment at which no other shard sends. Short ones are not
+        // dropped for one or two of those.
+        let bytes_max =
+            if bytes <= AT_ONCE_MAX { 2 * cfg.queue_bytes_max } else { cfg.queue_bytes_max };
+        let full = queue.messages.len() >= cfg.queue_messages_max || queue.bytes >= bytes_max;
         if full {
             return false;
         }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-use holdfast_consensus::Outputs;
 use holdfast_consensus::testing::{Cluster, SHARD, World};
+use holdfast_consensus::{Outputs, ReadBudget, ReplicaConfig};
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use raft::eraftpb::MessageType;
@@ -16,18 +16,23 @@ struct Scene {
     cluster: Cluster,
     leader: RaftId,
     behind: RaftId,
+    asks_again: bool,
 }
 
 impl Scene {
     fn new() -> Self {
+        Self::tuned(|cfg| (cfg.cache_bytes, cfg.log_tail_bytes) = (1000, 1000))
+    }
+
+    fn tuned(tune: fn(&mut ReplicaConfig)) -> Self {
         let mut world = World::calm(7);
-        world.tune = |cfg| (cfg.cache_bytes, cfg.log_tail_bytes) = (1000, 1000);
+        world.tune = tune;
         let mut cluster = Cluster::new(3, world);
         let leader = cluster.elect();
         converge(&mut cluster);
         let behind = others(&cluster, leader)[0];
         cluster.isolate(behind, true);
-        Self { cluster, leader, behind }
+        Self { cluster, leader, behind, asks_again: false }
     }
 
     fn write(&mut self, count: usize) {
@@ -39,17 +44,28 @@ impl Scene {
 
     /// The lengths of the appends that the leader sends the follower for this answer.
     fn answer(&mut self, kind: MessageType, index: u64) -> Vec<usize> {
+        let appends = self.appends_for(kind, index);
+        appends.iter().map(|it| it.entries.iter().map(|entry| entry.data.len()).sum()).collect()
+    }
+
+    fn appends_for(&mut self, kind: MessageType, index: u64) -> Vec<v1::RaftMessage> {
         let (from, to) = (self.behind.0, self.leader.0);
         let term = self.cluster.status(self.leader).term;
-        let message =
-            v1::RaftMessage { kind: kind as u32, from, to, term, index, ..Default::default() };
+        let message = v1::RaftMessage {
+            kind: kind as u32,
+            from,
+            to,
+            term,
+            index,
+            asks_again: self.asks_again,
+            ..Default::default()
+        };
         let mut out = Outputs::default();
         self.cluster.with(self.leader, |replica, now| {
             replica.step(now, message).unwrap();
             replica.ready(now, &mut out);
         });
-        let appends = out.messages.iter().filter(|it| it.to == from && !it.entries.is_empty());
-        appends.map(|it| it.entries.iter().map(|entry| entry.data.len()).sum()).collect()
+        out.messages.into_iter().filter(|it| it.to == from && !it.entries.is_empty()).collect()
     }
 
     /// As the transport does when it has dropped a message.
@@ -72,6 +88,41 @@ fn what_a_follower_lacks_comes_in_messages_of_a_bounded_length() {
 }
 
 #[test]
+fn what_is_under_way_fits_a_small_share() {
+    const SHARE: usize = MIB / 2;
+    let mut scene = Scene::tuned(|cfg| cfg.limit_queues(SHARE as u64));
+    let last = scene.cluster.status(scene.behind).last_index;
+    for _ in 0..100 {
+        scene.cluster.propose(scene.leader, vec![7; SHARE / 10]).unwrap();
+        scene.cluster.run(ms(100));
+    }
+    scene.probe();
+    scene.answer(MessageType::MsgHeartbeatResponse, 0);
+    let sent: usize = scene.answer(MessageType::MsgAppendResponse, last + 1).iter().sum();
+    assert!((SHARE / 2..=SHARE).contains(&sent), "{sent}");
+    scene.cluster.isolate(scene.behind, false);
+    converge(&mut scene.cluster);
+}
+
+#[test]
+fn nothing_more_is_read_while_others_have_much_waiting() {
+    static BUDGET: std::sync::LazyLock<ReadBudget> =
+        std::sync::LazyLock::new(|| ReadBudget::new(MIB as u64));
+    let [mut first, mut second] = [(); 2].map(|()| {
+        let mut scene =
+            Scene::tuned(|cfg| (cfg.cache_bytes, cfg.read_budget) = (1000, BUDGET.clone()));
+        scene.write(3);
+        scene.probe();
+        scene
+    });
+    let waiting = first.appends_for(MessageType::MsgHeartbeatResponse, 0);
+    assert_eq!(waiting.len(), 1);
+    assert!(second.answer(MessageType::MsgHeartbeatResponse, 0).is_empty());
+    drop(waiting);
+    assert_eq!(second.answer(MessageType::MsgHeartbeatResponse, 0), [MIB]);
+}
+
+#[test]
 fn a_long_probe_is_not_repeated_for_each_heartbeat() {
     let mut scene = Scene::new();
     scene.write(5);
@@ -80,6 +131,16 @@ fn a_long_probe_is_not_repeated_for_each_heartbeat() {
     assert_eq!([probes(), probes(), probes()], [1, 0, 0]);
     scene.cluster.run(ms(400));
     assert_eq!(scene.answer(MessageType::MsgHeartbeatResponse, 0), [MIB], "it may be lost");
+}
+
+#[test]
+fn a_long_append_comes_again_when_its_follower_asks() {
+    let mut scene = Scene::new();
+    scene.write(5);
+    scene.probe();
+    assert_eq!(scene.answer(MessageType::MsgHeartbeatResponse, 0), [MIB]);
+    scene.asks_again = true;
+    assert_eq!(scene.answer(MessageType::MsgHeartbeatResponse, 0), [MIB]);
 }
 
 #[test]

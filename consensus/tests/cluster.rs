@@ -736,6 +736,10 @@ fn a_long_log_is_replayed_in_parts_as_they_are_applied() {
     let (mut applied, mut parts) = (LogIndex(0), 0);
     while replica.is_replaying() {
         let mut out = Outputs::default();
+        replica.hold_replay(true);
+        replica.ready(ms(0), &mut out);
+        assert!(out.committed.is_empty(), "more while it is held");
+        replica.hold_replay(false);
         replica.ready(ms(0), &mut out);
         let bytes: usize = out.committed.iter().map(|entry| entry.data.len()).sum();
         assert!(bytes as u64 <= 2 * PART, "{bytes} bytes at once");

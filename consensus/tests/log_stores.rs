@@ -762,3 +762,47 @@ fn a_very_long_entry_is_read_unless_the_reader_has_no_room_for_it() {
     let long = reader.entries(shard, LogIndex(3), LogIndex(4), 1000, &mut Vec::new());
     assert!(matches!(long, Err(LogError::TooLong(bytes)) if bytes > 17 << 20));
 }
+
+#[test]
+fn a_shard_reads_little_of_what_others_wrote_at_the_same_time() {
+    let bytes_read = || -> u64 {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counts.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = RaftEngineStore::open(dir.path(), &RaftEngineOptions::default()).unwrap();
+    let of_shard = |shard| LogWrite {
+        entries: vec![entry(2, 1, vec![shard as u8; 6 << 10])],
+        ..start(ShardId(shard), 1)
+    };
+    store.write(&(1..=64).map(of_shard).collect::<Vec<_>>(), true).unwrap();
+    drop(store);
+    let reader = open(dir.path()).reader();
+    for shard in 1..=64 {
+        let before = bytes_read();
+        assert_eq!(read(&*reader, ShardId(shard), 2, 3, 1), of_shard(shard).entries);
+        assert!(bytes_read() - before < 40 << 10);
+    }
+}
+
+#[test]
+fn long_entries_are_known_after_a_restart() {
+    const SHARD: ShardId = ShardId(1);
+    let dir = tempfile::tempdir().unwrap();
+    let after = |write| {
+        open(dir.path()).write(&[write], true).unwrap();
+        open(dir.path()).reader().long_entries(SHARD)
+    };
+    let write = LogWrite { shard: SHARD, raft_id: RaftId(1), ..Default::default() };
+    assert_eq!(after(start(SHARD, 1)), None);
+    let entries =
+        vec![entry(2, 1, vec![0; 17 << 20]), entry(3, 1, vec![0; 16 << 20]), entry(4, 1, vec![0])];
+    let long = Some((LogIndex(3), 17 << 20));
+    assert_eq!(after(LogWrite { entries, ..write.clone() }), long);
+    let up_to = |index| LogWrite {
+        checkpoint: Some(meta(4, 1)),
+        truncate: Some((LogIndex(index), Term(1))),
+        ..write.clone()
+    };
+    assert_eq!([after(up_to(2)), after(up_to(3))], [long, None]);
+}

@@ -335,7 +335,7 @@ impl CheckedReader {
     pub(crate) fn open(folder: &Path, meta: &CheckpointFile) -> io::Result<Self> {
         let file = File::open(rdb_path(folder, meta.index))?;
         Ok(Self {
-            file: io::BufReader::with_capacity(1024 * 1024, file),
+            file: io::BufReader::with_capacity(128 * 1024, file),
             crc: crc32fast::Hasher::new(),
             left: meta.len_bytes,
             expected: meta.crc32,

@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status};
 /// Bytes per message of a checkpoint transfer.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks read ahead of the receiver.
-const CHUNKS_AHEAD: usize = 8;
+const CHUNKS_AHEAD: usize = 2;
 /// Only a membership change may take longer; it may still happen then.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,6 +6,7 @@ use crate::checkpoint_files;
 use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::executor::Executor;
+use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::lock::lock;
 use crate::mark::{self};
@@ -56,6 +57,9 @@ pub(crate) const RETAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The executor ignores the request while it has one under way, so it is repeated until the log has recorded the new one.
 const RETAKE_POLL: Duration = Duration::from_millis(50);
 
+/// After so long the offer of a checkpoint may be stale, and so may its leader.
+const PULL_WAIT_MAX: Duration = Duration::from_secs(10);
+
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
 
 pub(crate) struct Host {
@@ -82,6 +86,8 @@ pub(crate) struct Host {
     /// As known last.
     pub(crate) settings: ClusterSettings,
     pub(crate) old_checkpoints: OldCheckpoints,
+    /// For fetches of checkpoints.
+    pub(crate) pulls: Arc<Gate>,
 }
 
 impl Host {
@@ -451,8 +457,11 @@ impl Host {
         let source = topology.nodes.iter().find(|node| node.id == leader.0);
         let source = source.map(|node| node.control_addr.clone());
         let (node, folder) = (Arc::clone(&self.node), self.disk.folder(shard));
+        let pulls = Arc::clone(&self.pulls);
         tokio::spawn(async move {
             let fetched = async {
+                let inside = tokio::time::timeout(PULL_WAIT_MAX, pulls.enter()).await;
+                let _inside = inside.context("those of other shards go first")?;
                 let source = source.context("the leader's address is not known")?;
                 pull::pull(&source, &node, shard.0, &folder, index, term).await
             };

@@ -47,6 +47,8 @@ const READ_BYTES: usize = 256 * 1024;
 /// Reading from a link pauses while a shard has this much waiting for consensus, or while this
 /// much waits to be written to the link: back-pressure reaches the clients through the proxy.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Or while all shards together have as much, and this part of the memory.
+const QUEUED_PART: u64 = 8;
 /// A link that needs longer for more than [`QUEUED_BYTES_MAX`] of messages is given up, and they with it: all answers wait behind
 /// them, and their subscribers may have left long ago. Redis disconnects a subscriber who is behind by half as much.
 const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
@@ -284,7 +286,7 @@ async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
             }
             faults::reach(Point::AfterReply);
             spare = frames;
-            links::empty(&mut spare);
+            links::empty(&mut spare, links::KEPT_BYTES_MAX);
         }
     };
     tokio::select! {
@@ -366,8 +368,10 @@ impl<'a> Reader<'a> {
 
     fn must_pause(&self) -> bool {
         let queued = |stage: &Stage| stage.handle.shared.queued_bytes.load(Ordering::Relaxed);
-        self.link.backlog() > QUEUED_BYTES_MAX
-            || self.stages.iter().any(|stage| queued(stage) > QUEUED_BYTES_MAX)
+        let (most, all) =
+            self.stages.iter().map(queued).fold((0, 0), |(most, all), it| (it.max(most), all + it));
+        let all_max = QUEUED_BYTES_MAX.max((self.node.memory_bytes / QUEUED_PART) as usize);
+        self.link.backlog() > QUEUED_BYTES_MAX || most > QUEUED_BYTES_MAX || all > all_max
     }
 
     /// Takes all whole frames off the buffer and hands them on.

@@ -81,9 +81,14 @@ pub(crate) struct Link {
     ended: Notify,
 }
 
-/// Empties a buffer that is used again. It does not keep what one long answer has taken.
-pub(crate) fn empty(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > 4 << 20 {
+/// A buffer that is used again does not keep what one long answer has taken.
+pub(crate) const KEPT_BYTES_MAX: usize = 4 << 20;
+/// So much it keeps however many there are.
+const KEPT_BYTES_MIN: usize = 32 << 10;
+
+/// Empties a buffer that is used again, and has this share of the memory.
+pub(crate) fn empty(buffer: &mut Vec<u8>, share_bytes: usize) {
+    if buffer.capacity() > share_bytes.clamp(KEPT_BYTES_MIN, KEPT_BYTES_MAX) {
         *buffer = Vec::new();
     }
     buffer.clear();
@@ -109,10 +114,10 @@ impl Link {
 
     /// Has whole frames leave behind those that wait; `frames` is left empty.
     pub(crate) fn push(&self, frames: &mut Vec<u8>) {
-        self.push_counted(frames, 0);
+        self.push_counted(frames, 0, KEPT_BYTES_MAX);
     }
 
-    fn push_counted(&self, frames: &mut Vec<u8>, unasked_bytes: usize) {
+    fn push_counted(&self, frames: &mut Vec<u8>, unasked_bytes: usize, share_bytes: usize) {
         if !frames.is_empty() {
             let mut out = lock(&self.out);
             out.write_at_once(frames);
@@ -122,7 +127,7 @@ impl Link {
             }
         }
         // Few frames, or none, may be what is left of an answer that was too long.
-        empty(frames);
+        empty(frames, share_bytes);
     }
 
     /// The same, but it is the writer that writes them, which has a turn after its thread's present one.
@@ -351,6 +356,8 @@ pub(crate) struct Replies {
     last: usize,
     /// Of the state that answers come from, ms since the Unix epoch.
     pub(crate) moment_ms: u64,
+    /// What its buffers may keep together, if it is one of many.
+    pub(crate) share_bytes: Option<usize>,
 }
 
 struct Gathered {
@@ -388,8 +395,10 @@ impl Replies {
 
     /// Hands everything to the links.
     pub(crate) fn flush(&mut self) {
+        let share_bytes =
+            self.share_bytes.map_or(KEPT_BYTES_MAX, |bytes| bytes / self.outputs.len().max(1));
         for Gathered { link, frames, unasked_bytes, .. } in &mut self.outputs {
-            link.push_counted(frames, std::mem::take(unasked_bytes));
+            link.push_counted(frames, std::mem::take(unasked_bytes), share_bytes);
         }
     }
 

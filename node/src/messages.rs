@@ -83,8 +83,7 @@ pub(crate) struct GroupParts {
     /// The shard's last one.
     pub(crate) recovery: v1::ShardRecovery,
     pub(crate) trail: crate::consensus_loop::Trail,
-    /// See [`crate::core::hosting::Opening::queue_bytes`].
-    pub(crate) queue_bytes: u64,
+    pub(crate) arrears: crate::consensus_loop::Arrears,
 }
 
 /// Where the outcome of an order goes; the asker may have given up. `None`: no such replica here.

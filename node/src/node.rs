@@ -7,7 +7,9 @@ use crate::config::{Config, sync_policy};
 use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
 use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
+use crate::core::hosting::QUEUES_PART;
 use crate::damaged_log;
+use crate::gate::Gate;
 use crate::host::{Host, RETAKE_TIMEOUT};
 use crate::identity::{DataDir, Identity, IdentityKeeper};
 use crate::links::LinkTable;
@@ -198,14 +200,17 @@ impl Node {
         let has_other_copies = has_other_copies(&cluster.topology.borrow(), cluster.node);
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
         data.claim_log(&instance)?;
+        let memory_bytes = memory::limit().bytes;
         let shared = Arc::new(NodeShared {
+            arrears_bytes: Arc::default(),
+            read_budget: holdfast_consensus::ReadBudget::new(memory_bytes / QUEUES_PART),
             cluster_id: config.cluster_id.0,
             secret,
             mtls,
             node: cluster.node,
             incarnation: start.number,
             level: holdfast_engine::LEVEL,
-            memory_bytes: memory::limit().bytes,
+            memory_bytes,
             folder_age: Mutex::default(),
             misses_topology: tokio::sync::Notify::new(),
             put_back_up_to: age.put_back_up_to(),
@@ -564,9 +569,13 @@ impl Starter {
                 topology: cluster.topology.clone(),
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
+                restores: Gate::new(self.shared.memory_bytes, crate::restore::BUFFER_BYTES),
+                reading: Mutex::default(),
+                going_through: Mutex::default(),
                 began: std::time::Instant::now(),
             }),
             hosting: Hosting::new(self.shared.node, stored),
+            pulls: Arc::new(Gate::new(self.shared.memory_bytes, crate::pull::BUFFER_BYTES)),
             topology: cluster.topology.clone(),
             hearsay: hearsay.clone(),
             kept_hearsay,
@@ -606,6 +615,9 @@ impl Starter {
             mtls: node.mtls.clone(),
             founding,
             bulk_threads: node.consensus.all().len(),
+            // For new entries, and for those that are read from the disk.
+            queue_bytes_max: (node.memory_bytes / QUEUES_PART * 2)
+                .min(config.queue_bytes_max as u64) as usize,
             ..config
         };
         let events = FromPeers(Arc::clone(node));

@@ -3,11 +3,12 @@
 use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
-use crate::consensus_loop::Trail;
+use crate::consensus_loop::{Arrears, Trail};
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::damaged_log::{self, LogVisitor};
 use crate::executor::{self, EXECUTOR_STACK_BYTES, Executor};
+use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::kept::{self, Kept};
 use crate::loads::{Advice, Loads};
@@ -17,7 +18,7 @@ use crate::mark::{Life, Mark};
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, Restored};
 use crate::salvage;
-use crate::shard_shared::ShardShared;
+use crate::shard_shared::{LongEntries, ShardShared};
 use crate::shared::NodeShared;
 use crate::turns::Turns;
 use anyhow::Context;
@@ -63,6 +64,11 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         _: LogVisitor<'_>,
     ) -> anyhow::Result<()> {
         Ok(())
+    }
+
+    /// Does `read`, which looks at a few entries of a log. See [`aside`].
+    fn read_aside(&self, read: &mut (dyn FnMut() + Send)) {
+        read();
     }
 
     /// Removes what is left of checkpoints that were not finished. Nothing may be writing one.
@@ -119,6 +125,26 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()>;
 }
 
+/// A thread keeps the block of the log that it has read last for as long as it lives, and the one that opens a replica goes on as
+/// its executor. With long values that is megabytes for each shard, so they are read by a thread that ends, one shard at a time.
+fn aside<T: Send>(disk: &dyn ReplicaDisk, read: impl FnOnce() -> T + Send) -> T {
+    let (mut read, mut found) = (Some(read), None);
+    disk.read_aside(&mut || found = read.take().map(|read| read()));
+    found.expect("it was done")
+}
+
+/// Does `read` on a thread that ends with it, while it holds `turn`.
+fn alone_on_a_thread(turn: &Mutex<()>, read: &mut (dyn FnMut() + Send)) {
+    let _turn = lock(turn);
+    let thread = std::thread::Builder::new().name("log-read".to_owned());
+    let ran =
+        std::thread::scope(|scope| thread.spawn_scoped(scope, &mut *read).map(|it| it.join()));
+    match ran {
+        Ok(ended) => ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => read(),
+    }
+}
+
 /// The real one.
 pub(crate) struct DataDisk {
     pub(crate) data: Arc<DataDir>,
@@ -130,6 +156,11 @@ pub(crate) struct DataDisk {
     pub(crate) opened: Mutex<BTreeSet<ShardId>>,
     /// Shards of which it has said that they wait for their former only copy to be kept.
     pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
+    pub(crate) restores: Gate,
+    /// Held for [`ReplicaDisk::read_aside`].
+    pub(crate) reading: Mutex<()>,
+    /// Held by who goes through the log of a replica that is removed. Those that open do not wait for that.
+    pub(crate) going_through: Mutex<()>,
     /// When this process began.
     pub(crate) began: Instant,
 }
@@ -154,8 +185,13 @@ impl DataDisk {
             // It has handed its slots over itself.
             return Ok(());
         }
-        let (Some(stored), log) = self.load_log(shard)? else { return Ok(()) };
-        let is_only = is_only_voter(&*log, shard, &stored).context("read who votes")?;
+        let (Some(stored), mut log) = self.load_log(shard)? else { return Ok(()) };
+        let mut is_only = Ok(false);
+        alone_on_a_thread(&self.going_through, &mut || {
+            let log = &mut log;
+            is_only = is_only_voter(&**log, shard, &stored);
+        });
+        let is_only = is_only.context("read who votes")?;
         let may_be_last = !was_open && info.is_some_and(|info| !has_live_majority(&topology, info));
         if !is_only && !may_be_last {
             return Ok(());
@@ -266,6 +302,10 @@ impl ReplicaDisk for DataDisk {
         damaged_log::visit(&self.data.raft_dir(), shard, replicas, visit)
     }
 
+    fn read_aside(&self, read: &mut (dyn FnMut() + Send)) {
+        alone_on_a_thread(&self.reading, read);
+    }
+
     fn tidy(&self, shard: ShardId, recorded: Option<LogIndex>) -> anyhow::Result<()> {
         checkpoint_files::remove_nameless(&self.folder(shard), recorded)
             .context("remove an unfinished checkpoint")
@@ -332,6 +372,7 @@ impl ReplicaDisk for DataDisk {
         if !self.has_store() && what.info.slots.is_empty() {
             return restore::without_slots(what, empty, &self.folder(what.shard()));
         }
+        let _inside = tokio::runtime::Handle::current().block_on(self.restores.enter());
         restore::run(
             self.backups.config()?,
             &to_hex(cluster_id),
@@ -446,22 +487,24 @@ pub(crate) fn open(
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     let queue_bytes = what.queue_bytes(node.memory_bytes);
     config.limit_queues(queue_bytes);
+    config.read_budget = node.read_budget.clone();
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
-    let trail = found
-        .stored
+    let (stored, reader) = (found.stored, found.reader);
+    let long = stored
         .as_ref()
-        .map(|stored| Trail::resume(&*found.reader, shard, stored))
-        .unwrap_or_default();
-    let replica =
-        Replica::new(config, found.stored, found.reader).map_err(|error| match error {
-            holdfast_consensus::OpenError::Amnesia(reason) => OpenError::Amnesia(reason),
-            other => {
-                anyhow::Error::new(other).context(format!("{shard}: start the replica")).into()
-            }
-        })?;
+        .and_then(|stored| LongEntries::covered(&*reader, shard, stored, node.memory_bytes));
+    let (trail, replica) = aside(disk, move || {
+        let trail = stored.as_ref().map(|stored| Trail::resume(&*reader, shard, stored));
+        (trail.unwrap_or_default(), Replica::new(config, stored, reader))
+    });
+    let replica = replica.map_err(|error| match error {
+        holdfast_consensus::OpenError::Amnesia(reason) => OpenError::Amnesia(reason),
+        other => anyhow::Error::new(other).context(format!("{shard}: start the replica")).into(),
+    })?;
     let shared = Arc::new(ShardShared::new(shard, raft_id, found.last_entry_ms));
     shared.checkpoint_recorded.store(found.applied.0, Ordering::Relaxed);
+    *lock(&shared.long_entries) = long;
     shared.engine.get_or_init(|| engine_config);
     if disk.has_store() && ClusterSettings::of(&what.spec).backup_log_interval > 0 {
         // Until it hears how far the archive is: it may be the next one to be asked.
@@ -489,7 +532,7 @@ pub(crate) fn open(
         persistence,
         recovery,
         trail,
-        queue_bytes,
+        arrears: Arrears::new(queue_bytes, &node.arrears_bytes, node.memory_bytes),
     };
     Ok(Opened { handle, executor, parts })
 }
@@ -592,7 +635,8 @@ fn find(
         Decision::Amnesiac(reason) => return Err(OpenError::Amnesia(reason)),
     };
     // While the memory is still free.
-    let last_entry_ms = last_entry_ms(&*reader, shard, stored.as_ref());
+    let (log, state) = (&mut reader, stored.as_ref());
+    let last_entry_ms = aside(disk, move || last_entry_ms(&**log, shard, state));
     // A state without a checkpoint is the empty one, whose index is the founding members'.
     let recorded = stored.as_ref().map_or(LogIndex(0), |stored| stored.checkpoint.index);
     let engine = if recorded <= StoredState::GENESIS {

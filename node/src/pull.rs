@@ -16,6 +16,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a chunk for this long the source is given up.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What one holds: the window of its connection, and a chunk in hand.
+pub(crate) const BUFFER_BYTES: u64 = 4 << 20;
+
 /// How many this process has begun.
 static PULLS: AtomicU64 = AtomicU64::new(0);
 

@@ -21,6 +21,9 @@ use std::path::Path;
 const UNREADABLE: &str = "it cannot be restored. If a piece of the log is damaged for good, take it out of the store: the shard \
     goes on from before it. A damaged backup: `holdfast backup delete --force`";
 
+/// What a restore holds besides the data: pieces on their way, and what unpacks them.
+pub(crate) const BUFFER_BYTES: u64 = 32 << 20;
+
 /// A checkpoint that was made of what is in the store.
 pub(crate) struct Restored {
     pub(crate) index: LogIndex,

@@ -6,6 +6,7 @@ use crate::backlog::Backlog;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
 use bytes::Bytes;
+use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{BusyScript, Engine, EngineConfig, Overdue};
 use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
@@ -29,6 +30,22 @@ pub(crate) struct LongEntries {
 }
 
 impl LongEntries {
+    /// A long entry is this part of its node's memory.
+    pub(crate) const PART: u64 = 16;
+
+    /// Those that an earlier process has left in the log before the checkpoint. Later ones are seen when they are replayed.
+    pub(crate) fn covered(
+        log: &dyn LogReader,
+        shard: ShardId,
+        stored: &StoredState,
+        memory_bytes: u64,
+    ) -> Option<Self> {
+        let (last, bytes) = log.long_entries(shard)?;
+        let last = last.min(stored.checkpoint.index);
+        (last > stored.truncated.0 && bytes >= memory_bytes / Self::PART)
+            .then_some(Self { last, bytes })
+    }
+
     /// Whether a node of so much memory, with so much data, could still hold one three times.
     pub(crate) fn are_borne(self, memory_bytes: u64, data_bytes: u64) -> bool {
         data_bytes + 3 * self.bytes <= memory_bytes - memory_bytes / 10
@@ -65,6 +82,10 @@ pub(crate) struct ShardShared {
     pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
+    /// By the executor: it waits for those of other shards.
+    pub(crate) awaits_turn: AtomicBool,
+    /// By the executor: those wait for it, also between its entries.
+    pub(crate) has_turn: AtomicBool,
     /// By the consensus thread of a follower: so does another one, says the primary.
     pub(crate) another_loads: AtomicBool,
     /// By the watchdog: its own load has waited for seconds.
@@ -223,6 +244,8 @@ impl ShardShared {
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
+            awaits_turn: AtomicBool::new(false),
+            has_turn: AtomicBool::new(false),
             another_loads: AtomicBool::new(false),
             load_hangs: AtomicBool::new(false),
             fails_checkpoints: AtomicBool::new(false),

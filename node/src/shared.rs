@@ -28,6 +28,9 @@ pub(crate) struct NodeShared {
     pub(crate) level: u16,
     /// What the process may use.
     pub(crate) memory_bytes: u64,
+    /// See [`crate::consensus_loop::Arrears`].
+    pub(crate) arrears_bytes: Arc<AtomicUsize>,
+    pub(crate) read_budget: holdfast_consensus::ReadBudget,
     /// For the sentinels to remember; see [`crate::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
     /// Has [`crate::hearsay`] ask the other nodes.

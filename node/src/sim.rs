@@ -293,6 +293,8 @@ impl SimNode {
         let marks: Vec<Mark> = lock(&start.checkpoints.marks).values().cloned().collect();
         mark::judge(&marks);
         let shared = Arc::new(NodeShared {
+            arrears_bytes: Arc::default(),
+            read_budget: Default::default(),
             mtls: Mtls::default(),
             cluster_id: start.cluster_id,
             secret: start.secret,

@@ -96,7 +96,10 @@ fn a_pipeline_is_answered_in_full_and_strangers_are_refused() {
     let link = client.link.as_mut().unwrap();
     link.send_bytes(&frames).unwrap();
     for i in 1..=20_000 {
-        let response = link.receive(Duration::from_secs(10)).unwrap();
+        // A node gives signs of life while a frame is slow to come.
+        let mut responses =
+            std::iter::repeat_with(|| link.receive(Duration::from_secs(10)).unwrap());
+        let response = responses.find(|it| !matches!(it, Response::Pong { nonce: 0 })).unwrap();
         let Response::Answer { status: AnswerStatus::Reply, payload, .. } = response else {
             panic!("{response:?}");
         };

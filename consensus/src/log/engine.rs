@@ -29,6 +29,7 @@ use self::purge::Purge;
 use super::failed_sync;
 use super::files::{APPENDED, LogFiles};
 use super::open_files::OpenFiles;
+use super::writer::NOW_BYTES_MAX;
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 use holdfast_platform::durable;
@@ -45,6 +46,9 @@ const BASE: &[u8] = b"b";
 /// A group of raft-engine that only exists to write something when there is nothing to write:
 /// raft-engine does not sync an empty batch. No shard has this number.
 const SYNC_GROUP: u64 = u64::MAX;
+
+/// Writes are joined up to so many bytes of entries. raft-engine reads a block whole, whichever group asks for a part of it.
+const BLOCK_BYTES: usize = 32 << 10;
 
 /// Entries are checked only when they are read, and Raft ends the process if it cannot have one. This file tells the
 /// next process.
@@ -97,6 +101,11 @@ struct BaseRecord {
     floor_term: u64,
     #[prost(uint64, tag = "10")]
     floor_index: u64,
+    /// See [`LogReader::long_entries`]; 0: none.
+    #[prost(uint64, tag = "11")]
+    long_index: u64,
+    #[prost(uint64, tag = "12")]
+    long_bytes: u64,
 }
 
 type Groups = Arc<Mutex<BTreeMap<ShardId, Group>>>;
@@ -292,6 +301,11 @@ impl RaftEngineStore {
                 batch.add_command(id, Command::Compact { index: first.index });
             }
             batch.add_entries::<Entries>(id, &write.entries).map_err(engine_error)?;
+            for long in write.entries.iter().filter(|it| it.data.len() >= long_reads::LONG_BYTES) {
+                group.base.long_index = long.index;
+                group.base.long_bytes = group.base.long_bytes.max(long.data.len() as u64);
+                base_changed |= !bugs::active(Bug::LongEntryForgotten);
+            }
         }
         if let Some(hs) = write.hard_state {
             let record = HardRecord { term: hs.term.0, vote: hs.vote.0, commit: hs.commit.0 };
@@ -306,6 +320,9 @@ impl RaftEngineStore {
         if let Some((index, term)) = write.truncate {
             group.base.truncated_index = index.0;
             group.base.truncated_term = term.0;
+            if index.0 >= group.base.long_index {
+                (group.base.long_index, group.base.long_bytes) = (0, 0);
+            }
             base_changed = true;
             // raft-engine keeps `index` and later.
             batch.add_command(id, Command::Compact { index: index.0 + 1 });
@@ -436,7 +453,19 @@ impl LogStore for RaftEngineStore {
     fn write(&mut self, batch: &[LogWrite], sync: bool) -> Result<(), LogError> {
         let sync = sync || batch.iter().any(|w| w.sync);
         let mut out = LogBatch::with_capacity(batch.len() * 2);
+        let mut joined = 0;
         for write in batch {
+            let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
+            if joined > 0
+                && bytes > 0
+                && joined + bytes > self.block_bytes()
+                && !bugs::active(Bug::BlocksOfAllShards)
+            {
+                // The sync of the last one covers this: a full file is synced before the next is begun.
+                self.engine.write(&mut out, false).map_err(engine_error)?;
+                (out, joined) = (LogBatch::default(), 0);
+            }
+            joined += bytes;
             self.add(&mut out, write)?;
             if write.reset.is_some() || !write.entries.is_empty() {
                 self.note_end(write.shard, write.entries.last());
@@ -500,6 +529,12 @@ impl LogStore for RaftEngineStore {
 }
 
 impl RaftEngineStore {
+    /// Who has asked [`LogStore::has_to_wait`] must not meet the end of a file between two blocks of its write.
+    fn block_bytes(&self) -> usize {
+        let left = self.file_bytes.saturating_sub(self.end.load(Ordering::Relaxed));
+        if left > 2 * NOW_BYTES_MAX as u64 { BLOCK_BYTES } else { NOW_BYTES_MAX }
+    }
+
     fn note_end(&mut self, shard: ShardId, last: Option<&Entry>) {
         match last.filter(|entry| entry.data.len() > long_reads::LONG_BYTES) {
             Some(entry) => self.long_ends.insert(shard, (entry.index, entry.term)),
@@ -576,6 +611,13 @@ impl LogReader for Reader {
 
     fn refuse_beyond(&mut self, bytes_max: fn() -> u64) {
         self.block_bytes_max = bytes_max;
+    }
+
+    fn long_entries(&self, shard: ShardId) -> Option<(LogIndex, u64)> {
+        let groups = lock(&self.groups);
+        let base =
+            groups.get(&shard).map(|group| &group.base).filter(|base| base.long_index > 0)?;
+        Some((LogIndex(base.long_index), base.long_bytes))
     }
 }
 

@@ -21,8 +21,8 @@ pub mod side_record;
 pub mod votes;
 pub mod writer;
 
-/// So much of a log is read at once by who goes through all of it.
-const PART_BYTES: u64 = 16 << 20;
+/// So much of a log is read at once by who goes through all of it: that may be all shards of a node together.
+const PART_BYTES: u64 = 1 << 20;
 
 /// Why a log could not be read or written. A failed *write* or *sync* is never retried: the process
 /// ends, because what is on disk is then unknown.
@@ -98,6 +98,11 @@ pub trait LogReader: Send {
     /// For a reader that can do without some entries: a very long one is read only if it has no more bytes than this says
     /// just then. It is held twice meanwhile.
     fn refuse_beyond(&mut self, _bytes_max: fn() -> u64) {}
+
+    /// Of the entries of 16 MiB or more that may still be in the log: the index of the last, and the length of the longest.
+    fn long_entries(&self, _shard: ShardId) -> Option<(LogIndex, u64)> {
+        None
+    }
 }
 
 /// The data of the newest entry that was proposed with some, if it is among the last few.

@@ -31,7 +31,7 @@ const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 const PURGE_EVERY: Duration = Duration::from_secs(10);
 
 /// What a caller writes itself: the copy takes less than 100 µs.
-const NOW_BYTES_MAX: usize = 256 << 10;
+pub(super) const NOW_BYTES_MAX: usize = 256 << 10;
 /// A write that took longer has waited for the disk; the next ones are the thread's, until one is quick again.
 const SLOW: Duration = Duration::from_millis(5);
 

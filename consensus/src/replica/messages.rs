@@ -28,6 +28,9 @@ impl Replica {
             }
         }
         let drops_late_orders = message.drops_late_orders;
+        if message.asks_again && !bugs::active(Bug::LeftEntriesComeLate) {
+            self.long_appends.retain(|((to, _), _)| *to != message.from);
+        }
         let message = message_from_wire(message)?;
         if message.to != self.cfg.raft_id.0 {
             return Err(StepError::Invalid("for another replica"));
@@ -93,7 +96,13 @@ impl Replica {
             self.pump();
         }
         let index = message.index;
-        self.step_raft(message)?;
+        // It would be read from the disk only to be thrown away, and keep other groups from reading.
+        let is_repetition =
+            kind == MessageType::MsgHeartbeatResponse && self.is_probe_under_way(from);
+        self.raw.store().refuse_reads_to_send(is_repetition);
+        let stepped = self.step_raft(message);
+        self.raw.store().refuse_reads_to_send(false);
+        stepped?;
         if matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote) {
             self.fit_refusal(from, index);
         }

@@ -1,59 +1,165 @@
 //! What a follower's executor has been given and has not applied. One that is slower than its primary would gather
 //! entries until its node runs out of memory; so it takes no more for a while, and lags in its log instead.
+//!
+//! Each replica may hold a few entries of any length, which is too much where dozens share a small node. So they also count
+//! what they hold together, and keep to their shares while that is much.
 
+use crate::core::hosting::QUEUES_PART;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// For an executor that does not get on. It may need a decision that is still to come.
+/// An executor that does not get on may need a decision that is still to come: it gets so many shares, up to so many bytes.
+const STUCK_SHARES: usize = 4;
 const STUCK_BYTES_MAX: usize = 256 << 20;
 /// Longer than a busy machine keeps a thread waiting.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
-/// So many are taken however long they are: what is dropped has to be sent again.
+/// Longer than a script may take. Other replicas wait no longer for an executor that is at one entry, or loads.
+const COUNTED_FOR: Duration = Duration::from_secs(30);
+/// So many are taken however long they are, unless the node is full: what is dropped has to be sent again.
 const ENTRIES_MIN: u64 = 4;
+/// Likewise so many bytes, however small the share is.
+const BYTES_MIN: usize = 4 << 20;
 
-pub(super) struct Arrears {
-    /// For an executor that gets on.
-    bytes_max: usize,
+pub(crate) struct Arrears {
+    /// This replica's share of its node.
+    share_bytes: usize,
     /// The last entry of each batch, and its bytes.
     batches: VecDeque<(LogIndex, usize)>,
     bytes: usize,
+    /// Of entries that the disk has not taken yet.
+    unwritten_bytes: usize,
     /// What the executor had applied at the last look, and since when it has had more to do than that.
     progress: (LogIndex, Duration),
+    excused: Duration,
+    /// Of the last entries that were left, until they are asked for again.
+    left_bytes: Option<usize>,
+    /// Since when this replica has waited for the others, and has had nothing to do.
+    idle_since: Option<Duration>,
+    /// What all replicas of the node hold and are about to give back; from where on it is full; this one's part.
+    of_node: Arc<AtomicUsize>,
+    of_node_max: usize,
+    counted: usize,
 }
 
 impl Arrears {
-    pub(super) fn new(bytes_max: u64) -> Self {
-        let bytes_max = bytes_max.try_into().unwrap_or(usize::MAX);
-        Self { bytes_max, batches: VecDeque::new(), bytes: 0, progress: Default::default() }
+    pub(crate) fn new(share_bytes: u64, of_node: &Arc<AtomicUsize>, memory_bytes: u64) -> Self {
+        let size = |bytes: u64| bytes.try_into().unwrap_or(usize::MAX);
+        Self {
+            share_bytes: size(share_bytes),
+            batches: VecDeque::new(),
+            bytes: 0,
+            unwritten_bytes: 0,
+            progress: Default::default(),
+            excused: Duration::ZERO,
+            left_bytes: None,
+            idle_since: None,
+            of_node: Arc::clone(of_node),
+            // Two kinds of queue.
+            of_node_max: size(memory_bytes / QUEUES_PART * 2),
+            counted: 0,
+        }
     }
 
     pub(super) fn add(&mut self, now: Duration, last: LogIndex, bytes: usize, applied: LogIndex) {
         self.forget(now, applied);
         self.batches.push_back((last, bytes));
         self.bytes += bytes;
+        self.idle_since = None;
     }
 
-    /// The executor is at something else than entries, and so needs no decision.
-    pub(super) fn excuse(&mut self, now: Duration) {
+    /// The executor waits for those of other shards, each of which has its turn: that is as good as getting on.
+    pub(super) fn await_turn(&mut self, now: Duration) {
         self.progress.1 = now;
     }
 
-    /// A decision that a stuck executor needs comes within `decided_within` entries.
-    pub(super) fn are_too_large(
+    /// Tells the other replicas what this one holds. They do not wait for an executor that may never get on.
+    pub(super) fn count(&mut self, now: Duration, applied: LogIndex, unwritten_bytes: usize) {
+        self.forget(now, applied);
+        self.unwritten_bytes = unwritten_bytes;
+        let gets_on = now < self.progress.1 + COUNTED_FOR;
+        let counted = unwritten_bytes + if gets_on { self.bytes } else { 0 };
+        let former = std::mem::replace(&mut self.counted, counted);
+        if counted != former {
+            self.of_node.fetch_add(counted.wrapping_sub(former), Ordering::Relaxed);
+        }
+    }
+
+    fn is_node_full(&self) -> bool {
+        self.of_node.load(Ordering::Relaxed) > self.of_node_max
+            && !bugs::active(Bug::ArrearsOfEachAlone)
+    }
+
+    /// Whether a primary is to wait for its executor: it could keep the node full for as long as clients write.
+    pub(super) fn crowd_others_out(&self) -> bool {
+        self.bytes > self.share_bytes && self.is_node_full()
+    }
+
+    /// Whether more than a share has to wait. Not for long, or busy shards could starve this one.
+    pub(super) fn must_wait(&mut self, now: Duration) -> bool {
+        if !self.is_node_full() {
+            self.idle_since = None;
+            return false;
+        }
+        let is_overdue = self.batches.is_empty()
+            && self.unwritten_bytes == 0
+            && now >= *self.idle_since.get_or_insert(now) + STUCK_AFTER;
+        !is_overdue || self.of_node.load(Ordering::Relaxed) / 2 > self.of_node_max
+    }
+
+    /// [`Self::are_too_large`], for entries that have come.
+    pub(super) fn leave(
+        &mut self,
+        now: Duration,
+        applied: LogIndex,
+        bytes: usize,
+        decided_within: u64,
+    ) -> bool {
+        let are_left = self.are_too_large(now, applied, bytes, decided_within);
+        if are_left {
+            self.left_bytes.get_or_insert(bytes);
+        }
+        are_left
+    }
+
+    /// Once, when entries that were left would be taken. Their leader would wait as long as they could be under way.
+    pub(super) fn asks_again(
         &mut self,
         now: Duration,
         applied: LogIndex,
         decided_within: u64,
     ) -> bool {
+        let asks = self
+            .left_bytes
+            .is_some_and(|bytes| !self.are_too_large(now, applied, bytes, decided_within));
+        self.left_bytes.take_if(|_| asks).is_some()
+    }
+
+    /// The executor is at something else than entries, and so needs no decision.
+    pub(super) fn excuse(&mut self, now: Duration) {
+        self.excused = now;
+    }
+
+    /// Whether to leave `more_bytes`. A decision that a stuck executor needs comes within `decided_within` entries.
+    fn are_too_large(
+        &mut self,
+        now: Duration,
+        applied: LogIndex,
+        more_bytes: usize,
+        decided_within: u64,
+    ) -> bool {
         self.forget(now, applied);
-        let is_stuck =
-            now >= self.progress.1 + STUCK_AFTER || bugs::active(Bug::ArrearsOfAnyMachine);
-        let (bytes_max, entries_min) = if is_stuck {
-            (STUCK_BYTES_MAX, decided_within)
-        } else {
-            (self.bytes_max, ENTRIES_MIN)
+        let is_stuck = now >= self.progress.1.max(self.excused) + STUCK_AFTER;
+        let (bytes_max, entries_min) = match is_stuck {
+            _ if bugs::active(Bug::ArrearsOfAnyMachine) => (STUCK_BYTES_MAX, decided_within),
+            true => (STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes), decided_within),
+            false if self.must_wait(now) => {
+                return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;
+            }
+            false => (BYTES_MIN.max(self.share_bytes), ENTRIES_MIN),
         };
         self.bytes > bytes_max
             && self.batches.back().is_some_and(|(last, _)| last.0 > applied.0 + entries_min)
@@ -70,24 +176,74 @@ impl Arrears {
     }
 }
 
+impl Drop for Arrears {
+    fn drop(&mut self) {
+        self.of_node.fetch_sub(self.counted, Ordering::Relaxed);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Entries of a megabyte.
-    fn of_entries(count: u64, bytes_max: u64) -> Arrears {
-        let mut arrears = Arrears::new(bytes_max);
+    fn of_entries(count: u64, share_bytes: u64) -> Arrears {
+        filled(Arrears::new(share_bytes, &Arc::default(), u64::MAX), count)
+    }
+
+    fn filled(mut arrears: Arrears, count: u64) -> Arrears {
         (1..=count)
             .for_each(|index| arrears.add(Duration::ZERO, LogIndex(index), 1 << 20, LogIndex(0)));
+        arrears.count(Duration::ZERO, LogIndex(0), 0);
         arrears
     }
 
     #[test]
     fn arrears_of_a_stuck_executor_are_too_large_if_they_are_both_long_and_many() {
         let are_too_large = |count, decided_within| {
-            of_entries(count, 16 << 20).are_too_large(STUCK_AFTER, LogIndex(0), decided_within)
+            of_entries(count, 64 << 20).are_too_large(STUCK_AFTER, LogIndex(0), 0, decided_within)
         };
         assert!(are_too_large(257, 10) && !are_too_large(256, 10) && !are_too_large(300, 300));
+    }
+
+    #[test]
+    fn followers_of_a_full_node_keep_to_their_share() {
+        let of_node = Arc::default();
+        let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
+        let is_refused =
+            |count, more| with(count).are_too_large(Duration::ZERO, LogIndex(0), more, 256);
+        assert!(!is_refused(4, 7 << 20) && is_refused(5, 1));
+        let mut others = [with(40), with(40)];
+        assert!(!is_refused(0, 512 << 10) && is_refused(0, 7 << 20) && is_refused(1, 1));
+        // A decision that one may need still comes.
+        assert!(!others[0].are_too_large(STUCK_AFTER, LogIndex(0), 7 << 20, 40));
+        assert!(others[0].are_too_large(STUCK_AFTER, LogIndex(0), 1, 39));
+        others[0].count(STUCK_AFTER, LogIndex(0), 0);
+        assert!(is_refused(0, 7 << 20), "it is at a slow script");
+        others[0].await_turn(COUNTED_FOR);
+        others[0].count(COUNTED_FOR, LogIndex(0), 0);
+        assert!(is_refused(0, 7 << 20), "it waits for those of others");
+        others[0].count(2 * COUNTED_FOR, LogIndex(0), 0);
+        assert!(!is_refused(4, 7 << 20), "it may never get on");
+        others[1].count(STUCK_AFTER, LogIndex(40), 70 << 20);
+        assert!(is_refused(0, 7 << 20));
+        drop(others);
+        assert_eq!(of_node.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn busy_shards_do_not_keep_another_one_waiting_for_long() {
+        let of_node = Arc::default();
+        let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
+        let (busy, mut idle) = (with(70), with(0));
+        assert!(busy.crowd_others_out() && !idle.crowd_others_out());
+        assert!(idle.leave(Duration::ZERO, LogIndex(0), 1 << 20, 256));
+        let asks = [STUCK_AFTER / 2, STUCK_AFTER, STUCK_AFTER]
+            .map(|now| idle.asks_again(now, LogIndex(0), 256));
+        assert_eq!(asks, [false, true, false]);
+        assert!(!idle.leave(STUCK_AFTER, LogIndex(0), 1 << 20, 256));
+        let _more = with(70);
+        assert!(idle.must_wait(STUCK_AFTER));
     }
 
     #[test]
@@ -96,13 +252,13 @@ mod tests {
         for applied in 0..20 {
             let now = Duration::from_secs(applied);
             assert_eq!(
-                arrears.are_too_large(now, LogIndex(applied), 256),
+                arrears.are_too_large(now, LogIndex(applied), 0, 256),
                 applied < 14,
                 "{applied}"
             );
         }
         let mut loading = of_entries(30, 16 << 20);
         loading.excuse(STUCK_AFTER);
-        assert!(loading.are_too_large(STUCK_AFTER, LogIndex(0), 256));
+        assert!(loading.are_too_large(STUCK_AFTER, LogIndex(0), 0, 256));
     }
 }

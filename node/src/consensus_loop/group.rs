@@ -56,6 +56,8 @@ const GATHER_MAX: Duration = Duration::from_micros(500);
 /// Entries committed and not yet applied; beyond that nothing is proposed, so that a slow command
 /// does not pile up entries in memory (at most this many of about 1 MiB).
 const APPLY_LAG_MAX: u64 = 128;
+/// So a decision about an entry comes within so many after it.
+const DECIDED_WITHIN: u64 = 2 * APPLY_LAG_MAX;
 
 /// Committed entries, and their bytes, that may wait on a replica which does not lead: its executor is woken for
 /// many at once, and at each tick. A replica that is elected has to apply them first, which takes a millisecond or
@@ -179,7 +181,7 @@ impl Group {
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
-            arrears: Arrears::new(parts.queue_bytes),
+            arrears: parts.arrears,
             trail: parts.trail,
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
@@ -309,9 +311,10 @@ impl Group {
         if shared.loads.load(Ordering::Relaxed) {
             self.arrears.excuse(now);
         }
+        let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !message.entries.is_empty()
             && message.term == self.term.0
-            && (self.arrears.are_too_large(now, shared.applied_index(), 2 * APPLY_LAG_MAX)
+            && (self.arrears.leave(now, shared.applied_index(), bytes, DECIDED_WITHIN)
                 || self.stays_behind(&message, &shell.node.room))
             && shared.standstill().is_none()
         {
@@ -484,6 +487,12 @@ impl Group {
     /// them leave when all groups have gone on.
     pub(crate) fn go_on(&mut self, now: Duration, shell: &mut Shell, out: &mut Outputs) {
         self.look_at_attempt(now, shell);
+        if self.replica.is_replaying() {
+            self.count_arrears(now);
+            // Those that fill the node may be waiting for this one.
+            let has_turn = self.handle.shared.has_turn.load(Ordering::Relaxed);
+            self.replica.hold_replay(!has_turn && self.arrears.must_wait(now));
+        }
         self.propose(now, shell);
         loop {
             self.replica.ready(now, out);
@@ -504,6 +513,7 @@ impl Group {
             self.propose(now, shell);
         }
         self.give_to_executor(now, shell);
+        self.count_arrears(now);
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
             if self.handle.shared.standstill().is_some() || self.trail.holds_any() {
@@ -514,6 +524,13 @@ impl Group {
         if !self.awaited.is_empty() {
             self.end_changes();
         }
+    }
+
+    fn count_arrears(&mut self, now: Duration) {
+        if self.handle.shared.awaits_turn.load(Ordering::Relaxed) {
+            self.arrears.await_turn(now);
+        }
+        self.arrears.count(now, self.handle.shared.applied_index(), self.replica.unwritten_bytes());
     }
 
     fn propose(&mut self, now: Duration, shell: &mut Shell) {
@@ -590,8 +607,8 @@ impl Group {
         if shared.loads.load(Ordering::Relaxed) {
             return true;
         }
-        let lags =
-            || self.given_to_executor.0.saturating_sub(shared.applied_index().0) > APPLY_LAG_MAX;
+        let lag_max = if self.arrears.crowd_others_out() { 0 } else { APPLY_LAG_MAX };
+        let lags = || self.given_to_executor.0.saturating_sub(shared.applied_index().0) > lag_max;
         if !lags() {
             return false;
         }
@@ -649,6 +666,8 @@ impl Group {
                 HEARTBEAT_RESPONSE => {
                     Heard::from(&*self.handle.shared).tell(message);
                     message.loads = self.handle.shared.loads.load(Ordering::Relaxed);
+                    let applied = self.handle.shared.applied_index();
+                    message.asks_again = self.arrears.asks_again(now, applied, DECIDED_WITHIN);
                     self.disks.tell(&shell.node.room, message);
                 }
                 VOTE_RESPONSE => {

@@ -18,6 +18,7 @@ mod scrubs;
 mod shard_clock;
 mod trail;
 
+pub(crate) use arrears::Arrears;
 pub(crate) use group::{Group, recovery_of};
 pub(crate) use trail::Trail;
 

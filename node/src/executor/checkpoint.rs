@@ -452,7 +452,8 @@ impl Executor {
         }
         let index = self.applied;
         self.checkpoint.begun_bytes = self.shared.used_memory.load(Ordering::Relaxed);
-        let (mut outlet, receiver) = Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes);
+        let (mut outlet, receiver) =
+            Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes, self.memory.shards());
         outlet.is_patient = self.checkpoint.too_slow >= TOO_SLOW_MAX;
         let target = Target {
             folder: self.checkpoint.folder.clone(),

@@ -9,6 +9,7 @@
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
 use crate::allocator::{growth_bytes_max, is_near_limit};
+use crate::core::hosting::queue_bytes;
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -119,8 +120,11 @@ impl MemoryLimit {
             EvictPolicy::NoEviction => {
                 max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize
             }
-            // So much is always let in.
-            _ => max / NEAR_OVERRUN_PART + GROWTH_MIN_EVICTING,
+            // So much is always let in, but a node does not bear it of many shards at once.
+            _ => {
+                max / NEAR_OVERRUN_PART
+                    + GROWTH_MIN_EVICTING.min(2 * OVERRUN / self.shards() as usize)
+            }
         };
         let mut found = self.found_excess.get().min(excess);
         if !is_serving && !bugs::active(Bug::OverrunAfterRestart) {
@@ -171,6 +175,7 @@ impl Executor {
             self.memory.was_overrun = former.was_overrun;
         }
         self.engine.set_eviction(self.memory.eviction);
+        self.bound_buffers();
         self.limit_code();
     }
 
@@ -179,6 +184,14 @@ impl Executor {
         self.engine.set_eviction(self.memory.eviction);
         self.engine.report_scripts_to(Arc::clone(&self.shared.script));
         self.engine.heed(Arc::clone(&self.shared.overdue));
+        self.bound_buffers();
+    }
+
+    /// What stays from one command to the next, which `maxmemory` does not count.
+    fn bound_buffers(&mut self) {
+        let bytes = queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize;
+        self.engine.bound_script_garbage(bytes);
+        self.replies.share_bytes = Some(bytes / 2);
     }
 
     /// `is_awaited`: what comes next was proposed by this primary.

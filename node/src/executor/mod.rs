@@ -582,7 +582,7 @@ impl Executor {
             }
         }
         self.outcomes.clear();
-        links::empty(&mut self.outcomes.buf);
+        links::empty(&mut self.outcomes.buf, self.replies.share_bytes.unwrap_or(usize::MAX));
     }
 
     /// Executing something else than the other replicas would be worse than stopping. The process and its

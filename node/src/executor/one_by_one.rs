@@ -10,6 +10,7 @@ use holdfast_engine::{may_take_much, replay};
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
+use std::sync::atomic::Ordering;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -137,18 +138,26 @@ impl Executor {
             && !bugs::active(Bug::ReplaysAllAtOnce);
         replay.pass.take_if(|(pass, taken)| clock::since(*taken) >= WAIT_MAX || !pass.renew());
         if waits && replay.pass.is_none() {
+            self.shared.awaits_turn.store(true, Ordering::Relaxed);
             replay.pass = Some((TURNSTILE.enter(WAIT_MAX), clock::instant()));
+            self.shared.awaits_turn.store(false, Ordering::Relaxed);
         }
     }
 
     /// After an entry. A shard that has gone beyond its share goes on alone: the node may have borne that only of one at a time,
     /// and the entries that free it are to come.
     pub(super) fn let_other_shards_go(&mut self, index: LogIndex) {
-        let Some(replay) = self.replay.as_ref().filter(|replay| replay.pass.is_some()) else {
-            return;
-        };
-        if index >= replay.end || !replay.was_within || !self.is_beyond_share(replay.least) {
+        let goes_on = self.replay.as_ref().is_some_and(|replay| {
+            replay.pass.is_some()
+                && index < replay.end
+                && replay.was_within
+                && self.is_beyond_share(replay.least)
+        });
+        if !goes_on {
             self.replay.iter_mut().for_each(|replay| replay.pass = None);
+        }
+        if self.shared.has_turn.load(Ordering::Relaxed) != goes_on {
+            self.shared.has_turn.store(goes_on, Ordering::Relaxed);
         }
     }
 }
@@ -156,7 +165,7 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     #[test]
     fn one_is_inside_at_a_time() {

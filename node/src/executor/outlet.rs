@@ -1,6 +1,7 @@
 //! The way of a checkpoint's bytes to the thread that writes them: between two turns, or from within a command.
 
 use crate::checkpoint_disk::Slice;
+use crate::core::hosting::queue_bytes;
 use crate::lock::lock;
 use crate::shard_shared::ShardShared;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
@@ -28,6 +29,8 @@ pub(super) struct Outlet {
     shared: Arc<ShardShared>,
     /// Of the node.
     memory_bytes: u64,
+    /// Fewer than [`SLICES_QUEUED_MAX`] where many shards share a small node: a backup has all of them write at once.
+    slices_max: usize,
     /// To give the last ones up has not helped: this primary was not moved, and a new copy may need its checkpoint.
     pub(super) is_patient: bool,
     waits: Arc<Mutex<Waits>>,
@@ -42,9 +45,25 @@ struct Waits {
 }
 
 impl Outlet {
-    pub(super) fn new(shared: Arc<ShardShared>, memory_bytes: u64) -> (Self, Receiver<Slice>) {
+    pub(super) fn new(
+        shared: Arc<ShardShared>,
+        memory_bytes: u64,
+        shards: u64,
+    ) -> (Self, Receiver<Slice>) {
         let (slices, receiver) = bounded(SLICES_QUEUED_MAX + 2);
-        (Self { slices, shared, memory_bytes, is_patient: false, waits: Arc::default() }, receiver)
+        let slices_max =
+            (queue_bytes(memory_bytes, shards) as usize / SLICE_BYTES).min(SLICES_QUEUED_MAX);
+        (
+            Self {
+                slices,
+                shared,
+                memory_bytes,
+                slices_max,
+                is_patient: false,
+                waits: Arc::default(),
+            },
+            receiver,
+        )
     }
 
     /// Not in a simulation, which has no limit, and no thread to wait for.
@@ -54,7 +73,7 @@ impl Outlet {
 
     /// For a slice and the end, without waiting.
     pub(super) fn has_room(&self) -> bool {
-        self.slices.len() < SLICES_QUEUED_MAX
+        self.slices.len() < self.slices_max
     }
 
     pub(super) fn hangs(&self) -> bool {
@@ -107,7 +126,7 @@ mod tests {
     fn a_primary_gives_up_a_checkpoint_whose_disk_hangs() {
         let shared = Arc::new(ShardShared::new(ShardId(1), RaftId(1), 0));
         shared.publish_role(true, Term(1), NodeId(1));
-        let (outlet, writer) = Outlet::new(shared, 1 << 30);
+        let (outlet, writer) = Outlet::new(shared, 1 << 30, 1);
         let (mut in_engine, (ended, end)) = (outlet.clone(), bounded(1));
         std::thread::spawn(move || {
             in_engine.take(vec![0; 40 * SLICE_BYTES]);
@@ -121,7 +140,7 @@ mod tests {
     #[test]
     fn and_one_whose_disk_is_slow_if_it_has_an_heir() {
         let shared = Arc::new(ShardShared::new(ShardId(1), RaftId(1), 0));
-        let (outlet, _writer) = Outlet::new(Arc::clone(&shared), 1 << 30);
+        let (outlet, _writer) = Outlet::new(Arc::clone(&shared), 1 << 30, 1);
         let is_sent_after = |spent| {
             lock(&outlet.waits).spent += spent;
             outlet.send(Slice::Bytes(Vec::new()))

@@ -17,8 +17,6 @@ use std::time::{Duration, Instant};
 
 /// Much is this part of the node's memory.
 const PART: u64 = 8;
-/// A long entry is this part of it.
-const LONG_ENTRY_PART: u64 = 16;
 /// Nothing takes so much in less time, so shorter entries cost no system call.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -109,7 +107,7 @@ impl Executor {
     #[inline]
     pub(super) fn note_length(&mut self, entry: &Committed) {
         let bytes = entry.data.len() as u64;
-        if limit_bytes().is_some_and(|limit| bytes >= limit / LONG_ENTRY_PART) {
+        if limit_bytes().is_some_and(|limit| bytes >= limit / LongEntries::PART) {
             let mut long = lock(&self.shared.long_entries);
             let bytes = long.map_or(bytes, |before| before.bytes.max(bytes));
             *long = Some(LongEntries { last: entry.index, bytes });

@@ -59,6 +59,7 @@ impl Executor {
             });
         }
         effects.clear();
+        effects.shrink_to(Effect::KEPT_MAX);
         self.outcomes.effects = effects;
     }
 
