@@ -174,6 +174,7 @@ impl Engine {
             self.serve_waiters(batch.seed, index, &mut position, out);
         }
         self.space.end_lookups(&self.cfg.limits);
+        self.space.scripting.end_record();
         if !self.space.effects.list.is_empty() {
             self.space.effects.move_to(&mut out.effects);
         }
@@ -340,9 +341,9 @@ impl Engine {
         self.space.scripting.busy = Some(busy);
     }
 
-    /// The interpreter keeps no more than this of what scripts have left behind. Nothing that they see depends on it.
-    pub fn bound_script_garbage(&mut self, bytes: usize) {
-        self.space.scripting.garbage_max = bytes;
+    /// For an engine that shares its process with others.
+    pub fn bound_interpreter(&mut self, bounds: crate::InterpreterBounds) {
+        self.space.scripting.bounds = bounds;
     }
 
     /// Equal where the same libraries of functions are loaded.

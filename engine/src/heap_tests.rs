@@ -212,6 +212,10 @@ fn nor_is_a_result_built_that_has_no_room() {
             "100*ZADD z# 1 ${long}; 100*SADD s# ${long}; 100*RPUSH l# {long}; 100*GEOADD g# 1 1 ${long}"
         ),
     );
+    for name in 0..100 {
+        client.run(&format!("SET w{name} {name}{long}"));
+        client.run(&expanded(&format!("RPUSH names# {name}"), 0));
+    }
     for command in [
         "ZRANGESTORE to# z# 0 -1",
         "ZUNIONSTORE to# 1 z#",
@@ -223,6 +227,7 @@ fn nor_is_a_result_built_that_has_no_room() {
         "GEOSEARCHSTORE to# g# FROMLONLAT 1 1 BYRADIUS 1 km",
         "SORT s# ALPHA LIMIT 0 1 STORE to#",
         "EVAL return(redis.call('SUNION',KEYS[1])) 1 s#",
+        "SORT names# BY w* ALPHA LIMIT 0 1 STORE to#",
         "SPOP s# 100",
         "LMOVEM l# to# LEFT RIGHT COUNT 100 BULK",
     ] {

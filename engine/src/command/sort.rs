@@ -86,18 +86,25 @@ impl Lookups {
 }
 
 /// What a BY pattern has named. The elements of a list may all be the same, so each text is kept once.
-struct Texts(HashSet<Rc<[u8]>, FixedState>);
+struct Texts {
+    kept: HashSet<Rc<[u8]>, FixedState>,
+    scratch: growth::Scratch,
+}
 
 impl Texts {
-    fn new() -> Self {
-        Self(HashSet::with_hasher(FixedState::with_seed(hash::current_seed())))
+    fn new(scratch: growth::Scratch) -> Self {
+        Self { kept: HashSet::with_hasher(FixedState::with_seed(hash::current_seed())), scratch }
     }
 
+    /// Empty once they are too long together.
     fn keep(&mut self, text: &[u8]) -> Rc<[u8]> {
-        let known = self.0.get(text).filter(|_| !bugs::active(Bug::ResultsGathered));
+        let known = self.kept.get(text).filter(|_| !bugs::active(Bug::ResultsGathered));
         known.cloned().unwrap_or_else(|| {
+            if !self.scratch.take(Item::Bytes(text)) {
+                return Rc::default();
+            }
             let kept: Rc<[u8]> = text.into();
-            self.0.insert(Rc::clone(&kept));
+            self.kept.insert(Rc::clone(&kept));
             kept
         })
     }
@@ -235,11 +242,12 @@ impl<'a> Options<'a> {
             return Ok(self.arranged(elements, |_, _| Ordering::Equal));
         };
         // A key that is missing comes first.
-        let mut texts = Texts::new();
+        let mut known = Texts::new(growth::Scratch::of_record(keys));
         let texts: Vec<_> = all
-            .map(|at| lookups.get(keys, pattern, elements.get(at)).map(|text| texts.keep(&text)))
+            .map(|at| lookups.get(keys, pattern, elements.get(at)).map(|text| known.keep(&text)))
             .collect();
         lookups.check(keys)?;
+        known.scratch.check()?;
         Ok(self.arranged(elements, |a, b| texts[a].cmp(&texts[b])))
     }
 

@@ -91,6 +91,7 @@ impl Engine {
         self.holding.skipped = ctx.reply.skipped();
         let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
         self.space.end_lookups(&self.cfg.limits);
+        self.space.scripting.end_record();
         if saw_due {
             out.truncate(start);
             self.space.effects.list.clear();

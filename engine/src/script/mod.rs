@@ -30,6 +30,7 @@ pub(crate) mod command;
 mod convert;
 mod host;
 mod json;
+mod kept;
 pub(crate) mod library;
 mod log;
 mod meter;
@@ -56,6 +57,7 @@ use std::sync::Arc;
 
 pub use busy::{BusyScript, Kill};
 pub(crate) use cache::Cache;
+pub use kept::InterpreterBounds;
 pub(crate) use library::{Function, Libraries, lengths_in_dump};
 use meter::Meter;
 use queue::Queue;
@@ -153,8 +155,12 @@ pub(crate) struct Scripting {
     pub(crate) busy: Option<Arc<BusyScript>>,
     /// Not replicated; `None` until the first script.
     vm: Option<Box<vm::Vm>>,
-    /// Bytes that scripts may leave in it. Not replicated.
-    pub(crate) garbage_max: usize,
+    /// Nor are these.
+    pub(crate) bounds: InterpreterBounds,
+    /// In the present record or read.
+    has_run: bool,
+    /// Likewise: a library, which may never be called on this shard.
+    has_loaded_much: bool,
 }
 
 impl Scripting {
@@ -177,7 +183,9 @@ impl Scripting {
             seed,
             busy: None,
             vm: None,
-            garbage_max: usize::MAX,
+            bounds: InterpreterBounds::NONE,
+            has_run: false,
+            has_loaded_much: false,
         }
     }
 
@@ -262,10 +270,13 @@ impl Scripting {
             let name = text::of(&name);
             return Err(format!("Library '{name}' already exists"));
         }
+        let _turn = self.bounds.turn_to_load(code);
         let mut vm = self.take_vm();
+        let before = vm.lasting_memory();
         vm.shared.meter.set_level(level);
         let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
+        self.has_loaded_much |= vm.lasting_memory().saturating_sub(before) > self.bounds.share;
         self.put_vm_back(vm);
         Ok((name, registered?))
     }
@@ -293,7 +304,17 @@ impl Scripting {
     /// What a script has left goes at once: the next one may never come.
     fn put_vm_back(&mut self, mut vm: Box<vm::Vm>) {
         let is_bounded = !bugs::active(Bug::EachInterpreterKeepsMuch);
-        self.vm = vm.tidy(if is_bounded { self.garbage_max } else { usize::MAX }).then_some(vm);
+        self.vm = vm.tidy(if is_bounded { self.bounds.share } else { usize::MAX }).then_some(vm);
+        self.has_run = true;
+    }
+
+    /// Code for which the process has no room goes only now, or a transaction would take one replica many times as long as another.
+    #[inline]
+    pub(crate) fn end_record(&mut self) {
+        if std::mem::take(&mut self.has_run) {
+            let has_loaded_much = std::mem::take(&mut self.has_loaded_much);
+            self.vm.take_if(|vm| has_loaded_much || !vm.fits(self.bounds));
+        }
     }
 
     /// Approximate bytes. Without the interpreter, as in Redis: no eviction would make it smaller.

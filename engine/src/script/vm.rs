@@ -4,6 +4,7 @@ use super::api;
 use super::busy::BusyScript;
 use super::cache::Sha;
 use super::host::{Failure, Host, Registered};
+use super::kept::{InterpreterBounds, Kept};
 use super::library;
 use super::meter::{self, Meter, Stop};
 use super::trial::{self, Turns};
@@ -24,8 +25,6 @@ const COMPILE_BUDGET: u64 = 100_000_000;
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
 const KEPT_SOURCE_MAX: usize = 4 * 1024 * 1024;
-/// So many stay however little memory there is.
-const KEPT_SCRIPTS_MIN: usize = 32;
 /// In a row, to be rid of less than [`KEPT_MEMORY_MAX`].
 const COLLECTIONS_MAX: usize = 7;
 /// Or when compiling them took so many instructions. No record must take much longer on a replica that has none of
@@ -170,6 +169,7 @@ pub(crate) struct Vm {
     compiled_len: usize,
     /// Memory that no collection would free: what compiling took, and what the last one left.
     lasting_memory: usize,
+    kept: Kept,
     /// The interpreter empties it when it counts what a script holds.
     functions: Table,
     /// Must not be used again.
@@ -230,6 +230,7 @@ impl Vm {
             compiled_work: 0,
             compiled_len: 0,
             lasting_memory: lua.used_memory(),
+            kept: Kept::default(),
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
@@ -240,19 +241,24 @@ impl Vm {
         Ok(vm)
     }
 
-    /// Readies it for the next script; false: that needs a new one.
+    /// Whether the process has room for its code.
+    pub(super) fn fits(&mut self, bounds: InterpreterBounds) -> bool {
+        self.kept.fits(self.lasting_memory, self.compiled_work > CHEAP_WORK_MAX, bounds)
+    }
+
+    pub(super) fn lasting_memory(&self) -> usize {
+        self.lasting_memory
+    }
+
+    /// Readies it for the next script, with no more than `garbage_max` left behind; false: that needs a new one.
     ///
     /// Its memory differs between replicas, so that decides only where compiling again is cheap: one replica would compile
-    /// for each call what another one keeps. Of garbage it keeps no more than `garbage_max`, and of the code of many scripts
-    /// twice that.
+    /// for each call what another one keeps.
     pub(super) fn tidy(&mut self, garbage_max: usize) -> bool {
         let is_fit = !self.spoiled
             && self.compiled.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
-            && self.compiled_len < KEPT_SOURCE_MAX
-            && (self.compiled.len() <= KEPT_SCRIPTS_MIN
-                || self.compiled_work > CHEAP_WORK_MAX
-                || self.lasting_memory / 2 < garbage_max);
+            && self.compiled_len < KEPT_SOURCE_MAX;
         let memory = self.lua.used_memory() + self.shared.host().error_bytes;
         // A collection goes through all that lasts, so it waits for half as much.
         let garbage_max = garbage_max.max(self.lasting_memory / 2).min(KEPT_MEMORY_MAX);
@@ -261,6 +267,9 @@ impl Vm {
             return is_fit;
         }
         self.shared.host().error_bytes = 0;
+        if ["KEYS", "ARGV"].iter().any(|name| self.globals.raw_set(*name, false).is_err()) {
+            return false;
+        }
         // Each one only halves the interpreter's own buffers.
         for _ in (0..COLLECTIONS_MAX).take_while(|_| garbage < KEPT_MEMORY_MAX) {
             if self.lua.gc_collect().is_err() {
@@ -533,22 +542,34 @@ mod tests {
 
     #[test]
     fn an_interpreter_among_many_keeps_little() {
-        let mut scripting = super::super::Scripting::new(0, 0);
-        scripting.garbage_max = 512 << 10;
-        let mut vm = scripting.take_vm();
-        let code = b"local t = {} for i = 1, 3 do t[i] = ('x'):rep(2^20 + i) end";
-        vm.compile(&[0; 20], code, "@user_script").unwrap().call::<()>(()).unwrap();
-        scripting.put_vm_back(vm);
-        let vm = scripting.take_vm();
-        assert!(vm.lua.used_memory() < 1 << 20 && !vm.compiled.is_empty());
-        scripting.put_vm_back(vm);
-        for number in 0..200 {
-            let (mut vm, code) =
-                (scripting.take_vm(), format!("return '{number}{}'", "x".repeat(16_000)));
-            vm.compile(&[number; 20], code.as_bytes(), "@user_script").unwrap();
-            assert!(vm.lua.used_memory() < 2 << 20);
-            scripting.put_vm_back(vm);
-        }
+        let mut shards = [(); 8].map(|()| {
+            let mut scripting = super::super::Scripting::new(100_000_000, 0);
+            scripting.bounds = InterpreterBounds { share: 512 << 10, all: 4 << 20 };
+            scripting
+        });
+        let run = |shard: &mut super::super::Scripting, name, code: &str| {
+            let mut vm = shard.take_vm();
+            vm.compile(&[name; 20], code.as_bytes(), "@user_script")
+                .unwrap()
+                .call::<()>(())
+                .unwrap();
+            shard.put_vm_back(vm);
+            assert!(shard.vm.is_some(), "the next script of the record finds it");
+            shard.end_record();
+            shard.vm.as_ref().map_or(0, |vm| vm.lua.used_memory())
+        };
+        let garbage = "local t = {} for i = 1, 3 do t[i] = ('x'):rep(2^20 + i) end";
+        assert!((1..1 << 20).contains(&run(&mut shards[0], 0, garbage)));
+        let long = format!("local text = '{}'", "x".repeat(1 << 20));
+        let kept = shards.each_mut().map(|shard| run(shard, 1, &long));
+        assert!(kept[0] > 1 << 20, "one may have more than its share while there is room");
+        assert!(kept.iter().sum::<usize>() < 7 << 20, "{kept:?}");
+        // What is only loaded does not take that room.
+        let [mut first, ..] = shards;
+        let library = format!("#!lua name=l\n{long} redis.register_function('f', function() end)");
+        first.register_library(library.as_bytes(), false, crate::LEVEL).unwrap();
+        first.end_record();
+        assert!(first.vm.is_none());
     }
 
     #[test]
