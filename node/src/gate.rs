@@ -1,35 +1,80 @@
 //! Bounds how many of a node's shards do at once what takes each of them megabytes. The orders for all shards come together.
 
+use crate::lock::lock;
+use std::sync::Mutex;
+use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
-pub(crate) struct Gate(Semaphore);
+/// When nobody has got in for so long, those inside may hang: at one object of a store, say.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+
+pub(crate) struct Gate {
+    places: Semaphore,
+    /// When one was taken last.
+    entered: Mutex<Instant>,
+    /// One more, while those are stalled.
+    spare: Semaphore,
+    stalled_after: Duration,
+}
 
 impl Gate {
     /// Those inside take about an eighth of the node's memory; one gets in whatever it takes.
     pub(crate) fn new(memory_bytes: u64, bytes_each: u64) -> Self {
-        Self(Semaphore::new((memory_bytes / 8 / bytes_each).clamp(1, 1024) as usize))
+        Self {
+            places: Semaphore::new((memory_bytes / 8 / bytes_each).clamp(1, 1024) as usize),
+            entered: Mutex::new(Instant::now()),
+            spare: Semaphore::new(1),
+            stalled_after: STALLED_AFTER,
+        }
     }
 
     /// In the order of their coming.
     pub(crate) async fn enter(&self) -> SemaphorePermit<'_> {
-        self.0.acquire().await.expect("nobody closes it")
+        tokio::select! {
+            biased;
+            place = self.places.acquire() => {
+                *lock(&self.entered) = Instant::now();
+                place.expect("nobody closes it")
+            }
+            spare = self.spare_place() => spare,
+        }
+    }
+
+    async fn spare_place(&self) -> SemaphorePermit<'_> {
+        let place = self.spare.acquire().await.expect("nobody closes it");
+        loop {
+            let stalled_at = *lock(&self.entered) + self.stalled_after;
+            if Instant::now() >= stalled_at {
+                return place;
+            }
+            tokio::time::sleep_until(stalled_at).await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use tokio::time::timeout;
 
     #[tokio::test]
     async fn a_small_node_lets_one_in_at_a_time() {
         for (mib, has_second) in [(256, false), (512, false), (1024, true)] {
-            let gate = Gate::new(mib << 20, 48 << 20);
+            let gate =
+                Gate { stalled_after: 100 * STALLED_AFTER, ..Gate::new(mib << 20, 48 << 20) };
             let _first = gate.enter().await;
-            assert_eq!(
-                tokio::time::timeout(Duration::ZERO, gate.enter()).await.is_ok(),
-                has_second
-            );
+            assert_eq!(timeout(Duration::ZERO, gate.enter()).await.is_ok(), has_second);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_others_pass_one_that_hangs_one_by_one() {
+        let gate = Gate { stalled_after: Duration::from_millis(10), ..Gate::new(0, 1) };
+        let _hangs = gate.enter().await;
+        for _ in 0..3 {
+            let _inside = timeout(STALLED_AFTER, gate.enter()).await.unwrap();
+            assert!(timeout(3 * gate.stalled_after, gate.enter()).await.is_err());
         }
     }
 }

@@ -9,7 +9,7 @@
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
 use crate::allocator::{growth_bytes_max, is_near_limit};
-use crate::core::hosting::queue_bytes;
+use crate::core::hosting::{QUEUES_PART, queue_bytes};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -190,7 +190,8 @@ impl Executor {
     /// What stays from one command to the next, which `maxmemory` does not count.
     fn bound_buffers(&mut self) {
         let bytes = queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize;
-        self.engine.bound_script_garbage(bytes);
+        let all = (self.node.memory_bytes / QUEUES_PART) as usize;
+        self.engine.bound_interpreter(holdfast_engine::InterpreterBounds { share: bytes, all });
         self.replies.share_bytes = Some(bytes / 2);
     }
 
