@@ -98,7 +98,7 @@ impl Arrears {
         self.bytes > self.share_bytes && self.is_node_full()
     }
 
-    /// Whether more than a share has to wait. Not for long, or busy shards could starve this one.
+    /// Whether more than a share has to wait. Not for long while the node is just full, or busy shards could starve this one.
     pub(super) fn must_wait(&mut self, now: Duration) -> bool {
         if !self.is_node_full() {
             self.idle_since = None;
@@ -107,7 +107,8 @@ impl Arrears {
         let is_overdue = self.batches.is_empty()
             && self.unwritten_bytes == 0
             && now >= *self.idle_since.get_or_insert(now) + STUCK_AFTER;
-        !is_overdue || self.of_node.load(Ordering::Relaxed) / 2 > self.of_node_max
+        !is_overdue
+            || self.of_node.load(Ordering::Relaxed) > self.of_node_max + self.of_node_max / 4
     }
 
     /// [`Self::are_too_large`], for entries that have come.
@@ -242,7 +243,7 @@ mod tests {
             .map(|now| idle.asks_again(now, LogIndex(0), 256));
         assert_eq!(asks, [false, true, false]);
         assert!(!idle.leave(STUCK_AFTER, LogIndex(0), 1 << 20, 256));
-        let _more = with(70);
+        let _more = with(11);
         assert!(idle.must_wait(STUCK_AFTER));
     }
 
