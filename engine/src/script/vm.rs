@@ -565,11 +565,11 @@ mod tests {
         assert!(kept[0] > 1 << 20, "one may have more than its share while there is room");
         assert!(kept.iter().sum::<usize>() < 7 << 20, "{kept:?}");
         // What is only loaded does not take that room.
-        let [mut first, ..] = shards;
+        let mut alone = shards.into_iter().last().unwrap();
         let library = format!("#!lua name=l\n{long} redis.register_function('f', function() end)");
-        first.register_library(library.as_bytes(), false, crate::LEVEL).unwrap();
-        first.end_record();
-        assert!(first.vm.is_none());
+        alone.register_library(library.as_bytes(), false, crate::LEVEL).unwrap();
+        alone.end_record();
+        assert!(alone.vm.is_none());
     }
 
     #[test]

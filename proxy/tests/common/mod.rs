@@ -13,6 +13,7 @@ use holdfast_proxy::{Config, Hex};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,9 +25,14 @@ use tonic::{Request as Call, Response as Reply, Status};
 pub(crate) const CLUSTER: [u8; 16] = [7; 16];
 pub(crate) const SECRET: [u8; 32] = [8; 32];
 
-/// An address on loopback that nobody uses.
+/// An address on loopback that nobody uses. Below the ports that the kernel hands out: it could give one of those to
+/// somebody else, or to the next call, before it is bound.
 pub(crate) fn free_addr() -> SocketAddr {
-    StdListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let next = || (std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed)) % 4_000;
+    let addrs =
+        std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], 5_000 + next() as u16)));
+    addrs.take(4_000).find(|addr| StdListener::bind(addr).is_ok()).unwrap()
 }
 
 /// The data of a shard, shared by its nodes as if it were replicated.
