@@ -530,11 +530,31 @@ pub enum Bug {
     EvaluatedBeyondLimit = 304,
     /// A long append that a follower has left is sent again only when it cannot be under way any more.
     LeftEntriesComeLate = 305,
+    /// All executors of a node take what they need for a moment at once.
+    SurgesAllAtOnce = 306,
+    /// A read that combines values copies them whatever memory is left.
+    ReadsCombineAnything = 307,
+    /// A follower whose log does not reach back to the archive leaves a gap there, though others have that log.
+    NewCopyLeavesGap = 308,
+    /// Interpreters that run nothing keep their code while busy ones have no room for theirs.
+    IdleCodeStays = 309,
+    /// A replica without room for its code compiles it for each record of a backlog.
+    FollowerCompilesEachRecord = 310,
+    /// A follower at a slow entry takes hundreds of long ones, however little memory its node has left.
+    SlowFollowerTakesAll = 311,
+    /// For balance a shard is handed to a replica that is at a few slow entries.
+    BalanceToLateReplica = 312,
+    /// Logs keep any number of short entries, each of which takes memory.
+    LogIndexUnbounded = 313,
+    /// A short entry holds the buffer in which it was received.
+    ShortEntryHoldsBuffer = 314,
+    /// A replica executes the reads of transactions that nobody waits for, however far behind it is.
+    LateReadsAllExecuted = 315,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 205] = [
+    const OF_TESTS: [Self; 215] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -740,6 +760,16 @@ impl Bug {
         Self::AllShardsReadAtOnce,
         Self::EvaluatedBeyondLimit,
         Self::LeftEntriesComeLate,
+        Self::SurgesAllAtOnce,
+        Self::ReadsCombineAnything,
+        Self::NewCopyLeavesGap,
+        Self::IdleCodeStays,
+        Self::FollowerCompilesEachRecord,
+        Self::SlowFollowerTakesAll,
+        Self::BalanceToLateReplica,
+        Self::LogIndexUnbounded,
+        Self::ShortEntryHoldsBuffer,
+        Self::LateReadsAllExecuted,
     ];
 
     /// All others.
