@@ -343,6 +343,18 @@ pub fn on_disk_of(folder: &Path) -> Option<(u64, u64)> {
     (total > 0).then_some((left, total))
 }
 
+/// The same, for what makes many small files: no greater part of it is left than of the files that it can have.
+pub fn for_files_on_disk_of(folder: &Path) -> Option<(u64, u64)> {
+    let ((left, total), disk) = (on_disk_of(folder)?, rustix::fs::statvfs(folder).ok()?);
+    Some((left.min(left_by_files(total, disk.f_favail, disk.f_files)), total))
+}
+
+fn left_by_files(total_bytes: u64, files_left: u64, files: u64) -> u64 {
+    let left = (u128::from(total_bytes) * u128::from(files_left)).checked_div(files.into());
+    // Not every file system counts its files.
+    left.and_then(|left| left.try_into().ok()).unwrap_or(u64::MAX)
+}
+
 /// There was no room for what was to be written.
 pub fn is_lack_of_room(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
@@ -499,5 +511,11 @@ mod tests {
         fs::remove_dir_all(&folder).unwrap();
         fs::create_dir(&folder).unwrap();
         assert!(room.is_replaced());
+    }
+
+    #[test]
+    fn a_disk_whose_files_run_out_is_as_full_for_small_ones() {
+        assert_eq!(left_by_files(20 << 30, 131_072, 1_310_720), 2 << 30);
+        assert_eq!(left_by_files(20 << 30, 0, 0), u64::MAX);
     }
 }

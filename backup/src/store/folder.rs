@@ -100,11 +100,16 @@ impl Folder {
         let folder = folder_of(&upload.path).to_owned();
         let is_log = name.rsplit('/').next().and_then(Piece::parse).is_some();
         let fits = if is_log { has_room_for_log } else { has_room };
-        match blocking(move || Ok(room::on_disk_of(&folder))).await? {
-            Some((left, total)) if !fits(left, total, len) => Err(Failure::Other(format!(
-                "the disk is nearly full, {left} bytes are left; `holdfast backup prune` removes what has had \
+        let look = move || Ok(room::on_disk_of(&folder).zip(room::for_files_on_disk_of(&folder)));
+        match blocking(look).await? {
+            Some(((left, total), (by_files, _)))
+                if !fits(left, total, len) || !fits(by_files, total, 0) =>
+            {
+                Err(Failure::Other(format!(
+                    "the disk is nearly full, of bytes or of files: {left} bytes are left; `holdfast backup prune` removes what has had \
                  its time, and with `--log-before BACKUP` more"
-            ))),
+                )))
+            }
             _ => Ok(upload),
         }
     }
