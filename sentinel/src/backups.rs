@@ -64,7 +64,10 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     let is_kept =
         settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
     let useless_ms = [group.topology.resharded_ms, backups.replacement_due_ms(now_ms)];
-    let gaps_ms = useless_ms.into_iter().filter(|_| is_kept).chain([gap_ms]);
+    let gaps_ms = useless_ms
+        .into_iter()
+        .filter(|_| is_kept)
+        .chain(backups.may_follow_gap(now_ms).then_some(gap_ms));
     let after_gap = || backups.wanted_after(gaps_ms, is_kept, now_ms);
     let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
         return;

@@ -19,6 +19,8 @@ const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;
 const ENOUGH_BYTES_MIN: u64 = 512 * 1024;
 /// A node keeps a quarter of its disk for logs that are not archived; they are taken before half of that is used.
 const DISK_PART: u64 = 8;
+/// Likewise it keeps one entry for so many bytes of its memory, and they are taken when a quarter of that is used.
+const MEMORY_BYTES_PER_ENTRY: u64 = 8 * 48;
 /// After a failure; as long as failures go on, each pause is twice the last one, but no longer than a minute.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
@@ -58,6 +60,8 @@ struct Progress {
     /// Of the node's log when it archived last.
     bytes: u64,
     failures: u32,
+    /// The last answer was one of them.
+    has_failed: bool,
     trouble: String,
 }
 
@@ -83,7 +87,33 @@ impl Archivist {
         };
         let shards = &view.topology.shards;
         self.shards.retain(|id, _| shards.iter().any(|shard| shard.id() == *id));
-        shards.iter().filter_map(|shard| self.shard(now, interval, shard, view)).collect()
+        let crowding = self.crowding(view);
+        let order = |shard: &v1::ShardInfo| {
+            let interval = if crowding.contains(&shard.id()) { Duration::ZERO } else { interval };
+            self.shard(now, interval, shard, view)
+        };
+        shards.iter().filter_map(order).collect()
+    }
+
+    /// Shards with more than their share of the entries that a node keeps for the archive, if it would soon drop some.
+    fn crowding(&self, view: &ClusterView) -> BTreeSet<ShardId> {
+        let mut crowding = BTreeSet::new();
+        for info in view.topology.nodes.iter().filter(|info| info.memory_bytes > 0) {
+            let Some(node) = view.nodes.get(&info.id()) else { continue };
+            let kept = |replica: &v1::ReplicaStatus| {
+                // One that fails is tried anyway, and may have dropped its entries.
+                let progress = self.shards.get(&replica.shard()).filter(|it| it.failures == 0);
+                let archived = progress.map_or(0, |it| it.archived.0);
+                if archived == 0 { 0 } else { replica.applied_index.saturating_sub(archived) }
+            };
+            let all: u64 = node.replicas.iter().map(kept).sum();
+            if all > info.memory_bytes / MEMORY_BYTES_PER_ENTRY / 4 {
+                let share = all / node.replicas.len() as u64;
+                let large = node.replicas.iter().filter(|replica| kept(replica) >= share);
+                crowding.extend(large.map(v1::ReplicaStatus::shard));
+            }
+        }
+        crowding
     }
 
     fn shard(
@@ -118,10 +148,12 @@ impl Archivist {
         }
         // Followers first; after a failure another one.
         nodes.sort_by_key(|node| (*node == primary, *node));
-        let other = progress.failures > 0 || progress.node == primary;
-        if other || !nodes.contains(&progress.node) {
-            progress.node = *nodes.get(progress.failures as usize % nodes.len().max(1))?;
-        }
+        let place = match nodes.iter().position(|node| *node == progress.node) {
+            Some(last) if progress.has_failed => (last + 1) % nodes.len(),
+            Some(last) if progress.node != primary || progress.failures > 0 => last,
+            _ => 0,
+        };
+        progress.node = *nodes.get(place)?;
         (progress.asked, progress.is_last) = (true, ends);
         progress.begun = Some(now);
         progress.bytes = log_bytes(view, progress.node, shard.id());
@@ -139,7 +171,7 @@ impl Archivist {
         answer: Result<v1::ArchiveLogReply, String>,
     ) -> Option<Command> {
         let progress = self.shards.get_mut(&order.shard)?;
-        progress.asked = false;
+        (progress.asked, progress.has_failed) = (false, answer.is_err());
         match answer {
             // It has not had its turn on that node, which says nothing about the store.
             Ok(reply)
@@ -284,6 +316,7 @@ mod tests {
         assert_eq!(archivist.answered(ms(now + 60_000), 7, &order, Ok(busy)), None);
         assert_eq!(archivist.status().1, "503");
         let order = only(archivist.step(ms(now + 60_000), MINUTE, &view));
+        assert_eq!(order.node, NodeId(2), "who has only had no turn is asked again");
         assert!(archivist.answered(ms(now + 60_000), 7, &order, Ok(reply(50))).is_some());
         assert_eq!(archivist.status(), (500, String::new()));
     }
@@ -302,6 +335,18 @@ mod tests {
     fn who_has_no_store_is_not_asked() {
         let mut archivist = Archivist::default();
         assert_eq!(archivist.step(ms(0), MINUTE, &three_nodes()), []);
+    }
+
+    #[test]
+    fn a_small_node_is_archived_from_before_it_drops_entries() {
+        let (mut archivist, mut view) = (Archivist::default(), view());
+        topology_mut(&mut view).nodes[2].memory_bytes = 150 << 20;
+        let order = only(archivist.step(ms(0), MINUTE, &view));
+        archivist.answered(ms(100), 7, &order, Ok(reply(50)));
+        for (applied_index, orders) in [(100_000, 0), (110_000, 1)] {
+            status_mut(&mut view, 3).applied_index = applied_index;
+            assert_eq!(archivist.step(ms(1_000), MINUTE, &view).len(), orders);
+        }
     }
 
     #[test]

@@ -241,7 +241,9 @@ fn check_target(
 /// A new primary serves when it has applied its whole log, and clients wait until then.
 fn has_much_to_apply(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
     let status = view.status(replica.node(), shard.id(), replica.raft_id());
-    status.is_some_and(|s| s.applied_index + LAG_ENTRIES_MAX < s.commit_index)
+    let is_late =
+        |s: &v1::ReplicaStatus| s.applies_late && !bugs::active(Bug::BalanceToLateReplica);
+    status.is_some_and(|s| s.applied_index + LAG_ENTRIES_MAX < s.commit_index || is_late(s))
 }
 
 /// The fit replica with the most applied entries on the node that leads the fewest shards; one in trouble
@@ -433,6 +435,16 @@ mod tests {
         };
         assert_eq!(lag(2), Some(NodeId(3)));
         assert_eq!(lag(3), None);
+    }
+
+    #[test]
+    fn balance_waits_for_a_replica_that_is_at_slow_entries() {
+        let mut view = unbalanced();
+        for node in [2, 3].map(NodeId) {
+            let replicas = &mut view.nodes.get_mut(&node).unwrap().replicas;
+            replicas.iter_mut().for_each(|status| status.applies_late = true);
+        }
+        assert_eq!(towards_balance(&view), None);
     }
 
     #[test]

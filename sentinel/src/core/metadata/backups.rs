@@ -156,6 +156,23 @@ impl Backups {
         self.wanted(dated_ms.or_else(|| is_owed.then_some(self.scheduled_until_ms + 1))?, now_ms)
     }
 
+    /// Whether one may follow a gap in the archive now. Where writes outrun the line to the store gaps never end, and backups
+    /// one after the other would take that line, and fill the store: after a few in a day each waits twice as long as the last.
+    pub fn may_follow_gap(&self, now_ms: u64) -> bool {
+        const AT_ONCE: usize = 6;
+        const PAUSE_MS: u64 = 2 * 60 * 1000;
+        let is_recent = |it: &&v1::Backup| {
+            (1..=now_ms).contains(&it.ended_ms) && now_ms < it.ended_ms + 24 * HOUR_MS
+        };
+        let made = || {
+            self.backups.iter().filter(is_recent).filter(|it| it.due_ms > 0 && it.error.is_empty())
+        };
+        let Some((last, more)) = made().next_back().zip(made().count().checked_sub(AT_ONCE)) else {
+            return true;
+        };
+        now_ms >= last.ended_ms + (PAUSE_MS << more).min(4 * HOUR_MS)
+    }
+
     /// A resharding has ended.
     pub(super) fn owe(&mut self) {
         self.owed_from = self.last_number + 1;
@@ -396,6 +413,21 @@ mod tests {
     }
 
     const DAY_MS: u64 = 24 * HOUR_MS;
+
+    #[test]
+    fn gaps_that_never_end_are_followed_by_a_few_backups_a_day() {
+        let (mut backups, mut begun) = (Backups::default(), Vec::new());
+        for now_ms in (TIME_MS..TIME_MS + 3 * DAY_MS).step_by(120_000) {
+            let wanted = backups.wanted_after([now_ms].into_iter(), true, now_ms);
+            if let Some(begin) = wanted.filter(|_| backups.may_follow_gap(now_ms)) {
+                let change = BackupChange { step: Some(BackupStep::Begin(begin)) };
+                backups.apply(now_ms, &shards(), &change).unwrap();
+                end(&mut backups, now_ms, "");
+                begun.push(now_ms - TIME_MS);
+            }
+        }
+        assert!(begun[5] < HOUR_MS / 4 && (20..50).contains(&begun.len()), "{begun:?}");
+    }
 
     /// Ends the backup under way a minute after `now_ms`.
     fn end(backups: &mut Backups, now_ms: u64, error: &str) {
