@@ -11,6 +11,10 @@ use raft::eraftpb::{
 
 use crate::error::StepError;
 use crate::state::Entry;
+use holdfast_proto::bugs::{self, Bug};
+
+/// Of an entry that is received.
+const COPIED_LEN_MAX: usize = 64 << 10;
 
 /// Changes in one membership entry. Bounds what a damaged message may make us allocate.
 const CHANGES_MAX: usize = 64;
@@ -113,7 +117,9 @@ fn entry_from_wire(wire: v1::RaftEntry) -> Result<Entry, StepError> {
     }
     entry.term = wire.term;
     entry.index = wire.index;
-    entry.data = wire.data;
+    // It is a part of a buffer that all groups share, and the log's cache may keep it for long.
+    let is_short = wire.data.len() <= COPIED_LEN_MAX && !bugs::active(Bug::ShortEntryHoldsBuffer);
+    entry.data = if is_short { Bytes::copy_from_slice(&wire.data) } else { wire.data };
     entry.context = wire.context;
     Ok(entry)
 }
@@ -164,6 +170,15 @@ pub(crate) fn single_change(kind: ConfChangeType, id: u64) -> ConfChangeSingle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_entry_holds_no_long_buffer() {
+        let received = Bytes::from(vec![0; 1 << 20]);
+        let _entry =
+            entry_from_wire(v1::RaftEntry { data: received.slice(..100), ..Default::default() })
+                .unwrap();
+        assert!(received.is_unique());
+    }
 
     #[test]
     fn messages_survive_the_wire() {

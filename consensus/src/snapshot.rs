@@ -189,6 +189,12 @@ impl Replica {
         index.0 <= log.committed || log.match_term(index.0, term.0)
     }
 
+    /// The entry after which the log begins, and its last one.
+    pub fn stored_range(&self) -> (LogIndex, LogIndex) {
+        let truncated = self.raw.store().truncated().0;
+        (truncated, truncated.max(LogIndex(self.raw.raft.raft_log.last_index())))
+    }
+
     /// Entries after this one are wanted by whoever archives the log. `None`: nobody does.
     pub fn keep_log_after(&mut self, archived: Option<LogIndex>) {
         self.archived = archived;

@@ -461,6 +461,19 @@ fn a_quiet_shard_holds_no_dead_files_back_where_room_may_be_scarce() {
 
 /// Its first entries are in rewritten files; those that follow or overwrite them go with their truncation.
 #[test]
+fn short_entries_count_for_what_they_take_when_they_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    let entries = (2..5000).map(|index| entry(index, 1, vec![7])).collect();
+    store
+        .write(&[start(ShardId(1), 5), LogWrite { entries, ..small_write(2, false) }], true)
+        .unwrap();
+    let counts =
+        [256 << 10, u64::MAX].map(|max| read(&*store.reader(), ShardId(1), 2, 5000, max).len());
+    assert_eq!(counts, [1024, 4998]);
+}
+
+#[test]
 fn a_log_that_was_truncated_to_its_end_stays_empty() {
     for (from, to) in [(300, 310), (100, 110)] {
         let dir = tempfile::tempdir().unwrap();

@@ -590,10 +590,13 @@ impl LogReader for Reader {
         let generation =
             lock(&self.groups).get(&shard).map(|g| g.generation).ok_or_else(missing)?;
         let max = usize::try_from(max_bytes).unwrap_or(usize::MAX);
+        // The store counts only their bytes, and a short one takes several times those once it is read.
+        let count_max = (max_bytes / READ_ENTRY_BYTES).max(READ_ENTRIES_MIN);
+        let end = high.0.min(low.0.saturating_add(count_max));
         let (engine, id) = (&self.engine, group_id(shard, generation));
         let fetch = || {
             let mut found = Vec::new();
-            engine.fetch_entries_to::<Entries>(id, low.0, high.0, Some(max), &mut found)?;
+            engine.fetch_entries_to::<Entries>(id, low.0, end, Some(max), &mut found)?;
             Ok(found)
         };
         let bytes_of = |found: &Vec<Entry>| found.iter().map(|entry| entry.data.len()).sum();
@@ -620,6 +623,10 @@ impl LogReader for Reader {
         Some((LogIndex(base.long_index), base.long_bytes))
     }
 }
+
+/// What each entry counts at least towards the bytes of a read, beyond the first so many.
+const READ_ENTRY_BYTES: u64 = 256;
+const READ_ENTRIES_MIN: u64 = 512;
 
 /// Syncs through file handles of its own: a write is never queued behind it, as it would be behind
 /// raft-engine's own sync.

@@ -85,7 +85,7 @@ impl fmt::Debug for LogWrite {
 /// after a restart. Used from the consensus thread while a writer thread writes.
 pub trait LogReader: Send {
     /// Appends entries `low..high` (exclusive) to `out`, stopping early once `max_bytes` of data are
-    /// there, but at least one.
+    /// there (or sooner, if they are many), but at least one.
     fn entries(
         &self,
         shard: ShardId,
