@@ -346,6 +346,27 @@ impl Engine {
         self.space.scripting.bounds = bounds;
     }
 
+    /// Whether the process has had room for the code of the last script.
+    #[inline]
+    pub fn code_room(&self) -> crate::CodeRoom {
+        self.space.scripting.code_room
+    }
+
+    /// Code stays whatever the bounds say, until the room is [given back](Self::give_code_room_back). For one engine at a time.
+    pub fn borrow_code_room(&mut self) {
+        self.space.scripting.code_room = crate::CodeRoom::Borrowed;
+    }
+
+    /// See [`Self::borrow_code_room`].
+    pub fn give_code_room_back(&mut self) {
+        self.space.scripting.look_at_code_room(false);
+    }
+
+    /// To be called every so often: code that was not used since goes if others need its room.
+    pub fn drop_idle_code(&mut self) {
+        self.space.scripting.drop_idle_code();
+    }
+
     /// Equal where the same libraries of functions are loaded.
     pub fn libraries_checksum(&self) -> u32 {
         self.space.scripting.libraries.checksum()

@@ -222,7 +222,7 @@ fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) ->
 
 /// What a write may hold for a moment beside the data, by content. It is refused before it takes more, even if what it would
 /// store is little: every replica would take it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Scratch(usize);
 
 impl Scratch {
@@ -239,9 +239,17 @@ impl Scratch {
         }
     }
 
-    /// For any other command that all replicas execute, such as a read in a script that writes.
-    pub(crate) fn of_record(keys: &mut Keys<'_>) -> Self {
-        if keys.level() >= 24 && keys.clock().apply { Self::of_write(keys) } else { Self::ANY }
+    pub(crate) fn of_bytes(bytes: usize) -> Self {
+        if bugs::active(Bug::ReadsCombineAnything) { Self::ANY } else { Self(bytes) }
+    }
+
+    /// For any other command. If all replicas execute it, such as a read in a script that writes, it must not go by what this one has left.
+    pub(crate) fn of_command(keys: &mut Keys<'_>) -> Self {
+        match keys.level() {
+            _ if !keys.clock().apply => keys.space().read_scratch,
+            ..24 => Self::ANY,
+            _ => Self::of_write(keys),
+        }
     }
 
     pub(crate) fn bear_bytes(self, bytes: usize) -> Result<(), CommandError> {

@@ -248,6 +248,46 @@ fn nor_is_a_result_built_that_has_no_room() {
 }
 
 #[test]
+fn nor_by_a_read() {
+    let mut client = Client::new();
+    let long = "x".repeat(1 << 20);
+    run_for_key(&mut client, 0, &format!("60*ZADD z# 1 ${long}; 60*SADD s# ${long}; SET short# x"));
+    client.run(&expanded(&format!("SETRANGE long# {} x", 30 << 20), 0));
+    for (left_mib, is_refused) in [(40, true), (1000, false)] {
+        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        for command in [
+            "ZINTERCARD 2 z# s#",
+            "ZDIFF 2 z# z#",
+            "SINTERCARD 2 s# s#",
+            "SDIFF s# s#",
+            "SORT_RO s# ALPHA LIMIT 0 0",
+            "LCS short# long# LEN",
+        ] {
+            let before = HELD.get();
+            PEAK.set(before);
+            let reply = client.read(0, &expanded(command, 0)).1;
+            assert_eq!(reply.starts_with("-OOM"), is_refused, "{command}: {reply:.100}");
+            assert!(!is_refused || PEAK.get() - before < 40 << 20, "{command}");
+        }
+    }
+}
+
+#[test]
+fn counts_of_deleted_keys_take_little() {
+    let mut client = Client::new();
+    let count = |client: &mut Client, number: u32| {
+        let key = format!("{{k}}{number:500}").replace(' ', "x");
+        client.run(&format!("PFADD {key} a"));
+        assert_eq!(client.read(0, &format!("PFCOUNT {key}")).1, ":1\r\n");
+        client.run(&format!("DEL {key}"));
+    };
+    count(&mut client, 0);
+    let before = HELD.get();
+    (1..3000).for_each(|number| count(&mut client, number));
+    assert!(HELD.get() - before < 400_000, "{}", HELD.get() - before);
+}
+
+#[test]
 fn a_database_takes_memory_only_for_slots_that_it_uses() {
     let mut client = Client::new();
     client.run("SET key x EX 100");

@@ -4,6 +4,7 @@
 //! What a reply is *for the log* (its length, whether it is too long) is the same on all replicas. Whether its bytes are written down
 //! is each one's own affair, and goes by what its node has left: if they are not, an error takes its place.
 
+use crate::growth::Scratch;
 use crate::lane::{KEPT_BYTES_MAX, SHORT_REPLY};
 use crate::reply::Reply;
 use holdfast_proto::bugs::{self, Bug};
@@ -16,6 +17,7 @@ const ANSWERED_MIN: usize = 64 << 20;
 /// The same for replies that are of use only if the primary fails.
 const SPARE_MIN: usize = 4 << 20;
 const EFFECTS_MIN: usize = 32 << 20;
+const OPERANDS_MIN: usize = 32 << 20;
 
 /// Bytes that a replica holds at most.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +32,8 @@ pub struct ReplyBounds {
     pub(crate) kept: usize,
     /// Of what one record or read tells others.
     pub(crate) effects: usize,
+    /// Of the copies from which one read makes its reply.
+    pub(crate) operands: Scratch,
 }
 
 impl ReplyBounds {
@@ -45,6 +49,7 @@ impl ReplyBounds {
             entry: if is_awaited { usize::MAX } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
             effects: (left / 4).max(EFFECTS_MIN),
+            operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),
         }
     }
 }

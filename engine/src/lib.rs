@@ -68,5 +68,5 @@ pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use overdue::Overdue;
 pub use record_kinds::{may_run_script, may_take_much, reads_by_script};
-pub use script::{BusyScript, InterpreterBounds, Kill, Lender, Lent, Trial};
+pub use script::{BusyScript, CodeRoom, InterpreterBounds, Kill, Lender, Lent, Trial};
 pub use swelling::SwellingBound;

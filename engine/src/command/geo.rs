@@ -382,7 +382,7 @@ impl Search<'_> {
         shape: Shape,
     ) -> Result<Vec<Found>, CommandError> {
         let mut found = Vec::new();
-        let mut scratch = Scratch::of_record(&mut ctx.keys);
+        let mut scratch = Scratch::of_command(&mut ctx.keys);
         let enough = if self.any { self.count } else { usize::MAX };
         // Looked up a second time, but counted once.
         let Some(crate::value::ValueRef::ZSet(zset)) = ctx.keys.peek(key) else {

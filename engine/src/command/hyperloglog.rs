@@ -194,7 +194,10 @@ fn pfselftest(ctx: &mut Ctx<'_>, _args: &[&[u8]]) -> CommandResult {
 /// part of the replicated state, and derived from it: whether a count is still right is told by the
 /// key's version, which every change of the key bumps.
 #[derive(Default)]
-pub(crate) struct Cardinalities(Vec<Option<Remembered>>);
+pub(crate) struct Cardinalities {
+    places: Vec<Option<Remembered>>,
+    key_bytes: usize,
+}
 
 struct Remembered {
     db: u16,
@@ -207,6 +210,8 @@ struct Remembered {
 const REMEMBERED_MAX: usize = 4096;
 /// Longer keys are not worth remembering.
 const REMEMBERED_KEY_MAX: usize = 512;
+/// Of all keys: nothing counts them, and a node may have dozens of shards.
+const KEY_BYTES_MAX: usize = 128 << 10;
 
 impl Cardinalities {
     fn place(db: u16, key: &[u8]) -> usize {
@@ -214,7 +219,7 @@ impl Cardinalities {
     }
 
     fn find(&self, db: u16, key: &[u8], version: u64) -> Option<u64> {
-        let found = self.0.get(Self::place(db, key))?.as_ref()?;
+        let found = self.places.get(Self::place(db, key))?.as_ref()?;
         let same = found.db == db && *found.key == *key && found.version == version;
         same.then_some(found.count)
     }
@@ -223,9 +228,12 @@ impl Cardinalities {
         if key.len() > REMEMBERED_KEY_MAX {
             return;
         }
-        if self.0.is_empty() {
-            self.0.resize_with(REMEMBERED_MAX, || None);
+        self.places.resize_with(REMEMBERED_MAX, || None);
+        let place = &mut self.places[Self::place(db, key)];
+        self.key_bytes -= place.take().map_or(0, |former| former.key.len());
+        if self.key_bytes + key.len() <= KEY_BYTES_MAX {
+            self.key_bytes += key.len();
+            *place = Some(Remembered { db, key: key.into(), version, count });
         }
-        self.0[Self::place(db, key)] = Some(Remembered { db, key: key.into(), version, count });
     }
 }

@@ -3,7 +3,9 @@
 use super::string::STRING_LEN_MAX;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::num::int_arg;
+use crate::value::{StrRef, ValueRef};
 use std::ops::Range;
 
 pub(super) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)];
@@ -24,7 +26,7 @@ struct Match {
 
 fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     // Both are looked up, which may be told as misses, before either is refused.
-    let (a, b) = (operand(ctx, args[1]), operand(ctx, args[2]));
+    let (a, b) = (length(ctx, args[1]), length(ctx, args[2]));
     let (a, b) = (a?, b?);
     let options = Options::parse(&args[3..])?;
     if options.len && options.index {
@@ -32,7 +34,21 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             "ERR If you want both the length and indexes, please just use IDX.",
         ));
     }
-    let lengths = Lengths::new(&a, &b)?;
+    if (a + 1).checked_mul(b + 1).is_none_or(|cells| cells * 4 > STRING_LEN_MAX) {
+        return Err(CommandError::Text(
+            "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
+        ));
+    }
+    // Nothing is in common with an empty string, however long the other one is.
+    let [a, b] = if a.min(b) == 0 {
+        Default::default()
+    } else {
+        if !ctx.keys.clock().apply {
+            Scratch::of_command(&mut ctx.keys).bear_bytes(a + 3 * b + a * b / 8)?;
+        }
+        [copy(ctx, args[1]), copy(ctx, args[2])]
+    };
+    let lengths = Lengths::new(&a, &b);
     if options.len {
         ctx.reply.count(lengths.len);
     } else if options.index {
@@ -50,12 +66,21 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-fn operand(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Vec<u8>, CommandError> {
+fn length(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<usize, CommandError> {
     let value = ctx
         .keys
         .string(key)
         .map_err(|_| CommandError::Text("ERR The specified keys must contain string values"))?;
-    Ok(value.map_or_else(Vec::new, |value| value.bytes(&mut itoa::Buffer::new()).to_vec()))
+    Ok(value.map_or(0, StrRef::len))
+}
+
+/// Of a string whose [`length`] was looked up.
+fn copy(ctx: &mut Ctx<'_>, key: &[u8]) -> Vec<u8> {
+    match ctx.keys.peek(key) {
+        Some(ValueRef::Int(number)) => number.to_string().into_bytes(),
+        Some(ValueRef::Str(bytes)) => bytes.to_vec(),
+        _ => Vec::new(),
+    }
 }
 
 fn reply_matches(ctx: &mut Ctx<'_>, options: &Options, lengths: &Lengths, a: &[u8], b: &[u8]) {
@@ -115,13 +140,7 @@ struct Lengths {
 }
 
 impl Lengths {
-    fn new(a: &[u8], b: &[u8]) -> Result<Self, CommandError> {
-        let cells = (a.len() + 1).checked_mul(b.len() + 1);
-        if cells.is_none_or(|cells| cells * 4 > STRING_LEN_MAX) {
-            return Err(CommandError::Text(
-                "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
-            ));
-        }
+    fn new(a: &[u8], b: &[u8]) -> Self {
         let mut drops_first = vec![0; (a.len() * b.len()).div_ceil(64)];
         // No length is beyond that of the shorter string, which has less than 12 KB.
         let mut row = vec![0u16; if a.is_empty() { 0 } else { b.len() }];
@@ -135,7 +154,7 @@ impl Lengths {
                 (diagonal, left, cell) = (above, *len, cell + 1);
             }
         }
-        Ok(Self { len: row.last().copied().unwrap_or(0).into(), drops_first })
+        Self { len: row.last().copied().unwrap_or(0).into(), drops_first }
     }
 
     fn drops_first(&self, cell: usize) -> bool {

@@ -286,7 +286,7 @@ enum Operation {
 }
 
 fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult {
-    let scratch = Scratch::of_record(&mut ctx.keys);
+    let scratch = Scratch::of_command(&mut ctx.keys);
     let members = match operation {
         Operation::Union => {
             let union = union(ctx, keys, scratch)?;
@@ -368,7 +368,7 @@ impl<'a, 'b> Counting<'a, 'b> {
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Intersection)?;
-    let scratch = Scratch::of_record(&mut ctx.keys);
+    let scratch = Scratch::of_command(&mut ctx.keys);
     let count = intersection(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
@@ -376,7 +376,7 @@ fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Difference)?;
-    let scratch = Scratch::of_record(&mut ctx.keys);
+    let scratch = Scratch::of_command(&mut ctx.keys);
     let count = difference(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
@@ -384,7 +384,7 @@ fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sunioncard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, approximately } = Counting::parse(args, Operation::Union)?;
-    let scratch = Scratch::of_record(&mut ctx.keys);
+    let scratch = Scratch::of_command(&mut ctx.keys);
     let count = if approximately {
         estimated_union(ctx, keys)?
     } else if let [key] = keys {

@@ -242,7 +242,7 @@ impl<'a> Options<'a> {
             return Ok(self.arranged(elements, |_, _| Ordering::Equal));
         };
         // A key that is missing comes first.
-        let mut known = Texts::new(growth::Scratch::of_record(keys));
+        let mut known = Texts::new(growth::Scratch::of_command(keys));
         let texts: Vec<_> = all
             .map(|at| lookups.get(keys, pattern, elements.get(at)).map(|text| known.keep(&text)))
             .collect();
@@ -287,7 +287,7 @@ impl Elements {
     /// The elements of a value, in its order, and whether it is a set, which has none.
     fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(Self, bool), CommandError> {
         let mut elements = Self::default();
-        let mut scratch = growth::Scratch::of_record(&mut ctx.keys);
+        let mut scratch = growth::Scratch::of_command(&mut ctx.keys);
         let value = ctx.keys.get(key);
         let mut take = |item: Item<'_>| scratch.take(item).then(|| elements.push(item));
         match value {

@@ -111,7 +111,7 @@ impl<'a> Request<'a> {
             scratch: if form == Form::Store {
                 Scratch::of_write(&mut ctx.keys)
             } else {
-                Scratch::of_record(&mut ctx.keys)
+                Scratch::of_command(&mut ctx.keys)
             },
         };
         request.options(options, operation, form)?;

@@ -34,6 +34,7 @@ impl Engine {
         out: &mut Vec<u8>,
     ) -> ReadOutcome {
         hash::enter(self.cfg.hash_seed);
+        self.space.read_scratch = self.holding.bounds.operands;
         let mut args = SmallVec::new();
         if parse_array(body, &mut args).is_err() || args.is_empty() {
             Reply::new(out, resp3).error("ERR Protocol error: malformed request");

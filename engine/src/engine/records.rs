@@ -4,6 +4,7 @@ use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::command::{self, Ctx, Registered, cost};
 use crate::growth::OUT_OF_MEMORY;
+use crate::growth::Scratch;
 use crate::keyspace::{Clock, Keys, Keyspace, WATCHED_DEADLINE};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
@@ -268,6 +269,8 @@ impl Engine {
         self.commands += 1;
         let rng = Rng::new(place.seed, place.index, place.position).at_level(self.space.level);
         let now_ms = self.time_ms;
+        self.space.read_scratch =
+            if is_optional { self.holding.bounds.operands } else { Scratch::ANY };
         let clock = Clock { now_ms, applied_ms: now_ms, apply: !is_read, script: false };
         let mut ctx = Ctx {
             keys: self.space.keys(place.db, clock),

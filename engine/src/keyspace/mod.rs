@@ -16,7 +16,7 @@ use crate::command::hyperloglog::Cardinalities;
 use crate::effect::Effects;
 use crate::entry::{Deadline, Entry, EntryRef};
 use crate::evict::EvictionConfig;
-use crate::growth::Growth;
+use crate::growth::{Growth, Scratch};
 use crate::hash;
 use crate::level;
 use crate::lookahead::{prefetch, prefetch_both_ends};
@@ -68,6 +68,8 @@ pub(crate) struct Keyspace {
     pub(crate) no_touch: bool,
     /// The client of the present command takes the cluster for Valkey.
     pub(crate) for_valkey: bool,
+    /// What the present read may hold beside its reply. Bounded only if replicas need not agree on that reply.
+    pub(crate) read_scratch: Scratch,
     /// See [`Keys::charge`].
     pub(crate) charged: usize,
     /// See [`Engine::heed`](crate::Engine::heed).
@@ -155,6 +157,7 @@ impl Keyspace {
             eviction: EvictionConfig::default(),
             no_touch: false,
             for_valkey: false,
+            read_scratch: Scratch::ANY,
             charged: 0,
             overdue: None,
             torn: false,

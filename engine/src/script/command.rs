@@ -393,7 +393,6 @@ fn script(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         (b"LOAD", [body]) => {
             let (_, code) = shebang::of_script(body).map_err(error)?;
             let sha = sha1::digest(body);
-            let _turn = ctx.keys.space().scripting.bounds.turn_to_load(code);
             with_vm(ctx, |vm, _| vm.compile(&sha, code, "@user_script").map(drop))
                 .map_err(compile_error)?;
             ctx.keys.space().scripting.cache.insert(body, true);

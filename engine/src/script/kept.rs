@@ -1,15 +1,13 @@
 //! What the interpreters of a process keep between scripts. `maxmemory` does not count it, a node may have dozens, and
 //! libraries go to all of them. Nothing that a script sees depends on it.
 
+use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Compiled code takes up to so many times its source.
-const CODE_FACTOR: usize = 20;
 
 /// Bytes of compiled code. The memory is the process's, so this is too.
 static OF_ALL: AtomicUsize = AtomicUsize::new(0);
-static LOADING: Mutex<()> = Mutex::new(());
+/// How often code has not fitted.
+static REFUSALS: AtomicUsize = AtomicUsize::new(0);
 
 /// How much interpreters may keep, bytes.
 #[derive(Clone, Copy, Debug)]
@@ -22,17 +20,27 @@ pub struct InterpreterBounds {
 
 impl InterpreterBounds {
     pub(super) const NONE: Self = Self { share: usize::MAX, all: usize::MAX };
+}
 
-    /// All shards load the same code in the same moment. If it may not fit their shares, they take turns.
-    pub(super) fn turn_to_load(self, code: &[u8]) -> Option<MutexGuard<'static, ()>> {
-        (code.len() > self.share / CODE_FACTOR)
-            .then(|| LOADING.lock().unwrap_or_else(PoisonError::into_inner))
-    }
+/// What becomes of an interpreter whose code does not fit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CodeRoom {
+    /// The last one did fit.
+    #[default]
+    Enough,
+    /// It was dropped, and the next script is compiled again.
+    Lacking,
+    /// It stays all the same ([`Engine::borrow_code_room`](crate::Engine::borrow_code_room)).
+    Borrowed,
 }
 
 /// The code of one interpreter, counted until this is dropped.
 #[derive(Default)]
-pub(super) struct Kept(usize);
+pub(super) struct Kept {
+    bytes: usize,
+    /// [`REFUSALS`] at the last look, unless it was used since.
+    idle_since: Option<usize>,
+}
 
 impl Kept {
     /// Whether it may stay, now that it has so many bytes.
@@ -40,16 +48,35 @@ impl Kept {
         if bounds.all == usize::MAX {
             return true;
         }
-        if bytes != self.0 {
-            OF_ALL.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
-            self.0 = bytes;
+        if bytes != self.bytes {
+            OF_ALL.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         }
-        bytes <= bounds.share || OF_ALL.load(Ordering::Relaxed) >> u8::from(is_slow) <= bounds.all
+        (self.bytes, self.idle_since) = (bytes, None);
+        let fits = self.has_room(is_slow, bounds);
+        if !fits {
+            // Or what is only borrowed would push the others out.
+            OF_ALL.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+            REFUSALS.fetch_add(1, Ordering::Relaxed);
+        }
+        fits
+    }
+
+    fn has_room(&self, is_slow: bool, bounds: InterpreterBounds) -> bool {
+        self.bytes <= bounds.share
+            || OF_ALL.load(Ordering::Relaxed) >> u8::from(is_slow) <= bounds.all
+    }
+
+    /// Now and then. Whether it has not been used since the last look, and data or other code need its room.
+    pub(super) fn is_in_the_way(&mut self, is_slow: bool, bounds: InterpreterBounds) -> bool {
+        let refusals = REFUSALS.load(Ordering::Relaxed);
+        let before = self.idle_since.replace(refusals);
+        before.is_some_and(|before| before != refusals || !self.has_room(is_slow, bounds))
+            && !bugs::active(Bug::IdleCodeStays)
     }
 }
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        OF_ALL.fetch_sub(self.0, Ordering::Relaxed);
+        OF_ALL.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

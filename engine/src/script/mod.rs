@@ -57,7 +57,7 @@ use std::sync::Arc;
 
 pub use busy::{BusyScript, Kill};
 pub(crate) use cache::Cache;
-pub use kept::InterpreterBounds;
+pub use kept::{CodeRoom, InterpreterBounds};
 pub(crate) use library::{Function, Libraries, lengths_in_dump};
 use meter::Meter;
 use queue::Queue;
@@ -157,6 +157,7 @@ pub(crate) struct Scripting {
     vm: Option<Box<vm::Vm>>,
     /// Nor are these.
     pub(crate) bounds: InterpreterBounds,
+    pub(crate) code_room: CodeRoom,
     /// In the present record or read.
     has_run: bool,
     /// Likewise: a library, which may never be called on this shard.
@@ -184,6 +185,7 @@ impl Scripting {
             busy: None,
             vm: None,
             bounds: InterpreterBounds::NONE,
+            code_room: CodeRoom::Enough,
             has_run: false,
             has_loaded_much: false,
         }
@@ -270,7 +272,6 @@ impl Scripting {
             let name = text::of(&name);
             return Err(format!("Library '{name}' already exists"));
         }
-        let _turn = self.bounds.turn_to_load(code);
         let mut vm = self.take_vm();
         let before = vm.lasting_memory();
         vm.shared.meter.set_level(level);
@@ -313,8 +314,29 @@ impl Scripting {
     pub(crate) fn end_record(&mut self) {
         if std::mem::take(&mut self.has_run) {
             let has_loaded_much = std::mem::take(&mut self.has_loaded_much);
-            self.vm.take_if(|vm| has_loaded_much || !vm.fits(self.bounds));
+            let is_borrowed = self.code_room == CodeRoom::Borrowed;
+            if has_loaded_much && !is_borrowed {
+                (self.vm, self.code_room) = (None, CodeRoom::Lacking);
+            } else {
+                self.look_at_code_room(is_borrowed);
+            }
         }
+    }
+
+    pub(crate) fn look_at_code_room(&mut self, may_borrow: bool) {
+        self.code_room = match self.vm.as_mut().is_none_or(|vm| vm.fits(self.bounds)) {
+            // The next script may be a longer one.
+            _ if may_borrow => CodeRoom::Borrowed,
+            true => CodeRoom::Enough,
+            false => {
+                self.vm = None;
+                CodeRoom::Lacking
+            }
+        };
+    }
+
+    pub(crate) fn drop_idle_code(&mut self) {
+        self.vm.take_if(|vm| vm.is_in_the_way(self.bounds));
     }
 
     /// Approximate bytes. Without the interpreter, as in Redis: no eviction would make it smaller.

@@ -14,6 +14,7 @@ use super::host::Host;
 use crate::command::{self, Ctx};
 use crate::config::EncodingLimits;
 use crate::engine::Engine;
+use crate::growth::Scratch;
 use crate::hash;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
@@ -94,6 +95,7 @@ pub struct Trial {
     limits: EncodingLimits,
     hash_seed: u64,
     budget: u64,
+    scratch: Scratch,
     busy: Arc<BusyScript>,
 }
 
@@ -113,6 +115,7 @@ impl Trial {
             return (Lent(space), None);
         };
         space.scripting.own_slots = self.own_slots;
+        space.read_scratch = self.scratch;
         space.scripting.turns = Some(Box::new(Turns::new(self.budget, lender, &self.busy)));
         let clock =
             Clock { now_ms: self.now_ms, applied_ms: self.applied_ms, apply: false, script: false };
@@ -155,6 +158,7 @@ impl Engine {
             limits: self.cfg.limits.clone(),
             hash_seed: self.cfg.hash_seed,
             budget: self.cfg.script_budget,
+            scratch: self.holding.bounds.operands,
             busy,
         }
     }

@@ -246,6 +246,11 @@ impl Vm {
         self.kept.fits(self.lasting_memory, self.compiled_work > CHEAP_WORK_MAX, bounds)
     }
 
+    /// See [`Kept::is_in_the_way`].
+    pub(super) fn is_in_the_way(&mut self, bounds: InterpreterBounds) -> bool {
+        self.kept.is_in_the_way(self.compiled_work > CHEAP_WORK_MAX, bounds)
+    }
+
     pub(super) fn lasting_memory(&self) -> usize {
         self.lasting_memory
     }
@@ -570,6 +575,26 @@ mod tests {
         alone.register_library(library.as_bytes(), false, crate::LEVEL).unwrap();
         alone.end_record();
         assert!(alone.vm.is_none());
+    }
+
+    #[test]
+    fn code_that_is_not_used_makes_room() {
+        let run = |shard: &mut super::super::Scripting, all| {
+            shard.bounds = InterpreterBounds { share: 0, all };
+            let vm = shard.take_vm();
+            shard.put_vm_back(vm);
+            shard.end_record();
+        };
+        let [mut idle, mut used, mut other] = [(); 3].map(|()| super::super::Scripting::new(1, 0));
+        for shard in [&mut idle, &mut used] {
+            run(shard, 1 << 40);
+            shard.drop_idle_code();
+        }
+        run(&mut other, 0);
+        run(&mut used, 1 << 40);
+        idle.drop_idle_code();
+        used.drop_idle_code();
+        assert_eq!([&idle, &used, &other].map(|it| it.vm.is_some()), [false, true, false]);
     }
 
     #[test]
