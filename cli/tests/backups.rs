@@ -8,6 +8,7 @@ use holdfast_backup::StoreConfig;
 use holdfast_backup::drill::{self, Proof};
 use holdfast_backup::rebuild::Vault;
 use holdfast_chaos_tests::harness::Cluster;
+use holdfast_proto::v1::ReplicaInfo;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::cell::Cell;
@@ -275,6 +276,36 @@ async fn the_only_copy_of_a_shard_comes_back_by_itself() {
     }
     let error = refused(&cluster.folder, &["backup", "create", "--limit", "3"]).await;
     assert!(error.contains("3 manual backups"), "{error}");
+}
+
+#[tokio::test]
+async fn a_new_copy_leaves_no_gap_in_the_archive() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 2)).await.unwrap();
+    let archive_every = async |seconds: u32| {
+        let setting = format!("backup-log-interval={seconds}");
+        json_or_nothing(&cluster.folder, &["parameters", "set", &setting]).await;
+    };
+    archive_every(1).await;
+    archived(&cluster, "first").await;
+    archive_every(600).await;
+    let replicas =
+        async || cluster.status().await.unwrap().topology.unwrap().shards.remove(0).replicas;
+    let (before, primary) = (replicas().await, cluster.primary(1).await.unwrap());
+    let lost = before.iter().find(|replica| replica.node != primary).unwrap();
+    crate::losses::lose_disks(&cluster, &[cluster.node_name(lost.node).await.unwrap()]);
+    let is_new = |replica: &ReplicaInfo| before.iter().all(|old| old.raft_id != replica.raft_id);
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !replicas().await.iter().any(is_new) {
+        assert!(Instant::now() < deadline);
+        until_it_serves(&cluster, "between").await;
+    }
+    crate::losses::all_vote(&cluster).await;
+    archive_every(1).await;
+    archived(&cluster, "second").await;
+    archived(&cluster, "third").await;
+    let events = cluster.access().events_after(0).await.unwrap();
+    assert!(events.iter().all(|event| event.kind != "log-archive-gap"), "{events:?}");
 }
 
 #[tokio::test]

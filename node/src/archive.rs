@@ -52,6 +52,11 @@ impl PieceSize {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// On a node with so much memory left: a piece is held three times, and a kill would not make the next one smaller.
+    fn within(&self, unused_bytes: Option<u64>) -> u64 {
+        self.bytes().min(unused_bytes.unwrap_or(u64::MAX) / 8).max(Self::BYTES_MIN)
+    }
+
     /// Counts on a failure, as nothing runs after an order that is given up. Returns the size so far.
     fn before_upload(&self) -> u64 {
         let bytes = self.bytes();
@@ -189,10 +194,22 @@ impl Archiver {
             self.cluster_id
         );
         let (log, read) = (self.node.log.clone(), self.piece_reader());
+        let shared = Arc::clone(&self.handle.shared);
         let found = tokio::task::spawn_blocking(move || {
             let (stored, mut reader) = log.load(shard).context("the log writer stopped")??;
             reader.refuse_beyond(entry_bytes_max);
             let stored = stored.context("there is no log")?;
+            // A copy that was made from a checkpoint has no log before that. After a failure another replica is asked.
+            let lacking =
+                archived.map(|(index, _)| index.0 + 1).filter(|next| *next <= stored.truncated.0.0);
+            if let Some(next) =
+                lacking.filter(|_| !shared.is_leader() && !bugs::active(Bug::NewCopyLeavesGap))
+            {
+                ensure!(
+                    shared.unarchivable.swap(next, Ordering::Relaxed) == next,
+                    "the log of this follower begins too late"
+                );
+            }
             let is_own = archive.is_none_or(|it| may_have(shard, &stored, &*reader, &it, read));
             let (before, gap) =
                 follow(shard, &stored, &*reader, archived).filter(|_| is_own).context(parted)?;
@@ -259,7 +276,8 @@ impl Archiver {
         let engine = shared.engine.get().context("the replica is being opened")?;
         let mut heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
         heading.shards = self.shards;
-        let (bytes, shared) = (shared.piece_size.bytes(), Arc::clone(shared));
+        let bytes = shared.piece_size.within(holdfast_platform::memory::unused());
+        let shared = Arc::clone(shared);
         let gathered = tokio::task::spawn_blocking(move || {
             // After a failure another replica is asked, which may have the entry.
             let may_skip = |index| shared.unarchivable.swap(index, Ordering::Relaxed) == index;
@@ -613,5 +631,12 @@ mod tests {
         assert_eq!([20_000; 5].map(send), [false, false, true, true, true]);
         assert_eq!([10_000_000; 5].map(send), [true; 5]);
         assert_eq!(size.bytes(), PIECE_BYTES);
+    }
+
+    #[test]
+    fn a_piece_fits_what_its_node_has_left() {
+        let sizes =
+            [None, Some(24 << 20), Some(0)].map(|unused| PieceSize::default().within(unused));
+        assert_eq!(sizes, [PIECE_BYTES, 3 << 20, PieceSize::BYTES_MIN]);
     }
 }

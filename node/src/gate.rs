@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 /// When nobody has got in for so long, those inside may hang: at one object of a store, say.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Gate {
     places: Semaphore,
@@ -41,6 +42,37 @@ impl Gate {
         }
     }
 
+    /// For a thread that may block, and needs no runtime. In no order.
+    pub(crate) fn enter_blocking(&self) -> SemaphorePermit<'_> {
+        loop {
+            if let Ok(place) = self.places.try_acquire() {
+                *lock(&self.entered) = Instant::now();
+                return place;
+            }
+            let is_stalled = lock(&self.entered).elapsed() >= self.stalled_after;
+            if let Some(Ok(spare)) = is_stalled.then(|| self.spare.try_acquire()) {
+                return spare;
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// The same for work that takes no memory while it hangs: whenever nobody has got in for `patience` there is one place more.
+    pub(crate) fn enter_or_widen(&self, patience: Duration) -> SemaphorePermit<'_> {
+        loop {
+            let mut entered = lock(&self.entered);
+            if self.places.available_permits() == 0 && entered.elapsed() >= patience {
+                self.places.add_permits(1);
+            }
+            if let Ok(place) = self.places.try_acquire() {
+                *entered = Instant::now();
+                return place;
+            }
+            drop(entered);
+            std::thread::sleep(POLL);
+        }
+    }
+
     async fn spare_place(&self) -> SemaphorePermit<'_> {
         let place = self.spare.acquire().await.expect("nobody closes it");
         loop {
@@ -66,6 +98,15 @@ mod tests {
             let _first = gate.enter().await;
             assert_eq!(timeout(Duration::ZERO, gate.enter()).await.is_ok(), has_second);
         }
+    }
+
+    #[test]
+    fn a_thread_passes_one_that_hangs_when_it_has_waited() {
+        let gate = Gate { stalled_after: 3 * POLL, ..Gate::new(0, 1) };
+        let begun = Instant::now();
+        let _both = [gate.enter_blocking(), gate.enter_blocking()];
+        assert!(begun.elapsed() >= gate.stalled_after);
+        let _more = [(); 3].map(|()| gate.enter_or_widen(POLL));
     }
 
     #[tokio::test]

@@ -135,7 +135,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let bound = Bound::new(&config)?;
     let node = Node::start(config, bound, Source::Sentinels)?;
     node.wait_for_signal();
-    node.stop()
+    node.stop_with_process()
 }
 
 /// A running node.
@@ -270,6 +270,15 @@ impl Node {
     /// Ends the node: replicas are closed and the log is flushed. An error says why the node could
     /// not go on.
     pub fn stop(self) -> anyhow::Result<()> {
+        self.end(|control, _| control.shutdown_timeout(Duration::from_millis(100)))
+    }
+
+    /// The same in a process that ends. Threads may still wait for a store, and would panic if the runtime's timer went.
+    fn stop_with_process(self) -> anyhow::Result<()> {
+        self.end(|control, data| std::mem::forget((control, data)))
+    }
+
+    fn end(self, last: impl FnOnce(tokio::runtime::Runtime, Arc<DataDir>)) -> anyhow::Result<()> {
         let Self { shared, control, host, log, transport, threads, sentinels, data } = self;
         let asked = shared.stop.reason().is_none();
         shared.stop.stop(StopReason::Asked);
@@ -306,7 +315,7 @@ impl Node {
         if asked {
             mark::forgive_folders(data.shard_dirs());
         }
-        control.shutdown_timeout(Duration::from_millis(100));
+        last(control, data);
         match shared.stop.reason() {
             Some(StopReason::Fatal(reason)) => anyhow::bail!(reason),
             _ => Ok(()),
@@ -570,6 +579,7 @@ impl Starter {
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
                 restores: Gate::new(self.shared.memory_bytes, crate::restore::BUFFER_BYTES),
+                loads: Gate::new(self.shared.memory_bytes, crate::loads::BUFFER_BYTES),
                 reading: Mutex::default(),
                 going_through: Mutex::default(),
                 began: std::time::Instant::now(),

@@ -157,6 +157,7 @@ pub(crate) struct DataDisk {
     /// Shards of which it has said that they wait for their former only copy to be kept.
     pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
     pub(crate) restores: Gate,
+    pub(crate) loads: Gate,
     /// Held for [`ReplicaDisk::read_aside`].
     pub(crate) reading: Mutex<()>,
     /// Held by who goes through the log of a replica that is removed. Those that open do not wait for that.
@@ -331,7 +332,10 @@ impl ReplicaDisk for DataDisk {
         let folder = self.folder(shard);
         let loads = Life::of_this_process().and_then(|life| Loads::of(&folder, life));
         match loads.map_or(Advice::Load, |loads| loads.advice(raft_id, self.began.elapsed())) {
-            Advice::Load => load_checkpoint(&folder, shard, index, config),
+            Advice::Load => {
+                let _inside = self.loads.enter_or_widen(crate::loads::PASSED_AFTER);
+                load_checkpoint(&folder, shard, index, config)
+            }
             Advice::Replace => Err(Deadly { shard, index }.into()),
             Advice::LoadIn { left, given_up } => {
                 Err(Later { shard, seconds: left.as_secs() + 1, given_up }.into())
@@ -372,7 +376,7 @@ impl ReplicaDisk for DataDisk {
         if !self.has_store() && what.info.slots.is_empty() {
             return restore::without_slots(what, empty, &self.folder(what.shard()));
         }
-        let _inside = tokio::runtime::Handle::current().block_on(self.restores.enter());
+        let _inside = self.restores.enter_blocking();
         restore::run(
             self.backups.config()?,
             &to_hex(cluster_id),
