@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// An executor that does not get on may need a decision that is still to come: it gets so many shares, up to so many bytes.
+/// An executor that does not get on gets so many shares, up to so many bytes; and more while a decision that it needs may be to come.
 const STUCK_SHARES: usize = 4;
 const STUCK_BYTES_MAX: usize = 256 << 20;
 /// Longer than a busy machine keeps a thread waiting.
@@ -23,6 +23,16 @@ const COUNTED_FOR: Duration = Duration::from_secs(30);
 const ENTRIES_MIN: u64 = 4;
 /// Likewise so many bytes, however small the share is.
 const BYTES_MIN: usize = 4 << 20;
+
+/// How many of the `entries` within which a decision would come are taken for its sake. Near the limit of its memory a node would be
+/// killed for one that may never come, and all followers of a slow script with it.
+pub(super) fn decided_within(entries: u64, is_near_limit: bool, is_decided: bool) -> u64 {
+    if is_near_limit && !is_decided && !bugs::active(Bug::SlowFollowerTakesAll) {
+        0
+    } else {
+        entries
+    }
+}
 
 pub(crate) struct Arrears {
     /// This replica's share of its node.
@@ -81,7 +91,10 @@ impl Arrears {
         self.forget(now, applied);
         self.unwritten_bytes = unwritten_bytes;
         let gets_on = now < self.progress.1 + COUNTED_FOR;
-        let counted = unwritten_bytes + if gets_on { self.bytes } else { 0 };
+        // One slow script must not hold up all shards of its node.
+        let is_slow = now >= self.progress.1 + STUCK_AFTER;
+        let bytes = if is_slow { self.bytes.min(self.of_node_max / 4 * 3) } else { self.bytes };
+        let counted = unwritten_bytes + if gets_on { bytes } else { 0 };
         let former = std::mem::replace(&mut self.counted, counted);
         if counted != former {
             self.of_node.fetch_add(counted.wrapping_sub(former), Ordering::Relaxed);
@@ -144,7 +157,7 @@ impl Arrears {
         self.excused = now;
     }
 
-    /// Whether to leave `more_bytes`. A decision that a stuck executor needs comes within `decided_within` entries.
+    /// Whether to leave `more_bytes`. A decision that a stuck executor needs comes within `decided_within` entries; 0: it does without.
     fn are_too_large(
         &mut self,
         now: Duration,
@@ -154,12 +167,14 @@ impl Arrears {
     ) -> bool {
         self.forget(now, applied);
         let is_stuck = now >= self.progress.1.max(self.excused) + STUCK_AFTER;
+        let stuck_bytes_max = STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes);
         let (bytes_max, entries_min) = match is_stuck {
             _ if bugs::active(Bug::ArrearsOfAnyMachine) => (STUCK_BYTES_MAX, decided_within),
-            true => (STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes), decided_within),
-            false if self.must_wait(now) => {
+            true if decided_within > 0 => (stuck_bytes_max, decided_within),
+            _ if self.must_wait(now) => {
                 return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;
             }
+            true => (BYTES_MIN.max(stuck_bytes_max), ENTRIES_MIN),
             false => (BYTES_MIN.max(self.share_bytes), ENTRIES_MIN),
         };
         self.bytes > bytes_max
@@ -205,6 +220,25 @@ mod tests {
             of_entries(count, 64 << 20).are_too_large(STUCK_AFTER, LogIndex(0), 0, decided_within)
         };
         assert!(are_too_large(257, 10) && !are_too_large(256, 10) && !are_too_large(300, 300));
+    }
+
+    #[test]
+    fn a_slow_follower_near_its_limit_takes_a_few_shares() {
+        let are_too_large = |count, is_near_limit, is_decided| {
+            let within = decided_within(256, is_near_limit, is_decided);
+            of_entries(count, 8 << 20).are_too_large(STUCK_AFTER, LogIndex(0), 0, within)
+        };
+        assert!(are_too_large(33, true, false) && !are_too_large(32, true, false));
+        assert!(!are_too_large(200, false, false) && !are_too_large(200, true, true));
+    }
+
+    #[test]
+    fn one_slow_executor_does_not_fill_its_node() {
+        let of_node = Arc::default();
+        let mut slow = filled(Arrears::new(512 << 10, &of_node, 512 << 20), 100);
+        assert!(slow.is_node_full());
+        slow.count(STUCK_AFTER, LogIndex(0), 0);
+        assert!(!slow.is_node_full());
     }
 
     #[test]

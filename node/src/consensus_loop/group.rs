@@ -1,5 +1,6 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
+mod flow;
 mod orders;
 mod remedies;
 
@@ -8,6 +9,7 @@ use super::arrears::Arrears;
 use super::catch_up::CatchUp;
 use super::heirs::Heirs;
 use super::impasse::{Heard, Impasse};
+use super::log_index::EntryCount;
 use super::pacing::Pacing;
 use super::proposal::Pending;
 use super::room::Disks;
@@ -41,24 +43,6 @@ use std::time::Duration;
 
 /// Later its state has had a life of its own, and a difference is no sign that its source was wrong.
 const COPY_TOLD_FOR: Duration = Duration::from_secs(60);
-/// Entries proposed and not yet committed; beyond that writes gather into larger entries. One
-/// entry on its way and one being written keep log, network and executor busy; more only make
-/// entries smaller and every write dearer.
-const IN_FLIGHT_MAX: usize = 2;
-/// The same when each entry waits for a sync: a second one would only wait for the first one's.
-const IN_FLIGHT_MAX_SYNCED: usize = 1;
-/// When each entry waits for a sync, writes gather after a commit for half the time of a sync, but
-/// no longer than this, or until most of the writers of the last entry have come again (compare
-/// PostgreSQL's `commit_delay`). Otherwise the first writer to be answered would have a sync for
-/// itself and all the others would wait for it.
-const GATHER_MAX: Duration = Duration::from_micros(500);
-
-/// Entries committed and not yet applied; beyond that nothing is proposed, so that a slow command
-/// does not pile up entries in memory (at most this many of about 1 MiB).
-const APPLY_LAG_MAX: u64 = 128;
-/// So a decision about an entry comes within so many after it.
-const DECIDED_WITHIN: u64 = 2 * APPLY_LAG_MAX;
-
 /// Committed entries, and their bytes, that may wait on a replica which does not lead: its executor is woken for
 /// many at once, and at each tick. A replica that is elected has to apply them first, which takes a millisecond or
 /// two.
@@ -139,6 +123,7 @@ pub(crate) struct Group {
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
     pub(super) disks: Disks,
+    pub(super) entry_count: EntryCount,
     /// The script that ran at the last tick.
     script: Option<u32>,
     /// Members that are given up, whose votes this one has, and what they would say.
@@ -202,6 +187,7 @@ impl Group {
             backlog_reported: None,
             awaited: Vec::new(),
             disks: Disks::default(),
+            entry_count: EntryCount::default(),
             script: None,
             absent: Vec::new(),
             answers: Vec::new(),
@@ -314,7 +300,7 @@ impl Group {
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !message.entries.is_empty()
             && message.term == self.term.0
-            && (self.arrears.leave(now, shared.applied_index(), bytes, DECIDED_WITHIN)
+            && (self.arrears.leave(now, shared.applied_index(), bytes, self.decided_within())
                 || self.stays_behind(&message, &shell.node.room))
             && shared.standstill().is_none()
         {
@@ -349,6 +335,7 @@ impl Group {
         self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(now, &shell.node.room);
         self.drop_entries_beyond_memory(now, shell);
+        self.drop_entries_beyond_index(now, shell);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();
         }
@@ -488,10 +475,7 @@ impl Group {
     pub(crate) fn go_on(&mut self, now: Duration, shell: &mut Shell, out: &mut Outputs) {
         self.look_at_attempt(now, shell);
         if self.replica.is_replaying() {
-            self.count_arrears(now);
-            // Those that fill the node may be waiting for this one.
-            let has_turn = self.handle.shared.has_turn.load(Ordering::Relaxed);
-            self.replica.hold_replay(!has_turn && self.arrears.must_wait(now));
+            self.pace_replay(now);
         }
         self.propose(now, shell);
         loop {
@@ -507,8 +491,7 @@ impl Group {
                 let _ = self.replica.step(now, answer);
             }
             if self.synced && was_in_flight && self.in_flight.is_empty() {
-                let sync = Duration::from_micros(shell.node.log.stats().last_write_us());
-                self.gather_until = Some(now + (sync / 2).min(GATHER_MAX));
+                self.begin_gathering(now, shell);
             }
             self.propose(now, shell);
         }
@@ -526,13 +509,6 @@ impl Group {
         }
     }
 
-    fn count_arrears(&mut self, now: Duration) {
-        if self.handle.shared.awaits_turn.load(Ordering::Relaxed) {
-            self.arrears.await_turn(now);
-        }
-        self.arrears.count(now, self.handle.shared.applied_index(), self.replica.unwritten_bytes());
-    }
-
     fn propose(&mut self, now: Duration, shell: &mut Shell) {
         if self.last_decision.is_some() {
             return;
@@ -540,11 +516,7 @@ impl Group {
         if self.leads && !self.serves {
             self.end_recovery(now, shell);
         }
-        let max = if self.synced { IN_FLIGHT_MAX_SYNCED } else { IN_FLIGHT_MAX };
-        while self.serves && self.in_flight.len() < max && !self.executor_lags() {
-            if self.gathers(now) {
-                return;
-            }
+        while self.may_propose(now) {
             let ahead_ms = self.handle.shared.clock_ahead_ms();
             self.clock
                 .not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
@@ -590,31 +562,6 @@ impl Group {
             .into_iter()
             .flatten()
             .min()
-    }
-
-    fn gathers(&mut self, now: Duration) -> bool {
-        let enough = self.pending.count() >= self.last_count - self.last_count / 4;
-        if enough || self.gather_until.is_some_and(|until| now >= until) {
-            self.gather_until = None;
-        }
-        self.gather_until.is_some()
-    }
-
-    /// If so, the executor wakes this thread when it has applied more.
-    fn executor_lags(&self) -> bool {
-        let shared = &self.handle.shared;
-        // Entries would go by the memory that was left before the repacking. The next tick looks again.
-        if shared.loads.load(Ordering::Relaxed) {
-            return true;
-        }
-        let lag_max = if self.arrears.crowd_others_out() { 0 } else { APPLY_LAG_MAX };
-        let lags = || self.given_to_executor.0.saturating_sub(shared.applied_index().0) > lag_max;
-        if !lags() {
-            return false;
-        }
-        shared.wake_when_applied.store(true, Ordering::SeqCst);
-        // It may have applied everything just before it could see the wish.
-        lags()
     }
 
     fn next_entry(&mut self, now: Duration, shell: &Shell) -> Option<Bytes> {
@@ -667,7 +614,8 @@ impl Group {
                     Heard::from(&*self.handle.shared).tell(message);
                     message.loads = self.handle.shared.loads.load(Ordering::Relaxed);
                     let applied = self.handle.shared.applied_index();
-                    message.asks_again = self.arrears.asks_again(now, applied, DECIDED_WITHIN);
+                    message.asks_again =
+                        self.arrears.asks_again(now, applied, self.decided_within());
                     self.disks.tell(&shell.node.room, message);
                 }
                 VOTE_RESPONSE => {

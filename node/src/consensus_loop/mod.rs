@@ -11,6 +11,7 @@ mod catch_up;
 mod group;
 mod heirs;
 mod impasse;
+mod log_index;
 mod pacing;
 mod proposal;
 mod room;

@@ -1,6 +1,7 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
+use super::log_index::{self, Extent};
 use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
 use crate::lock::lock;
 use crate::messages::{HostEvent, ToExecutor};
@@ -296,6 +297,48 @@ impl Group {
             return;
         }
         lock(&self.handle.shared.long_entries).take_if(|now| now.last == long.last);
+    }
+
+    /// See [`log_index`].
+    pub(super) fn drop_entries_beyond_index(&mut self, now: Duration, shell: &Shell) {
+        let (first, last) = self.replica.stored_range();
+        let of_all = self.entry_count.count(last.0 - first.0);
+        let memory_bytes = shell.node.memory_bytes;
+        if !log_index::are_many(of_all, memory_bytes) {
+            return;
+        }
+        let (checkpoint, applied) =
+            (self.replica.status().checkpoint_index, self.handle.shared.applied_index().0);
+        let extent = Extent { truncated: first.0, checkpoint, applied };
+        let remedy = extent.remedy(of_all, memory_bytes, shell.node.shards.all().len() as u64);
+        if let Some(to) = remedy.drop_to.map(LogIndex) {
+            let needed = self.needed_after(now, first);
+            if remedy.is_urgent && needed < to {
+                tracing::warn!(shard = %self.shard(), %needed, %to, "the logs have too many entries for the memory: some go that the archive or a follower needs");
+            }
+            // A follower that gets on slowly would cost a sync at each tick.
+            let is_archived_part = self.handle.shared.archived(now) == Some(needed);
+            if remedy.is_urgent || needed >= to {
+                self.replica.drop_log(to);
+            } else if is_archived_part {
+                self.replica.drop_log(needed);
+            }
+        }
+        if remedy.needs_checkpoint && self.entry_count.asks(now, checkpoint) {
+            self.handle.executor.send(ToExecutor::Checkpoint(None));
+        }
+    }
+
+    /// By the archive, or by a follower that is not left behind the `first` yet, silent or not.
+    fn needed_after(&self, now: Duration, first: LogIndex) -> LogIndex {
+        let shared = &self.handle.shared;
+        let peers = if shared.is_leader() { self.replica.progress() } else { Vec::new() };
+        let followers = peers.iter().filter(|peer| peer.snapshot || peer.matched >= first);
+        followers
+            .map(|peer| peer.matched)
+            .chain(shared.archived(now))
+            .min()
+            .unwrap_or(LogIndex(u64::MAX))
     }
 
     /// Not before it is archived, nor under a follower that is on its way there: false then.

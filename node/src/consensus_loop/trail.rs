@@ -70,6 +70,11 @@ impl Trail {
         self.decision = index;
     }
 
+    /// Whether such an entry is known to follow on `given`.
+    pub(super) fn awaits_decision(&self, given: LogIndex) -> bool {
+        self.decision > given
+    }
+
     pub(super) fn tick(&mut self, now: Duration) {
         self.primary.take_if(|it| now >= it.heard + SILENCE_MAX && self.decision <= it.settled);
     }
