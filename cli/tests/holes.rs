@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters;
-use crate::content::Redis;
+use crate::content::{Redis, texts};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
 use holdfast_engine::rdb::{crc64, kind};
@@ -301,4 +301,79 @@ async fn a_value_that_is_too_long_for_one_write_is_imported_in_pieces() {
     }
     let peak = peak_mib(cluster.pids("node")[0]);
     assert!(peak < LIMIT_MIB, "{peak}");
+}
+
+#[tokio::test]
+async fn large_scripts_of_many_shards_end_no_node() {
+    const SHARDS: usize = 12;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), SHARDS as u32).await;
+    let node = cluster.pids("node")[0];
+    let key_of = |shard| {
+        let mut keys = (0..).map(|number: u32| number.to_string());
+        keys.find(|key| (2 * Slot::of_key(key.as_bytes()).index() * SHARDS) >> 14 == 2 * shard + 1)
+            .unwrap()
+    };
+    let hold =
+        "local t = {} for i = 1, 400 do t[i] = ('x'):rep(1e5) .. i end for i = 1, 1e7 do end";
+    let count = "redis.call('INCR', KEYS[1])";
+    // On trial, and from the log at once.
+    for (script, expected) in
+        [(format!("{hold} return {count}"), 1), (format!("local n = {count} {hold} return n"), 2)]
+    {
+        let mut clients = Vec::new();
+        for shard in 0..SHARDS {
+            let mut client = cluster.connect().await.unwrap();
+            client.push(&["EVAL", &script, "1", &key_of(shard)]);
+            clients.push(client);
+        }
+        for client in &mut clients {
+            client.flush().await.unwrap();
+        }
+        for client in &mut clients {
+            // A slow machine does not get through all before their deadline.
+            let reply = client.reply().await.unwrap();
+            let is_counted = matches!(reply, Value::Integer(count) if count <= expected);
+            assert!(
+                is_counted || matches!(&reply, Value::Error(text) if !text.starts_with(b"ERR")),
+                "{reply:?}"
+            );
+        }
+        assert!(peak_mib(node) < LIMIT_MIB, "{script}: {} MiB", peak_mib(node));
+    }
+    let mut writers = tokio::task::JoinSet::new();
+    for shard in 0..SHARDS {
+        let (mut client, key) = (cluster.connect().await.unwrap(), key_of(shard));
+        let script = format!("{count} return ('x'):rep(3e7)");
+        writers.spawn(async move { client.call(&["EVAL", &script, "1", &key]).await.map(drop) });
+    }
+    assert!(writers.join_all().await.iter().all(Result::is_ok));
+    assert!(peak_mib(node) < LIMIT_MIB + 50, "long replies: {} MiB", peak_mib(node));
+}
+
+#[tokio::test]
+async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
+    const CALLS: i64 = 3000;
+    let folder = tempfile::tempdir().unwrap();
+    let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
+    let mut client = roomy.connect().await.unwrap();
+    let closures = "function() end,".repeat(150_000);
+    let script =
+        format!("local function f() return {{{closures}}} end return redis.call('INCR', KEYS[1])");
+    let name = texts(&client.call(&["SCRIPT", "LOAD", &script]).await.unwrap()).remove(0);
+    for count in 1..=CALLS {
+        client.call(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "between"]).await.unwrap();
+        assert_eq!(
+            client.call(&["EVALSHA", &name, "1", "n"]).await.unwrap(),
+            Value::Integer(count)
+        );
+    }
+    let (options, limit) = (roomy.options().clone(), 120.to_string());
+    roomy.kill_all();
+    let small = Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", &limit)])
+        .await
+        .unwrap();
+    crate::backups::until_it_serves(&small, "other").await;
+    let count = small.connect().await.unwrap().call(&["INCRBY", "n", "0"]).await.unwrap();
+    assert_eq!(count, Value::Integer(CALLS));
 }

@@ -268,6 +268,7 @@ async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
     let mut spare = Vec::new();
     let writing = async {
         while let Some((frames, unasked_bytes)) = link.take(spare, &write).await {
+            let _passes = crate::allocator::surges::Sending::of(frames.len());
             let sending = write.send(&frames);
             let sent = if unasked_bytes <= QUEUED_BYTES_MAX || bugs::active(Bug::MessagesBlockLink)
             {

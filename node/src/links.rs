@@ -12,7 +12,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, Response, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -33,6 +33,8 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 /// What waits to be written.
 #[derive(Default)]
 struct Output {
+    /// Before `frames`, each with its `unasked_bytes`: a long answer is not copied to the end of others.
+    earlier: VecDeque<(Vec<u8>, usize)>,
     frames: Vec<u8>,
     /// Of those: see [`Replies::count_unasked`].
     unasked_bytes: usize,
@@ -41,9 +43,14 @@ struct Output {
 }
 
 impl Output {
+    fn len(&self) -> usize {
+        self.earlier.iter().map(|(frames, _)| frames.len()).sum::<usize>() + self.frames.len()
+    }
+
     fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
-        self.frames.len() > BACKLOG_BYTES_MAX
-            || (self.unasked_bytes as u64 > unasked_bytes_max
+        let earlier: usize = self.earlier.iter().map(|(_, unasked_bytes)| unasked_bytes).sum();
+        self.len() > BACKLOG_BYTES_MAX
+            || ((earlier + self.unasked_bytes) as u64 > unasked_bytes_max
                 && !bugs::active(Bug::MessagesFillNode))
     }
 
@@ -122,8 +129,7 @@ impl Link {
             let mut out = lock(&self.out);
             out.write_at_once(frames);
             if !frames.is_empty() {
-                out.unasked_bytes += unasked_bytes;
-                self.push_to(out, frames);
+                self.push_to(out, frames, unasked_bytes);
             }
         }
         // Few frames, or none, may be what is left of an answer that was too long.
@@ -136,21 +142,25 @@ impl Link {
         response.encode(&mut frame);
         let mut out = lock(&self.out);
         out.idle = None;
-        self.push_to(out, &mut frame.to_vec());
+        self.push_to(out, &mut frame.to_vec(), 0);
     }
 
-    fn push_to(&self, mut output: MutexGuard<'_, Output>, frames: &mut Vec<u8>) {
+    fn push_to(&self, mut output: MutexGuard<'_, Output>, frames: &mut Vec<u8>, unasked: usize) {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
-        let out = &mut output.frames;
+        let Output { earlier, frames: out, unasked_bytes, .. } = &mut *output;
         let was_empty = out.is_empty();
         if was_empty {
             std::mem::swap(out, frames);
+        } else if frames.len() > KEPT_BYTES_MAX {
+            let before = std::mem::replace(out, std::mem::take(frames));
+            earlier.push_back((before, std::mem::take(unasked_bytes)));
         } else {
             out.extend_from_slice(frames);
         }
-        let backlog = out.len();
+        *unasked_bytes += unasked;
+        let backlog = output.len();
         self.backlog.store(backlog, Ordering::Relaxed);
         let is_too_long = output.is_too_long(crate::allocator::waiting_bytes_max());
         drop(output);
@@ -226,6 +236,10 @@ impl Link {
                 if self.closed.load(Ordering::Acquire) {
                     return None;
                 }
+                if let Some(earlier) = out.earlier.pop_front() {
+                    self.backlog.store(out.len(), Ordering::Relaxed);
+                    return Some(earlier);
+                }
                 if !out.frames.is_empty() {
                     self.backlog.store(0, Ordering::Relaxed);
                     let unasked_bytes = std::mem::take(&mut out.unasked_bytes);
@@ -241,7 +255,9 @@ impl Link {
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn try_take(&self) -> (Vec<u8>, bool) {
         self.backlog.store(0, Ordering::Relaxed);
-        let taken = std::mem::take(&mut lock(&self.out).frames);
+        let mut out = lock(&self.out);
+        let mut taken = std::mem::take(&mut out.frames);
+        taken.splice(..0, out.earlier.drain(..).flat_map(|(frames, _)| frames));
         (taken, self.closed.load(Ordering::Acquire))
     }
 
@@ -402,6 +418,11 @@ impl Replies {
         }
     }
 
+    /// What the next [`Self::flush`] hands on.
+    pub(crate) fn gathered_bytes(&self) -> usize {
+        self.outputs.iter().map(|out| out.frames.len()).sum()
+    }
+
     /// The workers with a link.
     pub(crate) fn workers(&self) -> Vec<WorkerId> {
         self.outputs.iter().map(|out| out.link.worker).collect()
@@ -509,19 +530,23 @@ mod tests {
     fn messages_do_not_wait_in_a_node_that_is_short_of_memory() {
         let is_too_long = |unasked_bytes, max| {
             let frames = vec![0; 9 << 20];
-            Output { frames, unasked_bytes, idle: None }.is_too_long(max)
+            Output { frames, unasked_bytes, ..Output::default() }.is_too_long(max)
         };
         assert!(is_too_long(9 << 20, 8 << 20));
         assert!(!is_too_long(9 << 20, u64::MAX) && !is_too_long(1 << 20, 8 << 20));
     }
 
     #[test]
-    fn a_long_answer_behind_others_leaves_no_large_buffer() {
+    fn a_long_answer_behind_others_is_not_copied_and_keeps_its_place() {
         let link = LinkTable::default().open(WorkerId(1));
-        link.push(&mut vec![0; 10]);
-        let mut long = vec![0; 8 << 20];
+        link.push(&mut vec![1; 10]);
+        let mut long = vec![2; 8 << 20];
+        let start = long.as_ptr();
         link.push(&mut long);
-        assert_eq!(long.capacity(), 0);
+        assert_eq!((long.capacity(), lock(&link.out).frames.as_ptr()), (0, start));
+        link.push(&mut vec![3]);
+        assert_eq!(link.backlog(), (8 << 20) + 11);
+        assert!(link.try_take().0.is_sorted());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 #![allow(unsafe_code)]
 
+use super::surges;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -62,6 +63,17 @@ impl Allocator {
         *place = Some(Block(NonNull::new(start)?, layout));
         Some(())
     }
+
+    /// # Safety
+    /// As [`GlobalAlloc::dealloc`].
+    #[inline]
+    unsafe fn free(&self, start: *mut u8, layout: Layout) {
+        let block = block_for(layout);
+        if block.and_then(|block| self.keep(start, block)).is_none() {
+            // SAFETY: see below.
+            unsafe { System.dealloc(start, block.unwrap_or(layout)) };
+        }
+    }
 }
 
 // SAFETY: every pointer comes from `System` and goes back there under the same layout, `block_for` of the caller's or
@@ -69,6 +81,7 @@ impl Allocator {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        surges::take(layout.size());
         let block = block_for(layout);
         // SAFETY: see above.
         block
@@ -78,21 +91,22 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        surges::take(layout.size());
         // SAFETY: see above.
         unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        let block = block_for(layout);
-        if block.and_then(|block| self.keep(start, block)).is_none() {
-            // SAFETY: see above.
-            unsafe { System.dealloc(start, block.unwrap_or(layout)) };
-        }
+        surges::give_back(layout.size());
+        // SAFETY: the caller vouches for the same.
+        unsafe { self.free(start, layout) };
     }
 
     #[inline]
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        surges::give_back(layout.size());
+        surges::take(size);
         // SAFETY: the caller vouches for the new size. A kept block is another one than the caller's, and both hold
         // what is copied. For the rest see above.
         unsafe {
@@ -102,7 +116,7 @@ unsafe impl GlobalAlloc for Allocator {
             );
             if let Some(kept) = new.filter(|_| new != old).and_then(|block| self.take(block)) {
                 kept.copy_from_nonoverlapping(start, size.min(layout.size()));
-                self.dealloc(start, layout);
+                self.free(start, layout);
                 return kept;
             }
             System.realloc(start, old.unwrap_or(layout), new.map_or(size, |block| block.size()))

@@ -1,9 +1,11 @@
 //! What the process takes from the system beyond its data, and when that is given back: after [`bursts`], and under [`pressure`].
+//! What shards take for a moment is bounded by [`surges`].
 
 mod blocks;
 pub(crate) mod bursts;
 mod long_writes;
 mod pressure;
+pub(crate) mod surges;
 
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};

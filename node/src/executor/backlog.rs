@@ -3,8 +3,10 @@
 //! Where it waits, it is an executor that is slow: it does nothing else, for it may be in the middle of an entry.
 
 use super::Executor;
+use crate::allocator::surges;
 use crate::mark::Place;
 use holdfast_platform::clock;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, Term};
 use std::time::{Duration, Instant};
@@ -18,6 +20,18 @@ const BUDGET: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// It sleeps and looks again: its mailbox is no use in the middle of an entry, and these waits are rare and long.
 const POLL: Duration = Duration::from_millis(2);
+
+/// After so much work at slow transactions that were all in its log already, a replica leaves out the reads of transactions which it has not
+/// proposed. Their primary may have refused them at once, for the memory that it had.
+const BEHIND_MAX: Duration = Duration::from_secs(10);
+/// What is refused so takes longer.
+const SLOW_TRANSACTION: Duration = Duration::from_millis(5);
+
+/// Other shards do not wait for the long answers that this one holds meanwhile.
+fn pause() {
+    surges::stop_counting();
+    std::thread::sleep(POLL);
+}
 
 /// How long entries have taken.
 #[derive(Debug, Default)]
@@ -37,6 +51,8 @@ pub(super) struct Effort {
     long: LogIndex,
     /// The end of the log when the replica was opened. What those entries took in a former process is not known.
     found: LogIndex,
+    /// The end of the log at some time, and what slow transactions have taken since.
+    goal: (LogIndex, Duration),
 }
 
 impl Effort {
@@ -85,6 +101,28 @@ impl Effort {
         Some(now + LONG.saturating_sub(self.total - self.before_turn?.min(self.settled)))
     }
 
+    /// See [`BEHIND_MAX`]. `last`: of the log; it is asked for only after some work.
+    #[inline]
+    pub(super) fn is_far_behind(
+        &mut self,
+        index: LogIndex,
+        last: impl FnOnce() -> LogIndex,
+    ) -> bool {
+        let since_goal = self.goal.1;
+        if index > self.goal.0 && since_goal >= LONG {
+            self.goal = (last(), Duration::ZERO);
+            return false;
+        }
+        since_goal >= BEHIND_MAX && !bugs::active(Bug::LateReadsAllExecuted)
+    }
+
+    /// Or any other record of a client that is not a single command.
+    pub(super) fn note_transaction(&mut self, took: Duration) {
+        if took >= SLOW_TRANSACTION {
+            self.goal.1 += took;
+        }
+    }
+
     pub(super) fn end_entry(&mut self, took: Duration) {
         self.total += took;
     }
@@ -114,7 +152,7 @@ impl Executor {
             if !waits || self.aside.is_put_off(place) {
                 break;
             }
-            std::thread::sleep(POLL);
+            pause();
             self.effort.waited += POLL;
         }
         if self.effort.spent >= BUDGET && !self.aside.is_put_off(place) {
@@ -152,7 +190,7 @@ impl Executor {
         }
         self.shared.backlog.ask(place, term);
         while self.awaits_decision(term) {
-            std::thread::sleep(POLL);
+            pause();
         }
         self.take_decisions(place);
     }
@@ -224,5 +262,22 @@ mod tests {
         assert_eq!(effort.begin_entry(now, LogIndex(2), |_| true), None);
         effort.begin_turn();
         assert_eq!(effort.begin_entry(now, LogIndex(3), |_| false), Some(now + LONG));
+    }
+
+    #[test]
+    fn a_replica_that_is_far_behind_hurries_until_it_is_through() {
+        let hurried = |last_of: fn(u64) -> u64| {
+            let mut effort = Effort::default();
+            (1..100)
+                .filter(|index| {
+                    let hurries =
+                        effort.is_far_behind(LogIndex(*index), || LogIndex(last_of(*index)));
+                    effort.note_transaction(Duration::from_secs((!hurries).into()));
+                    hurries
+                })
+                .collect::<Vec<u64>>()
+        };
+        assert_eq!(hurried(|index| index + 2), [0; 0]);
+        assert_eq!(hurried(|index| index.max(50)), Vec::from_iter(12..=50));
     }
 }

@@ -113,6 +113,8 @@ impl Executor {
         self.remind_of_trials();
         self.count_replicas();
         self.renew_code_room();
+        self.bound_buffers();
+        self.engine.drop_idle_code();
         self.matching = Allowance::default();
         if !self.shared.is_serving() {
             return;

@@ -188,11 +188,13 @@ impl Executor {
     }
 
     /// What stays from one command to the next, which `maxmemory` does not count.
-    fn bound_buffers(&mut self) {
+    pub(super) fn bound_buffers(&mut self) {
         let bytes = queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize;
-        let all = (self.node.memory_bytes / QUEUES_PART) as usize;
+        let memory = self.node.memory_bytes;
+        let all = (growth_bytes_max() / 3).clamp(memory / QUEUES_PART, memory / 4) as usize;
         self.engine.bound_interpreter(holdfast_engine::InterpreterBounds { share: bytes, all });
         self.replies.share_bytes = Some(bytes / 2);
+        self.slowlog.share_bytes = Some(bytes / 2);
     }
 
     /// `is_awaited`: what comes next was proposed by this primary.

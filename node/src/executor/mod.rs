@@ -28,7 +28,7 @@ mod tracking;
 mod trials;
 
 use crate::allocator::bursts::BURST_BYTES;
-use crate::allocator::{GROWTH_BYTES, grow_ahead, trim};
+use crate::allocator::{GROWTH_BYTES, grow_ahead, surges, trim};
 use crate::core::hosting;
 use crate::links::{self, Replies};
 use crate::loops::Told;
@@ -58,7 +58,7 @@ use holdfast_proto::v1;
 use holds::Holds;
 use memory::MemoryLimit;
 use moves::Moves;
-use one_by_one::Replay;
+use one_by_one::{OwnTurn, Replay};
 use peaks::Peaks;
 use reads::Reads;
 use repack::Repack;
@@ -107,6 +107,7 @@ pub(crate) struct Executor {
     aside: Aside,
     effort: Effort,
     replay: Option<Replay>,
+    own_turn: Option<OwnTurn>,
     /// While it stands still before an entry.
     kept: Option<Kept>,
     /// The state is not what the log says, and does not change any more.
@@ -162,6 +163,7 @@ impl Executor {
             aside: Self::open_mark(&mark, applied),
             effort: Effort::new(log_end),
             replay: Some(Replay::new(log_end)),
+            own_turn: None,
             hurried_until: mark.hurried_until(applied, log_end),
             mark,
             kept: None,
@@ -205,6 +207,7 @@ impl Executor {
     /// Handles what came, then does what time demands.
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.bound_replies(self.primary);
+        surges::take_part(&self.shared, self.uncounted_surge_bytes());
         self.mark.turn();
         self.effort.begin_turn();
         let begun = self.checkpoint.is_running().then(clock::instant);
@@ -224,6 +227,8 @@ impl Executor {
             }
         }
         self.expire_holds();
+        self.end_own_turn();
+        surges::hand_on();
         if self.torn {
             // No message leaves: its record may be refused with the one that was broken off. Proxies ask the next primary again.
             return;
@@ -246,12 +251,33 @@ impl Executor {
             self.step_checkpoint();
         }
         self.replies.flush();
+        surges::hand_on();
         if let Some(begun) = begun.filter(|_| !self.stopped) {
             self.make_up_for(clock::since(begun));
         }
         self.engine.collect_garbage();
         self.try_script();
         self.look_at_waste();
+    }
+
+    fn uncounted_surge_bytes(&self) -> usize {
+        hosting::queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize
+    }
+
+    /// After a record or read. Long answers stay counted until links have them, or all shards would make theirs before any is sent.
+    #[inline]
+    fn end_surge(&mut self, is_awaited: bool) {
+        let held_bytes = || self.outcomes.buf.len() + self.replies.gathered_bytes();
+        if surges::is_counting() && !(is_awaited && held_bytes() > self.uncounted_surge_bytes()) {
+            surges::stop_counting();
+        }
+    }
+
+    fn hand_on_long_answers(&mut self) {
+        if surges::is_counting() {
+            self.replies.flush();
+            surges::hand_on();
+        }
     }
 
     /// Nothing falls due with time alone.
@@ -268,6 +294,7 @@ impl Executor {
             return now;
         }
         let next_duty = self.holds.deadline().map_or(next_duty, |end| end.min(next_duty));
+        let next_duty = self.own_turn.as_ref().map_or(next_duty, |it| it.idle_until.min(next_duty));
         if let Some(wait) =
             self.checkpoint.wait().or_else(|| self.engine.has_garbage().then_some(GARBAGE_PAUSE))
         {
@@ -388,6 +415,12 @@ impl Executor {
                 return;
             }
             self.applied = entry.index;
+            if surges::is_counting() {
+                // Other shards may be waiting for its long answers to be gone.
+                self.publish();
+                self.note_memory();
+                self.hand_on_long_answers();
+            }
             // A replay has few turns: it would hold what was flushed, and all that has taken its place.
             if let Some(before) = used_before {
                 self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
@@ -413,6 +446,7 @@ impl Executor {
         faults::reach(Point::AfterApply);
         // Answers do not wait for what else is in this turn.
         self.replies.flush();
+        surges::hand_on();
         // The consensus thread need not know at once, except before it can serve.
         let shard = self.shared.shard;
         let applied = ToConsensus::Applied { shard, index: self.applied };
@@ -437,7 +471,9 @@ impl Executor {
         let reached = self.shared.begin_entry(entry.index);
         self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
         self.mark.enter(entry.index, reached);
-        self.shared.overdue.hurry(entry.index <= self.hurried_until);
+        let is_late =
+            !is_awaited && self.effort.is_far_behind(entry.index, || self.shared.last_index());
+        self.shared.overdue.hurry(is_late || entry.index <= self.hurried_until);
         let Ok(mut batch) = BatchHeader::decode(&entry.data) else {
             return self.stop_at(entry.index, "its header is not understood");
         };
@@ -485,6 +521,9 @@ impl Executor {
                 self.look_up(place);
                 clock = clock::instant();
             }
+            if !is_awaited {
+                self.wait_for_code_room(header.op, body);
+            }
             if may_swell && header.is_command() {
                 self.look_at_swelling(clock, place);
             }
@@ -507,7 +546,8 @@ impl Executor {
                         next.unwrap_or(1) == header.seq
                             || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
                     });
-                    self.engine.apply(&batch, position, &header, body, &mut self.outcomes);
+                    let out = &mut self.outcomes;
+                    surges::count(|| self.engine.apply(&batch, position, &header, body, out));
                 };
                 let is_attempt = goes_first && header.is_command();
                 self.effort.spend_on(is_long, || match is_attempt {
@@ -521,6 +561,7 @@ impl Executor {
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);
             }
+            self.end_surge(is_awaited);
             if header.worker == WorkerId::SHARD {
                 self.duties.applied(&header);
                 match header.op {
@@ -543,6 +584,7 @@ impl Executor {
                 clock = self.slowlog.observe_write(clock, body, request, answer, is_repeated);
             } else {
                 clock = clock::instant();
+                self.effort.note_transaction(clock - begun);
             }
             if header.worker != WorkerId::SHARD {
                 self.slot_usage.command(header.slot, body.len(), || clock - begun);
@@ -566,6 +608,7 @@ impl Executor {
         self.slowlog.note_ends(&self.outcomes.completions);
         self.answer_move_steps();
         self.answer_outcomes();
+        self.end_surge(is_awaited);
         self.ask_for_slow_clients();
         self.mark.leave(entry.index);
         let counters = &self.shared.counters;
@@ -577,9 +620,11 @@ impl Executor {
 
     fn answer_outcomes(&mut self) {
         if self.primary && !self.outcomes.completions.is_empty() && self.shared.may_answer() {
-            for (completion, payload) in self.outcomes.iter() {
-                self.replies.answer(completion.worker, completion.tag, completion.status, payload);
-            }
+            surges::count(|| {
+                for (it, payload) in self.outcomes.iter() {
+                    self.replies.answer(it.worker, it.tag, it.status, payload);
+                }
+            });
         }
         self.outcomes.clear();
         links::empty(&mut self.outcomes.buf, self.replies.share_bytes.unwrap_or(usize::MAX));

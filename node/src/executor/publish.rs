@@ -6,6 +6,7 @@
 
 use super::Executor;
 use super::info::encode_names;
+use crate::allocator::surges;
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_proto::bugs::{self, Bug};
@@ -163,7 +164,7 @@ impl Executor {
                 if names_origin {
                     push_origin(out, origin);
                 }
-                let start = push_message(out, encoded);
+                let start = surges::count(|| push_message(out, encoded));
                 if message.resent {
                     Message::mark_resent(&mut out[start..]);
                 }

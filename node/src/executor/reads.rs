@@ -6,6 +6,7 @@
 //! in it. So a parked read is never confirmed a second time.
 
 use super::Executor;
+use crate::allocator::surges;
 use crate::links::{abandon_answer, begin_answer, finish_answer};
 use crate::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::records::InternalRecord;
@@ -188,6 +189,7 @@ impl Executor {
         }
         self.ask_for_slow_clients();
         self.replies.flush();
+        surges::hand_on();
     }
 
     /// The lease does for reads that came while it had lapsed. They go first, or a client's later read could see an
@@ -278,6 +280,7 @@ impl Executor {
             }
         }
         self.ask_for_slow_clients();
+        self.hand_on_long_answers();
     }
 
     fn park(&mut self, condition: Condition, parked: Parked) {
@@ -364,7 +367,8 @@ impl Executor {
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
         let begun = self.slot_usage.is_on().then(|| (clock::instant(), out.len()));
-        let outcome = self.engine.read(now_ms, read.db, resp3, read.op, body, out);
+        let outcome =
+            surges::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
         if let (Some((begun, replied)), ReadOutcome::Done) = (begun, outcome) {
             self.slot_usage.command(read.slot, body.len(), || clock::since(begun));
             self.slot_usage.reply(read.slot, out.len() - replied);
@@ -372,6 +376,7 @@ impl Executor {
         match outcome {
             ReadOutcome::Expired => {
                 abandon_answer(out, start);
+                self.end_surge(true);
                 return Served::Later(Condition::Time(now_ms));
             }
             ReadOutcome::NotReadOnly => {
@@ -400,6 +405,7 @@ impl Executor {
                 }
             }
         }
+        self.end_surge(true);
         Served::Yes
     }
 

@@ -133,6 +133,7 @@ impl Executor {
         let (shard, node, begun) = (self.shared.shard, self.node.node, clock::instant());
         tracing::warn!(%shard, "the heap has too many holes: the replica is repacked");
         self.replies.flush();
+        crate::allocator::surges::hand_on();
         self.shared.loads.store(true, Ordering::Relaxed);
         match self.write_scratch() {
             Ok(scratch) => {

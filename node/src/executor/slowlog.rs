@@ -30,6 +30,8 @@ pub(crate) struct Slowlog {
     entries_max: usize,
     entries: VecDeque<SlowEntry>,
     entries_bytes: usize,
+    /// Of its node, if that is less than [`LOG_BYTES_MAX`].
+    pub(super) share_bytes: Option<usize>,
     next_id: u64,
     /// Commands that block, by worker and tag: they are logged when they are answered, if every
     /// command is (the time that they wait is not theirs).
@@ -67,8 +69,8 @@ impl Slowlog {
     }
 
     fn drop_oldest(&mut self) {
-        let bytes_max =
-            if bugs::active(Bug::SlowLogUnbounded) { usize::MAX } else { LOG_BYTES_MAX };
+        let bytes_max = LOG_BYTES_MAX.min(self.share_bytes.unwrap_or(usize::MAX));
+        let bytes_max = if bugs::active(Bug::SlowLogUnbounded) { usize::MAX } else { bytes_max };
         while (self.entries.len() > self.entries_max || self.entries_bytes > bytes_max)
             && let Some(oldest) = self.entries.pop_back()
         {
@@ -269,6 +271,8 @@ mod tests {
         assert!(log.len() <= kept / 2 + 1 && log.entries().next().unwrap().id == 4999);
         log.reset();
         assert_eq!(fill(&mut log), kept);
+        log.share_bytes = Some(LOG_BYTES_MAX / 32);
+        assert_eq!(fill(&mut log), kept / 32);
     }
 
     #[test]
