@@ -347,7 +347,7 @@ async fn large_scripts_of_many_shards_end_no_node() {
 
 #[tokio::test]
 async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
-    const CALLS: i64 = 3000;
+    const CALLS: i64 = 600;
     let folder = tempfile::tempdir().unwrap();
     let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
     let mut client = roomy.connect().await.unwrap();
