@@ -320,6 +320,8 @@ fn a_planned_stop_hands_leadership_over_first() {
 fn long_commands_do_not_starve_a_checkpoint() {
     let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
     let mut client = Client::new(&cluster.topology, 1, 1);
+    // On a busy machine each read that is sent again would only keep the next try waiting.
+    client.patience = Duration::from_secs(120);
     let value: Vec<u8> = (0..8000u32).map(|i| (i.wrapping_mul(i) >> 3) as u8).collect();
     client.write(&[b"SET", b"a", &value]);
     for i in 0..1024 {

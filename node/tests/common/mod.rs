@@ -442,6 +442,8 @@ pub(crate) struct Client<'a> {
     tag: u64,
     turn: u64,
     pub(crate) resent: u64,
+    /// How long it waits for an answer before it sends again.
+    pub(crate) patience: Duration,
 }
 
 impl<'a> Client<'a> {
@@ -456,6 +458,7 @@ impl<'a> Client<'a> {
             tag: 0,
             turn: 0,
             resent: 0,
+            patience: Duration::from_secs(5),
         }
     }
 
@@ -536,7 +539,7 @@ impl<'a> Client<'a> {
         let link = self.link.as_mut().unwrap();
         link.send_bytes(frame)?;
         loop {
-            match link.receive(Duration::from_secs(5))? {
+            match link.receive(self.patience)? {
                 Response::Answer { tag: t, status: AnswerStatus::Reply, payload } if t == tag => {
                     return Ok(Some(payload));
                 }
