@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 /// When nobody has got in for so long, those inside may hang: at one object of a store, say.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// Threads sleep and look again: the semaphore wakes only tasks, and these waits are rare and long.
 const POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Gate {

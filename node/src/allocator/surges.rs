@@ -28,6 +28,7 @@ const LARGE_BYTES: u64 = 4 << 20;
 const SENT_WITHIN: Duration = Duration::from_secs(3);
 /// A reply is on its way to a link's writer, or that to the next one.
 const HANDED_ON_WITHIN: Duration = Duration::from_millis(50);
+/// Nobody tells when the system has got memory back.
 const POLL: Duration = Duration::from_millis(5);
 
 /// The memory is the process's, so this is too.
