@@ -550,11 +550,21 @@ pub enum Bug {
     ShortEntryHoldsBuffer = 314,
     /// A replica executes the reads of transactions that nobody waits for, however far behind it is.
     LateReadsAllExecuted = 315,
+    /// The replies of an entry stay whole while links get their copy.
+    LongRepliesHeldTwice = 316,
+    /// The archiver keeps the name of each piece that it lists.
+    ArchiveListedWhole = 317,
+    /// A request of any length is copied for each shard.
+    LongRequestToAllShards = 318,
+    /// Backups after reshardings count among those that gaps may have in a day.
+    AnyBackupDelaysGap = 319,
+    /// Each shard admits a long script, whatever is under way to the others.
+    LongScriptsToEveryShard = 320,
 }
 
 impl Bug {
     /// Those that the simulation cannot meet. `HOLDFAST_BUG=NAME` gives one to a test and to its processes (`.ci/bugs`).
-    const OF_TESTS: [Self; 215] = [
+    const OF_TESTS: [Self; 220] = [
         Self::OwnClockBelieved,
         Self::GrowthNotCounted,
         Self::KeptRepliesPileUp,
@@ -770,6 +780,11 @@ impl Bug {
         Self::LogIndexUnbounded,
         Self::ShortEntryHoldsBuffer,
         Self::LateReadsAllExecuted,
+        Self::LongRepliesHeldTwice,
+        Self::ArchiveListedWhole,
+        Self::LongRequestToAllShards,
+        Self::AnyBackupDelaysGap,
+        Self::LongScriptsToEveryShard,
     ];
 
     /// All others.
