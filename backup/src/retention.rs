@@ -6,7 +6,7 @@
 use crate::archive::{self, Piece};
 use crate::error::BackupError;
 use crate::manifest::{self, Manifest};
-use crate::store::Store;
+use crate::store::{Object, Store};
 use std::collections::{BTreeMap, BTreeSet};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -232,11 +232,16 @@ async fn prune_log(
 ) -> Result<u64, BackupError> {
     let folder = archive::folder(cluster_id, shard);
     let mut freed = 0;
-    for object in store.objects(&folder).await? {
-        if Piece::parse(&object.name).is_some_and(|piece| is_needless(&piece)) {
-            store.delete(&format!("{folder}/{}", object.name)).await?;
-            freed += object.bytes;
-        }
+    let take = |found: &mut Vec<_>, object: Object| {
+        found.extend(Piece::parse(&object.name).map(|piece| (piece, object.bytes)));
+    };
+    let mut pieces = store.fold_objects(&folder, take).await?;
+    pieces.retain(|(piece, _)| is_needless(piece));
+    // If this is broken off, what is left has no gap.
+    pieces.sort_unstable();
+    for (piece, bytes) in pieces {
+        store.delete(&format!("{folder}/{}", piece.name())).await?;
+        freed += bytes;
     }
     Ok(freed)
 }

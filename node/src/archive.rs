@@ -73,6 +73,8 @@ impl PieceSize {
 /// The store may have been moved, emptied, or mounted late: what the sentinels remember of it is checked after each start,
 /// and then after pauses that double up to this.
 const LIST_EVERY: Duration = Duration::from_secs(3600);
+/// Of a longer archive only so many of the last pieces are looked at: more than are stored between two listings.
+const LISTED_PIECES: usize = 16 * 1024;
 
 /// Carries out an order in a cluster of so many shards.
 pub(crate) async fn archive(
@@ -218,10 +220,12 @@ impl Archiver {
         found.await.context("look for the log")?
     }
 
-    /// What is in the store of this shard's log.
+    /// The end of what is in the store of this shard's log.
     async fn own_archive(&self) -> anyhow::Result<ShardLog> {
         let (shard, cluster_id) = (self.handle.shared.shard.0, self.cluster_id.clone());
-        let mut log = self.store.log(&cluster_id, shard).await?;
+        let mut log = self.store.end_of_log(&cluster_id, shard, LISTED_PIECES).await?;
+        // They only take room, and the next listing tries again.
+        let _ = self.store.remove_abandoned(&cluster_id, shard).await;
         let (store, keys, runtime) = (self.store.clone(), self.keys.clone(), Handle::current());
         let read = tokio::task::spawn_blocking(move || {
             let objects = &Vault { store, keys, runtime };

@@ -14,7 +14,7 @@ const SETS_ASIDE: &str = "-aside";
 pub const COMPLETE: &str = "complete.json";
 
 /// Some entries that follow on each other. Times are Unix time in ms.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Piece {
     pub first: u64,
     pub last: u64,
@@ -36,6 +36,11 @@ impl Piece {
         let Self { first, last, before, term, from_ms, until_ms, sets_aside } = self;
         let aside = if *sets_aside { SETS_ASIDE } else { "" };
         format!("{first:016}-{last:016}-{before}-{term}-{from_ms}-{until_ms}{aside}{SUFFIX}")
+    }
+
+    /// Of two pieces with the same entry, the greater one counts.
+    fn rank(&self) -> (u64, u64, u64) {
+        (self.term, self.last, self.first)
     }
 
     /// `None`: the object is something else.
@@ -66,6 +71,8 @@ pub struct ShardLog {
     pub complete: Option<Complete>,
     /// Of its last piece, once that was read ([`crate::rebuild::ShardArchive::read_founding`]); empty: not known.
     pub founding: String,
+    /// If it has earlier pieces than these: the first entry of those.
+    pub cut_from: Option<u64>,
 }
 
 /// The entries of a piece that count.
@@ -77,11 +84,20 @@ pub struct Part {
 }
 
 impl ShardLog {
+    /// Keeps only so many of the last pieces.
+    pub(crate) fn cut_to(&mut self, kept: usize) {
+        if !bugs::active(Bug::ArchiveListedWhole) {
+            self.pieces.sort_unstable_by_key(|piece| std::cmp::Reverse(piece.rank()));
+            let cut = self.pieces.drain(kept..).map(|piece| piece.first);
+            self.cut_from = cut.chain(self.cut_from).min();
+        }
+    }
+
     /// All parts in their order. Where two logs contradict each other, because a shard lost power and went on from
     /// an earlier entry, that of the greater term counts, as in Raft.
     pub fn parts(&self) -> Vec<Part> {
         let mut pieces = self.pieces.clone();
-        pieces.sort_by_key(|piece| (piece.term, piece.last, piece.first));
+        pieces.sort_by_key(Piece::rank);
         let mut parts: Vec<Part> = Vec::new();
         for piece in pieces {
             while parts.last().is_some_and(|part| part.first >= piece.first) {
@@ -100,7 +116,7 @@ impl ShardLog {
         let superseded = self.superseded().filter(|piece| piece.until_ms >= at_ms);
         let Some(term) = superseded.map(|piece| piece.term).min() else { return self.clone() };
         let pieces = self.pieces.iter().filter(|piece| piece.term <= term).copied().collect();
-        Self { pieces, complete: None, founding: self.founding.clone() }
+        Self { pieces, complete: None, founding: self.founding.clone(), cut_from: self.cut_from }
     }
 
     /// The last moment with writes that were archived, and that the shard is known to have lost afterwards.
@@ -151,10 +167,17 @@ impl ShardLog {
     }
 
     /// Whether the names of the pieces show that they do not lead from a checkpoint, or from the shard's beginning, to
-    /// the archive's end.
+    /// the archive's end. Pieces that were cut off are taken to have no gap between them.
     pub fn has_gap_after(&self, checkpoint: Option<&ShardPart>) -> bool {
         let (index, term) = checkpoint.map_or(GENESIS, |part| (part.index, part.term));
-        let reached = self.after_checkpoint(checkpoint).last().map_or(index, |part| part.last);
+        let cut = self.parts().first().map(|part| part.first - 1);
+        let chain = match cut
+            .filter(|cut| *cut > index && self.cut_from.is_some_and(|first| first <= index + 1))
+        {
+            Some(cut) => self.after(cut, None),
+            None => self.after_checkpoint(checkpoint),
+        };
+        let reached = chain.last().map_or(index, |part| part.last);
         self.end().is_some_and(|(end, of)| reached < end && of >= term)
             || self.contradicts(index, term)
     }

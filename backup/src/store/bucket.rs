@@ -138,14 +138,21 @@ impl Bucket {
         Ok(names.into_iter().collect())
     }
 
-    pub(super) async fn objects(&self, name: &str) -> Result<Vec<Object>, Failure> {
-        let found =
-            self.store.list_with_delimiter(Some(&self.path(name))).await.map_err(failure)?;
-        let object = |object: &object_store::ObjectMeta| {
-            let name = object.location.filename()?.to_owned();
-            Some(Object { name, bytes: object.size })
-        };
-        Ok(found.objects.iter().filter_map(object).collect())
+    pub(super) async fn fold_objects<T: Default>(
+        &self,
+        name: &str,
+        take: impl Fn(&mut T, Object),
+    ) -> Result<T, Failure> {
+        let path = self.path(name);
+        let (mut objects, mut found) = (self.store.list(Some(&path)), T::default());
+        while let Some(object) = objects.next().await {
+            let object = object.map_err(failure)?;
+            let is_direct = object.location.parts().count() == path.parts().count() + 1;
+            if let Some(name) = object.location.filename().filter(|_| is_direct) {
+                take(&mut found, Object { name: name.to_owned(), bytes: object.size });
+            }
+        }
+        Ok(found)
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use holdfast_platform::{durable, random, room};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -19,6 +20,8 @@ const LEFT_BYTES_MAX: u64 = 10 << 30;
 const LEFT_BY_LOG_BYTES_MAX: u64 = 2 << 30;
 /// At the end of the names of files that are being written.
 const PARTIAL: &str = "partial";
+/// Nobody waits so long for a piece of the log to be written.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// Threads that may wait for the disk. One that hangs keeps them, also when their callers have given up, and the process
 /// needs its others.
@@ -42,13 +45,12 @@ fn has_room_for_log(left: u64, total: u64, wanted: u64) -> bool {
     has_room(left, total, wanted.saturating_add((total / 3).min(LEFT_BY_LOG_BYTES_MAX)))
 }
 
-/// What processes have left that ended while they wrote this file. One that is still at it fails.
-fn remove_attempts_at(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder_of(path))? {
-        let other = entry?.path();
-        let is_partial = other.extension().is_some_and(|last| last == PARTIAL);
-        if is_partial && other.with_extension("").with_extension("") == path {
-            fs::remove_file(other)?;
+/// What processes have left that ended while they wrote a file. One that is still at it fails.
+fn remove_attempts(folder: &Path, is_meant: impl Fn(&Path) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|last| last == PARTIAL) && is_meant(&file) {
+            fs::remove_file(file)?;
         }
     }
     Ok(())
@@ -94,11 +96,16 @@ impl Folder {
     /// Begins an object, unless the disk is nearly full.
     pub(super) async fn upload(&self, name: &str, len: u64) -> Result<Upload, Failure> {
         let path = self.path(name);
-        // A store that cannot be listed keeps them.
-        let _ = blocking(move || remove_attempts_at(&path)).await;
+        let is_log = name.rsplit('/').next().and_then(Piece::parse).is_some();
+        // A piece is among very many, and has another name at each attempt.
+        if !is_log {
+            let folder = folder_of(&path).to_owned();
+            let is_earlier = move |file: &Path| file.with_extension("").with_extension("") == path;
+            // A store that cannot be listed keeps them.
+            let _ = blocking(move || remove_attempts(&folder, is_earlier)).await;
+        }
         let upload = self.begin(name).await?;
         let folder = folder_of(&upload.path).to_owned();
-        let is_log = name.rsplit('/').next().and_then(Piece::parse).is_some();
         let fits = if is_log { has_room_for_log } else { has_room };
         let look = move || Ok(room::on_disk_of(&folder).zip(room::for_files_on_disk_of(&folder)));
         match blocking(look).await? {
@@ -136,26 +143,33 @@ impl Folder {
     }
 
     pub(super) async fn folders(&self, name: &str) -> Result<Vec<String>, Failure> {
-        let folder = |name, file: fs::Metadata| file.is_dir().then_some(name);
-        self.look_through(name, folder).await
-    }
-
-    pub(super) async fn objects(&self, name: &str) -> Result<Vec<Object>, Failure> {
-        let object = |name: String, file: fs::Metadata| {
-            let whole = file.is_file() && !name.ends_with(PARTIAL);
-            whole.then_some(Object { name, bytes: file.len() })
+        let take = |names: &mut Vec<_>, name, file: fs::Metadata| {
+            names.extend(file.is_dir().then_some(name));
         };
-        self.look_through(name, object).await
+        self.look_through(name, take).await
     }
 
-    async fn look_through<T: Send + 'static>(
+    pub(super) async fn fold_objects<T: Default + Send + 'static>(
         &self,
         name: &str,
-        take: impl Fn(String, fs::Metadata) -> Option<T> + Send + 'static,
-    ) -> Result<Vec<T>, Failure> {
+        take: impl Fn(&mut T, Object) + Send + 'static,
+    ) -> Result<T, Failure> {
+        let take = move |found: &mut T, name: String, file: fs::Metadata| {
+            if file.is_file() && !name.ends_with(PARTIAL) {
+                take(found, Object { name, bytes: file.len() });
+            }
+        };
+        self.look_through(name, take).await
+    }
+
+    async fn look_through<T: Default + Send + 'static>(
+        &self,
+        name: &str,
+        take: impl Fn(&mut T, String, fs::Metadata) + Send + 'static,
+    ) -> Result<T, Failure> {
         let path = self.path(name);
         let found = blocking(move || {
-            let mut found = Vec::new();
+            let mut found = T::default();
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
                 // What was removed meanwhile is not there.
@@ -163,15 +177,25 @@ impl Folder {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     file => file?,
                 };
-                found
-                    .extend(entry.file_name().into_string().ok().and_then(|name| take(name, file)));
+                if let Ok(name) = entry.file_name().into_string() {
+                    take(&mut found, name, file);
+                }
             }
             Ok(found)
         });
         match found.await {
-            Err(Failure::Missing) => Ok(Vec::new()),
+            Err(Failure::Missing) => Ok(T::default()),
             found => found,
         }
+    }
+
+    pub(super) async fn remove_abandoned(&self, name: &str) -> Result<(), Failure> {
+        let path = self.path(name);
+        let is_abandoned = |file: &Path| {
+            let written = fs::metadata(file).and_then(|file| file.modified()).ok();
+            written.and_then(|at| at.elapsed().ok()).is_some_and(|age| age > ABANDONED_AFTER)
+        };
+        blocking(move || remove_attempts(&path, is_abandoned)).await
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
@@ -280,6 +304,19 @@ mod tests {
         assert!(!has_room(5, 0, u64::MAX));
         assert!(has_room(GIB, 4 * GIB, 1) && !has_room_for_log(GIB, 4 * GIB, 1));
         assert!(has_room_for_log(13 * GIB, 1000 * GIB, GIB));
+    }
+
+    #[tokio::test]
+    async fn what_a_killed_upload_has_left_goes_after_an_hour() {
+        let root = tempfile::tempdir().unwrap();
+        let names = ["old.1f.partial", "new.2e.partial", "old.log"];
+        for (name, hours) in names.into_iter().zip([2, 0, 2]) {
+            let file = File::create(root.path().join(name)).unwrap();
+            let now = file.metadata().unwrap().modified().unwrap();
+            file.set_modified(now - hours * ABANDONED_AFTER).unwrap();
+        }
+        Folder { root: root.path().into() }.remove_abandoned("").await.unwrap();
+        assert_eq!(names.map(|name| root.path().join(name).exists()), [false, true, true]);
     }
 
     #[tokio::test]

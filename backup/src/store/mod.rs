@@ -127,10 +127,26 @@ impl Store {
 
     /// The objects directly in a folder, by name; none if there is no such folder.
     pub async fn objects(&self, folder: &str) -> Result<Vec<Object>, BackupError> {
-        let found = on!(&self.place, place => place.objects(folder).await);
-        let mut found = found.map_err(|failure| self.error(folder, failure))?;
+        let mut found = self.fold_objects(folder, Vec::push).await?;
         found.sort_unstable();
         Ok(found)
+    }
+
+    /// The same, one at a time and in any order: a log has more than fit into the memory.
+    pub(crate) async fn fold_objects<T: Default + Send + 'static>(
+        &self,
+        folder: &str,
+        take: impl Fn(&mut T, Object) + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let found = on!(&self.place, place => place.fold_objects(folder, take).await);
+        found.map_err(|failure| self.error(folder, failure))
+    }
+
+    /// Removes what uploads of a shard's log have left whose processes were killed. A bucket shows nothing of those.
+    pub async fn remove_abandoned(&self, cluster_id: &str, shard: u32) -> Result<(), BackupError> {
+        let Place::Folder(place) = &self.place else { return Ok(()) };
+        let folder = archive::folder(cluster_id, shard);
+        place.remove_abandoned(&folder).await.map_err(|failure| self.error(&folder, failure))
     }
 
     /// Removes an object; it may be gone already.
@@ -215,6 +231,16 @@ impl Store {
 
     /// What is archived of a shard's log.
     pub async fn log(&self, cluster_id: &str, shard: u32) -> Result<ShardLog, BackupError> {
+        self.end_of_log(cluster_id, shard, usize::MAX).await
+    }
+
+    /// The same, but only so many of the last pieces if there are twice as many.
+    pub async fn end_of_log(
+        &self,
+        cluster_id: &str,
+        shard: u32,
+        pieces: usize,
+    ) -> Result<ShardLog, BackupError> {
         let folder = archive::folder(cluster_id, shard);
         let complete = match self.get(&format!("{folder}/{}", chain::COMPLETE)).await {
             // Unreadable, it is as if it had not been written yet.
@@ -222,14 +248,25 @@ impl Store {
             Err(BackupError::Missing(_)) => None,
             Err(error) => return Err(error),
         };
-        let objects = self.objects(&folder).await?;
-        let pieces = objects.iter().filter_map(|object| Piece::parse(&object.name)).collect();
+        let take = move |(log, lists_any): &mut (ShardLog, bool), object: Object| {
+            *lists_any = true;
+            log.pieces.extend(Piece::parse(&object.name));
+            if log.pieces.len() / 2 >= pieces {
+                log.cut_to(pieces);
+            }
+        };
+        let (mut log, lists_any) = self.fold_objects(&folder, take).await?;
+        // Since the last cut, earlier pieces have come than some that it took.
+        if log.cut_from.is_some() {
+            log.cut_to(pieces);
+        }
+        log.pieces.sort_unstable();
         // A gateway's page reads as an empty listing, and a shard would be restored without its log.
-        if complete.is_some() && objects.is_empty() {
+        if complete.is_some() && !lists_any {
             let reason = "it lists nothing where an object can be read".to_owned();
             return Err(self.error(&folder, Failure::Other(reason)));
         }
-        Ok(ShardLog { pieces, complete, founding: String::new() })
+        Ok(ShardLog { complete, ..log })
     }
 
     /// Says that nothing more came until now.
@@ -354,7 +391,11 @@ mod no_bucket {
             match *self {}
         }
 
-        pub(super) async fn objects(&self, _: &str) -> Result<Vec<Object>, Failure> {
+        pub(super) async fn fold_objects<T>(
+            &self,
+            _: &str,
+            _: impl Fn(&mut T, Object),
+        ) -> Result<T, Failure> {
             match *self {}
         }
 
@@ -385,5 +426,42 @@ mod no_bucket {
         pub(super) async fn next(&mut self) -> Option<Result<Bytes, Failure>> {
             match *self {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_end_of_a_long_archive_is_found_with_few_of_its_pieces() {
+        let root = tempfile::tempdir().unwrap();
+        let place = Place::Folder(folder::Folder::new(root.path().to_str().unwrap()));
+        let store = Store { place, url: String::new() };
+        let folder = root.path().join(archive::folder("0a", 1));
+        std::fs::create_dir_all(&folder).unwrap();
+        let file = |first, last, before, term| {
+            let piece =
+                Piece { first, last, before, term, from_ms: 0, until_ms: 0, sets_aside: false };
+            folder.join(piece.name())
+        };
+        let (start, term) = archive::GENESIS;
+        for index in start + 1..=500 {
+            std::fs::write(file(index, index, term, term), "").unwrap();
+        }
+        let look = async || {
+            let end = store.end_of_log("0a", 1, 16).await.unwrap();
+            let all = store.log("0a", 1).await.unwrap();
+            assert_eq!((end.pieces.len(), end.end()), (16, all.end()));
+            [end, all].map(|log| log.has_gap_after(None))
+        };
+        assert_eq!(look().await, [false; 2]);
+        std::fs::remove_file(file(490, 490, term, term)).unwrap();
+        assert_eq!(look().await, [true; 2]);
+        // The shard has lost power, and gone on from long before the pieces that are kept.
+        std::fs::write(file(100, 110, term, term + 1), "").unwrap();
+        assert_eq!(look().await, [false; 2]);
+        std::fs::remove_file(file(start + 1, start + 1, term, term)).unwrap();
+        assert_eq!(look().await, [true; 2]);
     }
 }

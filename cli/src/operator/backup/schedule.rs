@@ -111,6 +111,11 @@ async fn show(access: &ClusterAccess, cluster: &ClusterArgs) -> anyhow::Result<(
             let time = |ms| if ms == 0 { "-".to_owned() } else { date_and_time(ms) + " UTC" };
             say!("last good  {}", time(last_ms));
             say!("next       {}", time(next_ms));
+            if schedule.is_empty() && settings.backup_log_interval > 0 {
+                say!(
+                    "log        grows until backups are made: only they let it be pruned (or `backup-log-interval=0`)"
+                );
+            }
         }
     }
     Ok(())
