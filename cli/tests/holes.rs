@@ -304,16 +304,68 @@ async fn a_value_that_is_too_long_for_one_write_is_imported_in_pieces() {
 }
 
 #[tokio::test]
+async fn long_names_that_would_be_copied_again_and_again_end_no_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let [mut client, mut subscriber] =
+        [cluster.connect().await.unwrap(), cluster.connect().await.unwrap()];
+    let fill = format!("redis.call('SETRANGE', '{{k}}' .. i, {LONG_BYTES}, 'x')");
+    for number in 0..DATA_BYTES * 2 / 3 / LONG_BYTES {
+        for_each(&mut client, number..number + 1, &fill).await;
+    }
+    client.call(&["CONFIG", "SET", "notify-keyspace-events", "KEm"]).await.unwrap();
+    subscriber.call(&["PSUBSCRIBE", "*"]).await.unwrap();
+    let name = "x".repeat(40 << 20);
+    assert!(matches!(client.call(&["PUBSUB", "NUMSUB", &name]).await.unwrap(), Value::Error(_)));
+    assert!(!matches!(client.call(&["GET", &name]).await.unwrap(), Value::Error(_)));
+    let peak = peak_mib(cluster.pids("node")[0]);
+    assert!(peak < LIMIT_MIB, "{peak} MiB");
+}
+
+const SHARDS: usize = 12;
+
+fn key_of(shard: usize) -> String {
+    let mut keys = (0..).map(|number: u32| number.to_string());
+    keys.find(|key| (2 * Slot::of_key(key.as_bytes()).index() * SHARDS) >> 14 == 2 * shard + 1)
+        .unwrap()
+}
+
+#[tokio::test]
+async fn long_replies_of_writes_on_many_shards_end_no_node() {
+    const BYTES: usize = 12 << 20;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), SHARDS as u32).await;
+    let mut clients = Vec::new();
+    for key in (0..SHARDS).map(key_of) {
+        let mut client = cluster.connect().await.unwrap();
+        let reply = client.call(&["SETRANGE", &key, &(BYTES - 1).to_string(), "x"]).await.unwrap();
+        assert_eq!(reply, Value::Integer(BYTES as i64));
+        (0..5).for_each(|_| client.push(&["GETEX", &key, "PERSIST"]));
+        clients.push(client);
+    }
+    let mut readers = tokio::task::JoinSet::new();
+    for mut client in clients {
+        readers.spawn(async move {
+            client.flush().await.unwrap();
+            for _ in 0..5 {
+                match client.reply().await.unwrap() {
+                    Value::Bulk(value) => assert!(value.len() == BYTES && value.ends_with(b"x")),
+                    // A slow machine does not get through all before their deadline.
+                    other => assert!(matches!(other, Value::Error(_)), "{other:?}"),
+                }
+            }
+        });
+    }
+    readers.join_all().await;
+    let peak = peak_mib(cluster.pids("node")[0]);
+    assert!(peak < LIMIT_MIB, "{peak} MiB");
+}
+
+#[tokio::test]
 async fn large_scripts_of_many_shards_end_no_node() {
-    const SHARDS: usize = 12;
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), SHARDS as u32).await;
     let node = cluster.pids("node")[0];
-    let key_of = |shard| {
-        let mut keys = (0..).map(|number: u32| number.to_string());
-        keys.find(|key| (2 * Slot::of_key(key.as_bytes()).index() * SHARDS) >> 14 == 2 * shard + 1)
-            .unwrap()
-    };
     let hold =
         "local t = {} for i = 1, 400 do t[i] = ('x'):rep(1e5) .. i end for i = 1, 1e7 do end";
     let count = "redis.call('INCR', KEYS[1])";

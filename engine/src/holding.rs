@@ -42,11 +42,13 @@ impl ReplyBounds {
         let left = if bugs::active(Bug::RepliesBeyondNode) { usize::MAX } else { left };
         // They are held twice, and all shards may replay at once.
         let spare = (left / 4 / shards.max(1)).max(SPARE_MIN);
+        // Some of it is kept.
+        let record = (left / 3).max(ANSWERED_MIN);
         Self {
             read: (left / 4 * 3).max(ANSWERED_MIN),
-            // A link gets a copy, and some of it is kept.
-            record: (left / 3).max(ANSWERED_MIN),
-            entry: if is_awaited { usize::MAX } else { spare },
+            record,
+            // Records are put off before that, unless their replies may be others on other replicas.
+            entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
             effects: (left / 4).max(EFFECTS_MIN),
             operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),

@@ -267,9 +267,8 @@ fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
 async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
     let mut spare = Vec::new();
     let writing = async {
-        while let Some((frames, unasked_bytes)) = link.take(spare, &write).await {
-            let _passes = crate::allocator::surges::Sending::of(frames.len());
-            let sending = write.send(&frames);
+        while let Some(parcel) = link.take(spare, &write).await {
+            let (sending, unasked_bytes) = (write.send(&parcel.frames), parcel.unasked_bytes);
             let sent = if unasked_bytes <= QUEUED_BYTES_MAX || bugs::active(Bug::MessagesBlockLink)
             {
                 sending.await
@@ -286,7 +285,7 @@ async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
                 return;
             }
             faults::reach(Point::AfterReply);
-            spare = frames;
+            spare = parcel.frames;
             links::empty(&mut spare, links::KEPT_BYTES_MAX);
         }
     };

@@ -4,8 +4,11 @@
 //! writes to the connection itself if nothing else waits there: that is cheaper than to wake the link's
 //! writer. What the connection does not take at once gathers for the writer.
 
+use crate::allocator::surges::{Sending, is_exhausted};
+use crate::allocator::{discard, waiting_bytes_max};
 use crate::lock::lock;
 use crate::subscribers::Subscribers;
+use holdfast_engine::Outcomes;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
 use holdfast_proto::bugs::{self, Bug};
@@ -25,32 +28,45 @@ const BACKLOG_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// More than this is left to the writer: to copy it takes longer than to wake that.
 const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
 
+/// Long replies are copied in such steps.
+const MOVED_BYTES: usize = 1 << 20;
+
 /// Workers ping four times a second.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 /// Short enough for a machine that has died to be given up nearly as soon as if nobody had been patient with it.
 const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 
+/// Whole frames that are written together.
+#[derive(Default)]
+pub(crate) struct Parcel {
+    pub(crate) frames: Vec<u8>,
+    /// Of those: see [`Replies::count_unasked`].
+    pub(crate) unasked_bytes: usize,
+    sending: Sending,
+}
+
 /// What waits to be written.
 #[derive(Default)]
 struct Output {
-    /// Before `frames`, each with its `unasked_bytes`: a long answer is not copied to the end of others.
-    earlier: VecDeque<(Vec<u8>, usize)>,
-    frames: Vec<u8>,
-    /// Of those: see [`Replies::count_unasked`].
-    unasked_bytes: usize,
+    /// A long answer is not copied to the end of others.
+    earlier: VecDeque<Parcel>,
+    last: Parcel,
     /// The connection, while nothing waits and the writer sleeps.
     idle: Option<Arc<WriteHalf>>,
 }
 
 impl Output {
+    fn sum(&self, bytes_of: impl Fn(&Parcel) -> usize) -> usize {
+        self.earlier.iter().chain([&self.last]).map(bytes_of).sum()
+    }
+
     fn len(&self) -> usize {
-        self.earlier.iter().map(|(frames, _)| frames.len()).sum::<usize>() + self.frames.len()
+        self.sum(|parcel| parcel.frames.len())
     }
 
     fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
-        let earlier: usize = self.earlier.iter().map(|(_, unasked_bytes)| unasked_bytes).sum();
         self.len() > BACKLOG_BYTES_MAX
-            || ((earlier + self.unasked_bytes) as u64 > unasked_bytes_max
+            || (self.sum(|parcel| parcel.unasked_bytes) as u64 > unasked_bytes_max
                 && !bugs::active(Bug::MessagesFillNode))
     }
 
@@ -149,20 +165,23 @@ impl Link {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
-        let Output { earlier, frames: out, unasked_bytes, .. } = &mut *output;
-        let was_empty = out.is_empty();
-        if was_empty {
-            std::mem::swap(out, frames);
-        } else if frames.len() > KEPT_BYTES_MAX {
-            let before = std::mem::replace(out, std::mem::take(frames));
-            earlier.push_back((before, std::mem::take(unasked_bytes)));
-        } else {
-            out.extend_from_slice(frames);
+        let Output { earlier, last, .. } = &mut *output;
+        let was_empty = last.frames.is_empty();
+        // What is in the log is executed, however slow the link is. Its worker sends it again, and gets what was kept.
+        let is_stuck = frames.len().min(self.backlog()) > KEPT_BYTES_MAX && is_exhausted();
+        if !was_empty && frames.len() > KEPT_BYTES_MAX {
+            earlier.push_back(std::mem::take(last));
         }
-        *unasked_bytes += unasked;
+        if last.frames.is_empty() {
+            std::mem::swap(&mut last.frames, frames);
+        } else {
+            last.frames.extend_from_slice(frames);
+        }
+        last.unasked_bytes += unasked;
+        last.sending.grow_to(last.frames.len());
         let backlog = output.len();
         self.backlog.store(backlog, Ordering::Relaxed);
-        let is_too_long = output.is_too_long(crate::allocator::waiting_bytes_max());
+        let is_too_long = is_stuck || output.is_too_long(waiting_bytes_max());
         drop(output);
         if is_too_long {
             tracing::warn!(worker = %self.worker, backlog, "too much waits for a link: it is closed");
@@ -221,13 +240,9 @@ impl Link {
         self.push(&mut frame.to_vec());
     }
 
-    /// What has gathered and how much of it is [unasked](Replies::count_unasked), in exchange for an empty buffer; waits for
-    /// something, and lends the connection meanwhile. `None`: closed.
-    pub(crate) async fn take(
-        &self,
-        spare: Vec<u8>,
-        stream: &Arc<WriteHalf>,
-    ) -> Option<(Vec<u8>, usize)> {
+    /// What has gathered, in exchange for an empty buffer; waits for something,
+    /// and lends the connection meanwhile. `None`: closed.
+    pub(crate) async fn take(&self, spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Parcel> {
         debug_assert!(spare.is_empty(), "a spare buffer is empty");
         loop {
             {
@@ -240,10 +255,10 @@ impl Link {
                     self.backlog.store(out.len(), Ordering::Relaxed);
                     return Some(earlier);
                 }
-                if !out.frames.is_empty() {
+                if !out.last.frames.is_empty() {
                     self.backlog.store(0, Ordering::Relaxed);
-                    let unasked_bytes = std::mem::take(&mut out.unasked_bytes);
-                    return Some((std::mem::replace(&mut out.frames, spare), unasked_bytes));
+                    let next = Parcel { frames: spare, ..Parcel::default() };
+                    return Some(std::mem::replace(&mut out.last, next));
                 }
                 out.idle = Some(Arc::clone(stream));
             }
@@ -256,8 +271,8 @@ impl Link {
     pub(crate) fn try_take(&self) -> (Vec<u8>, bool) {
         self.backlog.store(0, Ordering::Relaxed);
         let mut out = lock(&self.out);
-        let mut taken = std::mem::take(&mut out.frames);
-        taken.splice(..0, out.earlier.drain(..).flat_map(|(frames, _)| frames));
+        let mut taken = std::mem::take(&mut out.last).frames;
+        taken.splice(..0, out.earlier.drain(..).flat_map(|parcel| parcel.frames));
         (taken, self.closed.load(Ordering::Acquire))
     }
 
@@ -405,6 +420,36 @@ impl Replies {
         }
     }
 
+    /// Appends the answers of an entry, whose payloads are of no use afterwards. Long ones are not held twice: their pages go
+    /// as they are copied.
+    pub(crate) fn answer_all(&mut self, outcomes: &mut Outcomes) {
+        let Outcomes { completions, buf, .. } = outcomes;
+        let payloads = completions.iter().map(|it| &it.range).filter(|range| !range.is_empty());
+        let moves = buf.len() > KEPT_BYTES_MAX
+            && payloads.is_sorted_by(|one, next| one.end <= next.start)
+            && !bugs::active(Bug::LongRepliesHeldTwice);
+        if !moves {
+            for it in completions {
+                self.answer(it.worker, it.tag, it.status, &buf[it.range.clone()]);
+            }
+            return;
+        }
+        let mut discarded = 0;
+        for it in completions {
+            let Some(out) = self.output(it.worker) else { continue };
+            out.reserve(ANSWER_PREFIX_LEN + it.range.len());
+            push_prefix(out, it.tag, it.status, it.range.len());
+            for start in it.range.clone().step_by(MOVED_BYTES) {
+                let end = it.range.end.min(start + MOVED_BYTES);
+                out.extend_from_slice(&buf[start..end]);
+                if end >= discarded + MOVED_BYTES {
+                    discard(&mut buf[discarded..end]);
+                    discarded = end;
+                }
+            }
+        }
+    }
+
     pub(crate) fn not_primary(&mut self, to: WorkerId, tag: u64, term: Term, leader: NodeId) {
         self.answer(to, tag, AnswerStatus::NotPrimary, &not_primary_payload(term, leader));
     }
@@ -471,13 +516,18 @@ impl Replies {
 }
 
 fn push_answer(out: &mut Vec<u8>, tag: u64, status: AnswerStatus, payload: &[u8]) {
+    push_prefix(out, tag, status, payload.len());
+    out.extend_from_slice(payload);
+}
+
+#[inline]
+fn push_prefix(out: &mut Vec<u8>, tag: u64, status: AnswerStatus, payload_len: usize) {
     let mut prefix = [0; ANSWER_PREFIX_LEN];
-    prefix[..4].copy_from_slice(&((ANSWER_PREFIX_LEN - 4 + payload.len()) as u32).to_le_bytes());
+    prefix[..4].copy_from_slice(&((ANSWER_PREFIX_LEN - 4 + payload_len) as u32).to_le_bytes());
     prefix[4] = ANSWER_KIND;
     prefix[5..13].copy_from_slice(&tag.to_le_bytes());
     prefix[13] = status as u8;
     out.extend_from_slice(&prefix);
-    out.extend_from_slice(payload);
 }
 
 /// Begins an answer whose payload the caller appends; returns where it begins.
@@ -529,8 +579,8 @@ mod tests {
     #[test]
     fn messages_do_not_wait_in_a_node_that_is_short_of_memory() {
         let is_too_long = |unasked_bytes, max| {
-            let frames = vec![0; 9 << 20];
-            Output { frames, unasked_bytes, ..Output::default() }.is_too_long(max)
+            let last = Parcel { frames: vec![0; 9 << 20], unasked_bytes, ..Parcel::default() };
+            Output { last, ..Output::default() }.is_too_long(max)
         };
         assert!(is_too_long(9 << 20, 8 << 20));
         assert!(!is_too_long(9 << 20, u64::MAX) && !is_too_long(1 << 20, 8 << 20));
@@ -543,10 +593,31 @@ mod tests {
         let mut long = vec![2; 8 << 20];
         let start = long.as_ptr();
         link.push(&mut long);
-        assert_eq!((long.capacity(), lock(&link.out).frames.as_ptr()), (0, start));
+        assert_eq!((long.capacity(), lock(&link.out).last.frames.as_ptr()), (0, start));
         link.push(&mut vec![3]);
         assert_eq!(link.backlog(), (8 << 20) + 11);
         assert!(link.try_take().0.is_sorted());
+    }
+
+    #[test]
+    fn long_replies_are_moved_to_their_links() {
+        let (table, mut replies) = (LinkTable::default(), Replies::default());
+        let links = [1, 2].map(|worker| table.open(WorkerId(worker)));
+        replies.refresh(&table);
+        let (mut outcomes, mut expected) = (Outcomes::new(), [Vec::new(), Vec::new(), Vec::new()]);
+        let lengths = [5, 3_000_001, 0, 4097, 2_500_000, 1, 70_000, 3_333_333];
+        for (number, len) in lengths.into_iter().enumerate() {
+            let (tag, status, start) = (number as u64, AnswerStatus::Reply, outcomes.buf.len());
+            outcomes.buf.extend((0..len).map(|at| (1 + (at + number) % 251) as u8));
+            push_answer(&mut expected[number % 3], tag, status, &outcomes.buf[start..]);
+            let (worker, range) = (WorkerId(1 + tag % 3), start..start + len);
+            outcomes.completions.push(holdfast_engine::Completion { worker, tag, status, range });
+        }
+        replies.answer_all(&mut outcomes);
+        replies.flush();
+        assert!(links.iter().zip(expected).all(|(link, frames)| link.try_take().0 == frames));
+        let held = outcomes.buf.iter().filter(|byte| **byte != 0).count();
+        assert!(held < 2 * MOVED_BYTES, "{held}");
     }
 
     #[test]
@@ -601,7 +672,7 @@ mod tests {
         let link = Arc::new(Link::new(1, WorkerId(1)));
         link.push(&mut b"a".to_vec());
         assert_eq!(
-            link.take(Vec::new(), &write).await.unwrap().0,
+            link.take(Vec::new(), &write).await.unwrap().frames,
             b"a",
             "nobody had the connection"
         );
@@ -616,7 +687,7 @@ mod tests {
         assert_eq!((&got, link.backlog()), (b"bc", 0));
         link.push_for_writer(&Response::Registered { number: 1 });
         link.push(&mut b"d".to_vec());
-        let (waited, _) = writer.await.unwrap().unwrap();
+        let waited = writer.await.unwrap().unwrap().frames;
         assert!(waited.len() > 1 && waited.ends_with(b"d"), "{waited:?}");
         link.close();
         assert!(lock(&link.out).idle.is_none());

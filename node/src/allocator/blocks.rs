@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use super::surges;
+use super::{growth_bytes_max, surges};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -15,6 +15,8 @@ use std::sync::{Mutex, PoisonError};
 const SIZES: RangeInclusive<usize> = 256 << 10..=32 << 20;
 const BLOCKS_MAX: usize = 64;
 const BYTES_MAX: usize = 64 << 20;
+/// And no more than this part of what the process has left.
+const LEFT_PART: u64 = 16;
 
 /// For `#[global_allocator]`.
 pub struct Allocator(Mutex<[Option<Block>; BLOCKS_MAX]>);
@@ -58,8 +60,9 @@ impl Allocator {
     fn keep(&self, start: *mut u8, layout: Layout) -> Option<()> {
         let mut kept = self.0.try_lock().ok()?;
         let bytes: usize = kept.iter().flatten().map(|block| block.1.size()).sum();
-        let place =
-            kept.iter_mut().find(|place| place.is_none() && bytes + layout.size() <= BYTES_MAX)?;
+        let fits =
+            bytes + layout.size() <= BYTES_MAX.min((growth_bytes_max() / LEFT_PART) as usize);
+        let place = kept.iter_mut().find(|place| fits && place.is_none())?;
         *place = Some(Block(NonNull::new(start)?, layout));
         Some(())
     }

@@ -46,6 +46,18 @@ pub(crate) fn trim() {
     }
 }
 
+/// Gives the whole pages within `bytes` back to the system. They are zeros afterwards.
+#[allow(unsafe_code)]
+pub(crate) fn discard(bytes: &mut [u8]) {
+    let page = rustix::param::page_size();
+    let Some(pages) = bytes.get_mut(bytes.as_ptr().align_offset(page)..) else { return };
+    // SAFETY: the pages are borrowed, and the heap is private memory without a file, so this is like writing zeros to them. A
+    // failure leaves them as they are.
+    unsafe {
+        libc::madvise(pages.as_mut_ptr().cast(), pages.len() / page * page, libc::MADV_DONTNEED);
+    }
+}
+
 /// Resident bytes that are free, and that trimming could not give back. Each part of the heap is locked meanwhile.
 #[allow(unsafe_code)]
 fn bytes_in_holes() -> u64 {

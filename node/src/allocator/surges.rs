@@ -1,7 +1,7 @@
 //! What the executors of a node take for a moment, each for one record or read: a script's tables, a sorted list, a long reply.
 //!
 //! Each bounds that by what the node has left, but all may do so at once. So the allocator counts it, whatever the command. Together they
-//! get half of what is left; beyond that one *leads* and goes on, and the others wait where they are. Nothing that is computed
+//! get a third of what is left, with the long answers that wait in links; beyond that one *leads* and goes on, and the others wait where they are. Nothing that is computed
 //! depends on it. Hot path: one number of the thread for each allocation.
 
 use super::{growth_bytes_max, limit_bytes};
@@ -11,7 +11,7 @@ use holdfast_platform::{clock, memory};
 use holdfast_proto::bugs::{self, Bug};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,8 +26,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// After each so many bytes a surge waits for long replies to be gone, if it does not fit beside them; so long in all.
 const LARGE_BYTES: u64 = 4 << 20;
 const SENT_WITHIN: Duration = Duration::from_secs(3);
-/// A reply is on its way to a link's writer, or that to the next one.
-const HANDED_ON_WITHIN: Duration = Duration::from_millis(50);
 /// Nobody tells when the system has got memory back.
 const POLL: Duration = Duration::from_millis(5);
 
@@ -53,25 +51,38 @@ pub(crate) fn take_part(shard: &Arc<ShardShared>, share_bytes: usize) {
     }
 }
 
-/// For as long as it lives, these bytes are about to be free.
-pub(crate) struct Sending(());
+/// For as long as it lives, so many bytes wait in a link or are being written: they are about to be free.
+#[derive(Default)]
+pub(crate) struct Sending(u64);
 
 impl Sending {
-    /// `None`: they are not worth waiting for.
-    pub(crate) fn of(bytes: usize) -> Option<Self> {
-        (bytes as u64 >= LARGE_BYTES).then(|| {
-            lock(&SURGES.ledger).sending += 1;
-            Self(())
-        })
+    /// They have become so many. Few are not worth waiting for.
+    #[inline]
+    pub(crate) fn grow_to(&mut self, bytes: usize) {
+        let bytes = bytes as u64;
+        if bytes >= LARGE_BYTES.max(self.0) {
+            SURGES.sending.fetch_add(bytes - self.0, Ordering::Relaxed);
+            self.0 = bytes;
+        }
     }
 }
 
 impl Drop for Sending {
+    #[inline]
     fn drop(&mut self) {
-        let mut ledger = lock(&SURGES.ledger);
-        ledger.sending -= 1;
-        ledger.handed_on_by = clock::monotonic() + HANDED_ON_WITHIN;
+        if self.0 > 0 {
+            SURGES.sending.fetch_sub(self.0, Ordering::Relaxed);
+            // Or it could come between a look at the budget and the wait.
+            let _held = lock(&SURGES.ledger);
+            SURGES.changed.notify_all();
+        }
     }
+}
+
+/// Whether this thread's surge has waited in vain for long answers to be gone, and the process is near its end.
+pub(crate) fn is_exhausted() -> bool {
+    SURGE.get().waited >= SENT_WITHIN
+        && limit_bytes().zip(memory::unused()).is_some_and(|(limit, unused)| unused < limit / 16)
 }
 
 /// Counts what `work` takes, if this thread [takes part](take_part). That stays counted, with whatever follows, until it
@@ -95,7 +106,6 @@ pub(crate) fn is_counting() -> bool {
 #[inline]
 pub(crate) fn hand_on() {
     if is_counting() {
-        lock(&SURGES.ledger).handed_on_by = clock::monotonic() + HANDED_ON_WITHIN;
         stop_counting();
     }
 }
@@ -155,17 +165,17 @@ fn draw() {
             it.iter().for_each(|it| it.awaits_turn.store(is_so, Ordering::Relaxed))
         });
     };
-    let (mut surge, budget) = (SURGE.get(), || growth_bytes_max() / 2);
+    let (mut surge, budget) = (SURGE.get(), || growth_bytes_max() / 3);
     let before = surge.bytes;
     surge.goes_on = !IS_FIRST_STEP.replace(false);
     SURGES.draw(&mut surge, lacking + STEP_BYTES as u64, budget, LEAD_MAX, awaits);
     let is_large_step = before / LARGE_BYTES < surge.bytes / LARGE_BYTES;
     if let Some(limit) = limit_bytes().filter(|_| is_large_step) {
-        // What it makes is copied once more on its way out.
+        // Others go on within their budget meanwhile.
         let is_short = || memory::unused().is_some_and(|unused| unused < lacking + limit / 8);
         let begun = clock::monotonic();
         let waited = || surge.waited + (clock::monotonic() - begun);
-        while waited() < SENT_WITHIN && SURGES.replies_pass() && is_short() {
+        while waited() < SENT_WITHIN && SURGES.sending_bytes() > 0 && is_short() {
             awaits(true);
             std::thread::sleep(POLL);
         }
@@ -195,6 +205,8 @@ impl Surge {
 struct Surges {
     ledger: Mutex<Ledger>,
     changed: Condvar,
+    /// Of all that are [`Sending`].
+    sending: AtomicU64,
 }
 
 struct Ledger {
@@ -205,24 +217,16 @@ struct Ledger {
     /// Tickets, and whether they are for a surge's first step.
     waiting: VecDeque<(u64, bool)>,
     next_ticket: u64,
-    /// How many are [`Sending`].
-    sending: usize,
-    /// See [`HANDED_ON_WITHIN`].
-    handed_on_by: Duration,
 }
 
 impl Surges {
     const fn new() -> Self {
-        let waiting = VecDeque::new();
-        let handed_on_by = Duration::ZERO;
-        let ledger =
-            Ledger { bytes: 0, lead: None, waiting, next_ticket: 0, sending: 0, handed_on_by };
-        Self { ledger: Mutex::new(ledger), changed: Condvar::new() }
+        let ledger = Ledger { bytes: 0, lead: None, waiting: VecDeque::new(), next_ticket: 0 };
+        Self { ledger: Mutex::new(ledger), changed: Condvar::new(), sending: AtomicU64::new(0) }
     }
 
-    fn replies_pass(&self) -> bool {
-        let ledger = lock(&self.ledger);
-        ledger.sending > 0 || clock::monotonic() < ledger.handed_on_by
+    fn sending_bytes(&self) -> u64 {
+        self.sending.load(Ordering::Relaxed)
     }
 
     /// Returns when `surge` may take `more`. `awaits` is told when it begins to wait, and when that is over.
@@ -248,7 +252,7 @@ impl Surges {
         let is_next = |ledger: &Ledger| ledger.waiting.front() == Some(&(ticket, is_first_step));
         loop {
             let now = clock::monotonic();
-            if ledger.bytes + more <= budget() {
+            if ledger.bytes + self.sending_bytes() + more <= budget() {
                 ledger.bytes += more;
                 break;
             }
@@ -286,7 +290,6 @@ impl Surges {
 mod tests {
     use super::*;
     use holdfast_proto::ids::{RaftId, ShardId};
-    use std::sync::atomic::AtomicU64;
 
     const FOR_EVER: Duration = Duration::from_secs(600);
 
@@ -319,6 +322,14 @@ mod tests {
         (0..75).for_each(|_| surges.draw(&mut script, 1, || 100, FOR_EVER, never));
         surges.draw(&mut value, 25, || 100, FOR_EVER, never);
         assert_eq!([leader, script, value].map(|it| it.lead.is_some()), [true, false, false]);
+    }
+
+    #[test]
+    fn answers_that_wait_in_links_are_in_the_budget() {
+        let (surges, mut surge) = (Surges::new(), Surge::NONE);
+        surges.sending.store(90, Ordering::Relaxed);
+        surges.draw(&mut surge, 20, || 100, FOR_EVER, drop);
+        assert!(surge.lead.is_some());
     }
 
     #[test]

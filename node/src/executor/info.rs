@@ -12,6 +12,7 @@
 //! They are sent as reads and answered by the primary.
 
 use super::Executor;
+use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{TOO_LONG, begin_answer, finish_answer};
 use crate::shard_shared::Follower;
 use holdfast_proto::acl::split_caller;
@@ -39,7 +40,7 @@ pub(crate) enum NodeCommand {
     KeysInSlot(u16, usize),
     /// CLUSTER SLOT-STATS.
     SlotSizes,
-    /// A SLOWLOG subcommand or argument that is none.
+    /// One that is refused, and why.
     Wrong(&'static str),
 }
 
@@ -74,6 +75,12 @@ impl NodeCommand {
             return Some(Self::MemoryStats);
         }
         if is(0, "pubsub") && args.len() > 1 {
+            // It is copied, and so is the reply, which may repeat it.
+            if body.len() as u64 > growth_bytes_max() / 8 {
+                return Some(Self::Wrong(
+                    "ERR the command is too long for the memory that its node has left",
+                ));
+            }
             return Some(Self::Pubsub(args[1..].iter().map(|arg| arg.to_vec()).collect()));
         }
         if is(0, "cluster") {
@@ -117,9 +124,16 @@ pub(crate) fn args_of(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
     args
 }
 
-/// An array of them, unless no frame would hold it.
+/// An array of them, unless no frame would hold it, or the node not twice.
 pub(super) fn encode_names(reply: &mut Vec<u8>, names: &[impl AsRef<[u8]>]) {
-    if names.iter().map(|name| name.as_ref().len()).sum::<usize>() > FRAME_LEN_MAX {
+    encode_names_within(reply, names, growth_bytes_max() as usize / 3);
+}
+
+fn encode_names_within(reply: &mut Vec<u8>, names: &[impl AsRef<[u8]>], bytes_max: usize) {
+    /// Around each, at least.
+    const FRAMING_BYTES: usize = 6;
+    let bytes: usize = names.iter().map(|name| name.as_ref().len() + FRAMING_BYTES).sum();
+    if bytes > bytes_max.min(FRAME_LEN_MAX) {
         return reply.extend_from_slice(TOO_LONG);
     }
     encode::array(reply, names.len());
@@ -151,7 +165,9 @@ impl Executor {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);
             }
             NodeCommand::KeysInSlot(slot, count) => {
-                encode_names(&mut reply, &self.engine.keys_in_slot(0, *slot, *count));
+                surges::count(|| {
+                    encode_names(&mut reply, &self.engine.keys_in_slot(0, *slot, *count))
+                });
             }
             NodeCommand::SlotSizes => {
                 let sizes: Vec<_> = self.engine.slot_sizes(0).collect();
@@ -169,9 +185,10 @@ impl Executor {
         }
         if let Some(out) = self.replies.output(to) {
             let start = begin_answer(out, read.tag);
-            out.extend_from_slice(&reply);
+            surges::count(|| out.extend_from_slice(&reply));
             finish_answer(out, start, AnswerStatus::Reply);
         }
+        self.end_surge(true);
     }
 
     fn info(&mut self) -> String {
@@ -302,5 +319,15 @@ mod tests {
         many.extend_from_slice(&b"$1\r\nc\r\n".repeat(10));
         let Some(NodeCommand::Pubsub(args)) = NodeCommand::parse(&many) else { panic!("PUBSUB") };
         assert_eq!(args.len(), 11);
+    }
+
+    #[test]
+    fn names_that_a_node_could_not_hold_are_not_listed() {
+        let reply = |bytes_max| {
+            let mut reply = Vec::new();
+            encode_names_within(&mut reply, &["a", "b"], bytes_max);
+            reply
+        };
+        assert_eq!([&reply(14)[..], &reply(13)], [b"*2\r\n$1\r\na\r\n$1\r\nb\r\n", TOO_LONG]);
     }
 }

@@ -620,11 +620,7 @@ impl Executor {
 
     fn answer_outcomes(&mut self) {
         if self.primary && !self.outcomes.completions.is_empty() && self.shared.may_answer() {
-            surges::count(|| {
-                for (it, payload) in self.outcomes.iter() {
-                    self.replies.answer(it.worker, it.tag, it.status, payload);
-                }
-            });
+            self.replies.answer_all(&mut self.outcomes);
         }
         self.outcomes.clear();
         links::empty(&mut self.outcomes.buf, self.replies.share_bytes.unwrap_or(usize::MAX));

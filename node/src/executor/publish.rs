@@ -6,7 +6,7 @@
 
 use super::Executor;
 use super::info::encode_names;
-use crate::allocator::surges;
+use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_proto::bugs::{self, Bug};
@@ -105,6 +105,8 @@ impl Executor {
                 Effect::Published { channel, message, sharded } => {
                     self.send_message(source(), channel, message, *sharded, steps_max);
                 }
+                // The name would be held three times, and twice more for each link.
+                Effect::Event { key, .. } if key.len() as u64 > growth_bytes_max() / 16 => {}
                 Effect::Event { event, db, key, .. } => {
                     if self.events.intersects(EventClasses::KEYSPACE) {
                         channel.clear();
@@ -152,6 +154,8 @@ impl Executor {
         if receivers.is_empty() {
             return 0;
         }
+        // Each worker gets a copy.
+        receivers.truncate((growth_bytes_max() as usize / 2 / encoded.len()).max(1));
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
         let mut clients = 0;

@@ -5,6 +5,7 @@
 //! its leadership; the workers have their clients forget everything when a primary changes.
 
 use super::Executor;
+use crate::allocator::growth_bytes_max;
 use bytes::BufMut;
 use holdfast_engine::Effect;
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
@@ -138,7 +139,9 @@ impl Executor {
                 _ => {}
             }
         }
-        if all {
+        // Each worker gets a copy.
+        let bytes: usize = told.values().flatten().map(|key| key.len()).sum();
+        if all || bytes as u64 > growth_bytes_max() / 4 {
             self.tracked.clear();
             self.replies.refresh(&self.node.links);
             for worker in self.replies.workers() {
