@@ -9,17 +9,26 @@ use super::local::Gather;
 use super::routing::Route;
 use super::scan::{self, ScanStep};
 use super::snapshot_read::{NO_ROOM, SHORT_BYTES};
-use super::turns::Turns;
+use super::turns::{Turn, Turns};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Handle, Owner};
-use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
+use crate::core::upstream::{Draft, READ_COMMAND, REQUEST_OVERHEAD_BYTES, WRITE_COMMAND};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::slot::Slot;
 use slab::Slab;
+use std::ops::RangeInclusive;
+
+/// What the copies of a request for all shards may take together, by the worker's budget.
+const COPIES_BYTES: RangeInclusive<usize> = 4 << 20..=32 << 20;
+/// Each shard has room for a library of 1 MiB.
+const CODE_BYTES_MIN: usize = 1025 << 10;
+const TOO_LONG_FOR_ALL: &str =
+    "ERR the command is too long to be sent to so many shards (maxmemory, client-bytes-max)";
 
 /// Commands that can be split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,7 +77,7 @@ pub(crate) struct Scatter {
     waiting: usize,
     write: bool,
     /// See [`super::turns`].
-    has_turn: bool,
+    turn: Option<Turn>,
     /// The request, if its client tracks what it reads.
     tracked: Option<Bytes>,
     /// A command about all slots, which is repeated as a whole if some move between its parts.
@@ -116,10 +125,12 @@ pub(crate) struct Scatters {
     bytes: usize,
 }
 
-fn needs_turn(resolved: Resolved, merge: &Merge, parts: &[Part]) -> bool {
-    resolved.spec.is_logged()
-        && !matches!(merge, Merge::Kill)
-        && parts.first().is_some_and(|(.., extra)| extra & flags::KEYLESS != 0)
+fn turn_for(resolved: Resolved, merge: &Merge, parts: &[Part]) -> Option<Turn> {
+    let (_, _, body, extra) = parts.first()?;
+    let is_for_all = extra & flags::KEYLESS != 0
+        && !matches!(merge, Merge::Kill | Merge::Cursor(_) | Merge::Gather(..));
+    let bytes = parts.len() * (body.len() + REQUEST_OVERHEAD_BYTES);
+    is_for_all.then(|| Turn { is_write: resolved.spec.is_logged(), bytes })
 }
 
 impl WorkerCore {
@@ -147,7 +158,7 @@ impl WorkerCore {
         if self.reads_snapshot(resolved, &request) {
             return self.route_snapshot(index, resolved, request);
         }
-        let (merge, parts) = match self.split(db, resolved, spread, &request) {
+        let (merge, parts) = match self.split(index, resolved, spread, &request) {
             Ok(split) => split,
             Err(text) => return self.reject(index, resolved.index, text),
         };
@@ -155,14 +166,33 @@ impl WorkerCore {
         if let Some(&(shard, ..)) = full.filter(|_| spread.has_keys() || spread == Spread::Scan) {
             return self.park_for_shard(index, shard, request);
         }
-        if needs_turn(resolved, &merge, &parts)
-            && self.scatters.turns.are_taken()
+        if let Some(turn) = turn_for(resolved, &merge, &parts)
+            && !self.scatters.turns.admit(turn)
             && !parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard))
         {
-            return self.wait_for_turn(index, request);
+            return self.wait_for_turn(index, request, turn);
         }
         if let Some(scatter) = self.scatter(index, resolved, merge, parts, None) {
             self.keep_request(scatter, resolved, spread, request);
+        }
+    }
+
+    /// Of a request for all shards: this worker holds a copy for each, and so does a node that has them all.
+    fn copies_bytes_max(&self, resolved: Resolved, shards: usize) -> usize {
+        let of_worker = self.clients.budget.bytes_max;
+        if bugs::active(Bug::LongRequestToAllShards) {
+            usize::MAX
+        } else if matches!(resolved.spec.name, "script|load" | "function|load" | "function|restore")
+        {
+            // So much of it the shards have for code.
+            let room = Some(self.settings.maxmemory as usize / 4).filter(|bytes| *bytes > 0);
+            let of_proxy = of_worker.saturating_mul(self.config.worker_count.max(1) as usize);
+            room.unwrap_or(usize::MAX)
+                .min(of_proxy)
+                .max(*COPIES_BYTES.end())
+                .max(shards * CODE_BYTES_MIN)
+        } else {
+            of_worker.clamp(*COPIES_BYTES.start(), *COPIES_BYTES.end())
         }
     }
 
@@ -177,10 +207,8 @@ impl WorkerCore {
     ) -> Result<u32, &'static str> {
         // A later command may have been executed, if this proxy had not heard of the resharding in time.
         let client = self.clients.of_generation(asker.client, asker.generation);
-        let client =
-            client.filter(|client| client.is_last_reply(asker.reply)).ok_or(respond::OUTDATED)?;
-        let db = client.db;
-        let (merge, parts) = self.split(db, resolved, spread, request)?;
+        client.filter(|client| client.is_last_reply(asker.reply)).ok_or(respond::OUTDATED)?;
+        let (merge, parts) = self.split(asker.client, resolved, spread, request)?;
         let scatter = self
             .send_parts(asker.client, Some(asker), place, resolved, merge, parts)
             .ok_or(respond::OUTDATED)?;
@@ -206,12 +234,12 @@ impl WorkerCore {
     /// The parts of a command by the present map.
     fn split(
         &self,
-        db: u16,
+        index: ClientIndex,
         resolved: Resolved,
         spread: Spread,
         request: &RawRequest,
     ) -> Result<(Merge, Vec<Part>), &'static str> {
-        let swaps = resolved.spec.name == "swapdb";
+        let (db, swaps) = (self.db_of(index), resolved.spec.name == "swapdb");
         let merge = match spread {
             _ if swaps && self.swaps_pinned(request) => return Err(respond::SWAPDB_PINNED),
             // It could not be repeated.
@@ -235,6 +263,12 @@ impl WorkerCore {
             Spread::RandomKey => Merge::OneOf,
         };
         let map = self.upstream.map();
+        let shards = map.serving_shards().len();
+        // A restore brings back what the cluster has had, one library at a time.
+        let is_own = || self.clients.get(index).is_some_and(|client| client.account.is_internal());
+        if request.raw.len() * shards > self.copies_bytes_max(resolved, shards) && !is_own() {
+            return Err(TOO_LONG_FOR_ALL);
+        }
         let part = |&shard| (shard, map.keyless_slot(shard), request.raw.clone(), flags::KEYLESS);
         Ok((merge, map.serving_shards().iter().map(part).collect()))
     }
@@ -338,9 +372,9 @@ impl WorkerCore {
         let (client, write) = (self.clients.get(index)?, resolved.spec.is_logged());
         let (generation, db) = (client.generation, client.db);
         let client_flags = client.frame_flags(self.settings.compatibility);
-        let has_turn = needs_turn(resolved, &merge, &parts);
-        if has_turn {
-            self.scatters.turns.begin();
+        let turn = turn_for(resolved, &merge, &parts);
+        if let Some(turn) = turn {
+            self.scatters.turns.begin(turn);
         }
         let scatter = self.scatters.slab.insert(Scatter {
             client: index,
@@ -350,7 +384,7 @@ impl WorkerCore {
             parts: vec![Bytes::new(); parts.len()],
             waiting: parts.len(),
             write,
-            has_turn,
+            turn,
             tracked: None,
             whole: None,
             answered: None,
@@ -393,10 +427,10 @@ impl WorkerCore {
         }
         let scatter = self.scatters.slab.remove(index as usize);
         self.scatters.bytes -= scatter.bytes();
-        let has_turn = scatter.has_turn;
+        let turn = scatter.turn;
         self.finish_scatter(scatter);
-        if has_turn {
-            self.end_turn();
+        if let Some(turn) = turn {
+            self.end_turn(turn);
         }
     }
 

@@ -126,8 +126,9 @@ impl WorkerCore {
         let db = self.clients.get(index).map_or(0, |client| client.db);
         match self.script_place(db, resolved, &request) {
             Ok((shard, slot, keyless)) => {
-                if self.upstream.has_no_room(shard) {
-                    return self.park_for_shard(index, shard, request);
+                if let Some(full) = self.upstream.without_room_for_script(shard, request.raw.len())
+                {
+                    return self.park_for_shard(index, full, request);
                 }
                 self.take_census(index, resolved.spec, &request);
                 let logged = resolved.spec.is_logged();

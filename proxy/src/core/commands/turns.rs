@@ -1,7 +1,7 @@
 //! Writes for all shards take turns, whoever sends them.
 //!
 //! Once sent they are not dropped with their client, since shards would differ. So few are under way, and the
-//! others wait where they end with their clients.
+//! others wait where they end with their clients. Reads for all shards do so too while the copies of those under way are many bytes.
 
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
@@ -12,47 +12,89 @@ use std::collections::VecDeque;
 
 /// A library may take half a second to load.
 const UNDER_WAY_MAX: usize = 8;
+/// Of all copies; one request may go beyond it.
+const BYTES_MAX: usize = 8 << 20;
 /// Who has waited so long is part of a backlog.
 const WAITED_US: u64 = 1_000_000;
+
+/// Of one request for all shards.
+#[derive(Clone, Copy)]
+pub(super) struct Turn {
+    pub(super) is_write: bool,
+    pub(super) bytes: usize,
+}
+
+/// What is under way.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    writes: usize,
+    bytes: usize,
+}
+
+impl Load {
+    fn admits(&self, turn: Turn) -> bool {
+        (!turn.is_write || self.writes < UNDER_WAY_MAX || bugs::active(Bug::LoadsPileUp))
+            && (self.bytes < BYTES_MAX || bugs::active(Bug::LongRequestToAllShards))
+    }
+
+    fn add(&mut self, turn: Turn) {
+        self.writes += usize::from(turn.is_write);
+        self.bytes += turn.bytes;
+    }
+}
+
+struct Waiter {
+    /// With its generation. It may have left.
+    client: (ClientIndex, u32),
+    turn: Turn,
+    since_us: u64,
+}
 
 /// Those of a worker.
 #[derive(Default)]
 pub(crate) struct Turns {
-    under_way: usize,
-    /// With their generations, and since when. Some may have left.
-    waiting: VecDeque<(ClientIndex, u32, u64)>,
+    load: Load,
+    waiting: VecDeque<Waiter>,
 }
 
 impl Turns {
-    pub(super) fn are_taken(&self) -> bool {
-        self.under_way >= UNDER_WAY_MAX && !bugs::active(Bug::LoadsPileUp)
+    pub(super) fn admit(&self, turn: Turn) -> bool {
+        self.load.admits(turn)
     }
 
-    pub(super) fn begin(&mut self) {
-        self.under_way += 1;
+    pub(super) fn begin(&mut self, turn: Turn) {
+        self.load.add(turn);
     }
 }
 
 impl WorkerCore {
-    pub(super) fn wait_for_turn(&mut self, index: ClientIndex, request: RawRequest) {
+    pub(super) fn wait_for_turn(&mut self, index: ClientIndex, request: RawRequest, turn: Turn) {
         self.clients.park(index, request, Stall::Turn);
         let Some(client) = self.clients.get_mut(index) else { return };
         client.held_since_us.get_or_insert(self.now_us);
-        self.scatters.turns.waiting.push_back((index, client.generation, self.now_us));
+        let waiter = Waiter { client: (index, client.generation), turn, since_us: self.now_us };
+        self.scatters.turns.waiting.push_back(waiter);
     }
 
     /// After its client was answered: the last that may go on is the first to do so.
-    pub(super) fn end_turn(&mut self) {
-        self.scatters.turns.under_way -= 1;
+    pub(super) fn end_turn(&mut self, turn: Turn) {
+        let load = &mut self.scatters.turns.load;
+        load.writes -= usize::from(turn.is_write);
+        load.bytes -= turn.bytes;
         self.offer_turns();
     }
 
+    /// To no more than can take one: the others would lose their places.
     fn offer_turns(&mut self) {
-        let (turns, mut next) = (&mut self.scatters.turns, Vec::new());
-        while turns.under_way + next.len() < UNDER_WAY_MAX
-            && let Some((index, generation, _)) = turns.waiting.pop_front()
+        let turns = &mut self.scatters.turns;
+        let (mut load, mut next) = (turns.load, Vec::new());
+        while let Some(Waiter { client, turn, .. }) =
+            turns.waiting.pop_front_if(|waiter| load.admits(waiter.turn))
         {
-            next.extend(self.clients.of_generation(index, generation).map(|_| (index, generation)));
+            if self.clients.of_generation(client.0, client.1).is_some() {
+                load.add(turn);
+                next.push(client);
+            }
         }
         next.reverse();
         self.clients.unstall(next);
@@ -60,7 +102,8 @@ impl WorkerCore {
 
     /// Once a second, so that none waits beyond its deadline, or for one that has not taken its turn.
     pub(crate) fn review_turns(&mut self) {
-        for (index, generation, since_us) in std::mem::take(&mut self.scatters.turns.waiting) {
+        for waiter in std::mem::take(&mut self.scatters.turns.waiting) {
+            let Waiter { client: (index, generation), since_us, .. } = waiter;
             let Some(client) = self.clients.of_generation(index, generation) else { continue };
             if self.now_us >= since_us + WAITED_US {
                 client.backlog_until_us = self.now_us + BACKLOG_US;
@@ -68,7 +111,7 @@ impl WorkerCore {
             if self.upstream.map().serving_shards().iter().any(|it| self.is_overdue(index, *it)) {
                 self.clients.unstall(vec![(index, generation)]);
             } else {
-                self.scatters.turns.waiting.push_back((index, generation, since_us));
+                self.scatters.turns.waiting.push_back(waiter);
             }
         }
         self.offer_turns();

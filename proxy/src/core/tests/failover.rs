@@ -311,6 +311,36 @@ fn a_read_that_may_end_primaries_is_not_sent_to_a_third() {
     assert!(!RETRIED.contains(&ENDS_PRIMARIES.split(' ').next().unwrap()));
 }
 
+#[test]
+fn nor_if_an_ended_node_is_back_before_the_election() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "KEYS *");
+    for link in [0, 1] {
+        assert_eq!(texts(&world.received(link)), ["KEYS *"]);
+        world.disconnect(link);
+        world.connect(link);
+        world.pass(400, &[0, 1, 2]);
+        assert_eq!(texts(&world.received(link)), ["KEYS *"]);
+        world.primary_is(link + 1, 1, link as u64 + 2);
+    }
+    assert_eq!(world.told(client), format!("-{ENDS_PRIMARIES}\r\n"));
+}
+
+#[test]
+fn a_read_is_not_blamed_for_a_broken_link_and_a_hand_over() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "KEYS *");
+    for link in [0, 1] {
+        world.disconnect(link);
+        world.connect(link);
+        world.primary_is(link, 1, link as u64 + 1);
+        world.primary_is(link + 1, 1, link as u64 + 2);
+        assert_eq!(texts(&world.received(link + 1)), ["KEYS *"]);
+    }
+}
+
 /// The sentinels never heard of the last term, and have the shard founded anew in an earlier one.
 #[test]
 fn a_primary_that_was_removed_is_not_waited_for_whatever_its_term() {

@@ -289,6 +289,52 @@ fn writes_for_all_shards_take_turns_and_wait_where_they_end_with_their_clients()
 }
 
 #[test]
+fn a_long_request_for_all_shards_is_not_copied_for_each() {
+    let mut world = World::new(2);
+    world.core.settings.maxmemory = 160 << 20;
+    let client = world.client();
+    for (command, mib, copies) in
+        [("KEYS", 17, 0), ("FLUSHALL", 17, 0), ("FUNCTION LOAD", 21, 0), ("FUNCTION LOAD", 17, 1)]
+    {
+        world.send(client, &format!("{command} {}", "x".repeat(mib << 20)));
+        assert_eq!(world.received(1).len(), copies, "{command}");
+        assert_eq!(world.told(client).contains("too long to be sent"), copies == 0, "{command}");
+    }
+    let mut world = World::new(2);
+    let client = world.client();
+    world.send(client, &format!("SLOWLOG GET {}1", "0".repeat(100)));
+    assert!(world.told(client).starts_with("-ERR count"));
+    world.send(client, &format!("KEYS {}\n", "x".repeat(1 << 20)).repeat(6));
+    let sent = [0, 1].map(|link| world.received(link));
+    assert_eq!(sent[0].len(), 4);
+    let other = world.client();
+    world.send(other, "DBSIZE");
+    for (at, is_others) in [(0, false), (1, true)] {
+        (0..2).for_each(|link| world.reply(link, &sent[link][at], "*0\r\n"));
+        assert_eq!(texts(&world.received(0))[0] == "DBSIZE", is_others);
+    }
+}
+
+#[test]
+fn a_long_script_is_not_sent_to_every_shard_at_once() {
+    let mut world = World::new(2);
+    let (client, body) = (world.client(), "x".repeat(2 * world.core.config.held_bytes_max));
+    let [one, other] = [1, 2].map(|shard| key_of_shard(shard, 2));
+    world.send(client, &format!("EVAL_RO {body} 1 {one}\nEVAL_RO {body} 1 {other}"));
+    let first = world.received_one(0);
+    assert!(world.received(1).is_empty());
+    world.reply(0, &first, ":1\r\n");
+    let second = world.received_one(1);
+    world.reply(1, &second, ":1\r\n");
+    // Not for a shard that is down.
+    world.send(client, &format!("EVAL_RO {body} 1 {one}\nEVAL_RO {body} 1 {other}"));
+    assert!(world.received(1).is_empty());
+    world.disconnect(0);
+    world.pass(100, &[1, 2]);
+    assert_eq!(world.received(1).len(), 1);
+}
+
+#[test]
 fn who_has_long_waited_behind_a_slow_command_ends_when_it_hangs_up() {
     let mut world = World::new(1);
     let client = world.client();

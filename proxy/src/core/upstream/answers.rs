@@ -19,7 +19,12 @@ impl Upstream {
     /// A frame about the link or its node's shards.
     pub(crate) fn handle_frame(&mut self, link: LinkIndex, frame: &Response) {
         match frame {
-            Response::PrimaryIs { shard, term, node } => self.learn_primary(*shard, *term, *node),
+            Response::PrimaryIs { shard, term, node } => {
+                if self.links[link].node == *node {
+                    self.clear_lost_reads(*shard, *term);
+                }
+                self.learn_primary(*shard, *term, *node);
+            }
             Response::Origin(origin) => self.links[link].origin = Some(*origin),
             Response::Follows { version } => self.links[link].follows = *version,
             Response::Moment { unix_ms } => self.config.latest_moment.hear(self.now_us, *unix_ms),
@@ -235,9 +240,13 @@ impl Upstream {
         if !self.router.shards[shard].stalled_clients.is_empty()
             && self.passing_bytes(shard) <= self.config.held_bytes_max / 2
         {
-            let waiting = std::mem::take(&mut self.router.shards[shard].stalled_clients);
-            self.events.push(Event::Room(waiting.into_iter().map(|(client, _)| client).collect()));
+            self.wake_stalled_clients(shard);
         }
+    }
+
+    pub(super) fn wake_stalled_clients(&mut self, shard: ShardIndex) {
+        let waiting = std::mem::take(&mut self.router.shards[shard].stalled_clients);
+        self.events.push(Event::Room(waiting.into_iter().map(|(client, _)| client).collect()));
     }
 
     /// What waited behind it is sent with the next tick.

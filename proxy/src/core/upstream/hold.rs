@@ -170,6 +170,10 @@ impl Upstream {
 
     fn tick_shard(&mut self, shard_index: ShardIndex) {
         let shard = &mut self.router.shards[shard_index];
+        if shard.silent_since_us().is_some() && std::mem::take(&mut shard.stalls_others) {
+            self.wake_stalled_clients(shard_index);
+        }
+        let shard = &mut self.router.shards[shard_index];
         if let Some(until) = shard.paused_until_us {
             if self.now_us >= until {
                 shard.paused_until_us = None;
@@ -266,17 +270,26 @@ impl Upstream {
         }
     }
 
-    /// Is this a read or a long script that may be what ended one primary after the other? Asked before it is sent again: by
-    /// then it is known whether only the link had broken.
+    /// A primary says itself that it serves in this term. If that is the one whose link was lost, it has not ended.
+    pub(super) fn clear_lost_reads(&mut self, id: ShardId, term: Term) {
+        let shard = self.router.index_of(id).map(|index| &self.router.shards[index]);
+        let mut index = shard.filter(|it| it.lost_term == term).map_or(NONE, |it| it.list.head);
+        while index != NONE {
+            self.requests.get_mut(index).lost = 0;
+            index = self.requests.next_in_shard(index);
+        }
+    }
+
+    /// Is this a read or a long script that may be what ended one primary after the other? Asked before it is sent again.
+    /// A lost link counts once the term has risen: a node may be back, and be asked, before another one is elected.
     pub(super) fn is_deadly(&mut self, index: RequestIndex) -> bool {
         let request = self.requests.get_mut(index);
-        let blame = std::mem::take(&mut request.lost);
-        if blame == 0 {
+        if request.lost == 0 {
             return false;
         }
         let shard = &self.router.shards[request.shard];
         if shard.primary.term > shard.lost_term {
-            request.outlived = request.outlived.saturating_add(blame);
+            request.outlived = request.outlived.saturating_add(std::mem::take(&mut request.lost));
         }
         request.outlived >= PRIMARIES_PER_READ * BLAME_BROKEN
             && !bugs::active(Bug::DeadlyReadResent)

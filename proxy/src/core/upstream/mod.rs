@@ -62,7 +62,7 @@ use session::Session;
 use std::collections::BTreeMap;
 
 /// What an entry of the list costs besides its body, for the bound on held bytes.
-const REQUEST_OVERHEAD_BYTES: usize = 160;
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 160;
 
 /// The read operation that a plain command travels as.
 pub(crate) const READ_COMMAND: Kind = Kind::Read(ReadOp::Command);
@@ -500,6 +500,31 @@ impl Upstream {
 
     pub(crate) fn has_no_room(&self, shard: ShardIndex) -> bool {
         self.passing_bytes(shard) >= self.config.held_bytes_max
+    }
+
+    /// The shard that a script of this length for `shard` has to wait for. Each admits one of any length, and a short `EVALSHA`
+    /// can become megabytes: so a long one also waits while those that answer hold as much as all may.
+    pub(crate) fn without_room_for_script(
+        &mut self,
+        shard: ShardIndex,
+        len: usize,
+    ) -> Option<ShardIndex> {
+        const LONG_BYTES: usize = 256 << 10;
+        if self.has_no_room(shard) {
+            return Some(shard);
+        }
+        if len < LONG_BYTES || bugs::active(bugs::Bug::LongScriptsToEveryShard) {
+            return None;
+        }
+        let shards = self.map().serving_shards();
+        let answering = || {
+            shards.iter().copied().filter(|it| self.router.shards[*it].silent_since_us().is_none())
+        };
+        let bytes: usize = answering().map(|it| self.passing_bytes(it)).sum();
+        let are_full = bytes / shards.len().max(1) >= self.config.held_bytes_max;
+        let fullest = answering().max_by_key(|it| self.passing_bytes(*it)).filter(|_| are_full)?;
+        self.router.shards[fullest].stalls_others = true;
+        Some(fullest)
     }
 
     /// Of the requests whose answers come by themselves.

@@ -52,6 +52,8 @@ pub(crate) struct Shard {
     pub(crate) probe_turn: usize,
     /// Clients that may not go on before there is room for another request, and since when.
     pub(crate) stalled_clients: Vec<((ClientIndex, u32), u64)>,
+    /// Some of them may have requests for other shards.
+    pub(crate) stalls_others: bool,
     /// Term of the last primary whose link broke.
     pub(crate) lost_term: Term,
     pub(crate) outage: Outage,
@@ -244,6 +246,7 @@ impl Router {
             probed_us: 0,
             probe_turn: 0,
             stalled_clients: Vec::new(),
+            stalls_others: false,
             lost_term: Term(0),
             outage: Outage::default(),
             outage_since_us: 0,

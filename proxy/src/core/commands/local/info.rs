@@ -684,6 +684,9 @@ fn wrong_slowlog(request: &RawRequest) -> Option<BytesMut> {
         let sub = text::of(request.arg(1));
         let text = "ERR unknown subcommand or wrong number of arguments for";
         encode::error(&mut out, &format!("{text} '{sub}'. Try SLOWLOG HELP."));
+    } else if request.len() == 3 && request.arg(2).len() > "-9223372036854775808".len() {
+        // It would be copied for each shard.
+        encode::error(&mut out, "ERR count should be greater than or equal to -1");
     } else {
         return None;
     }
