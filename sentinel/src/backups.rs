@@ -59,19 +59,16 @@ pub(crate) fn has_store(topology: &v1::Topology) -> bool {
 fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
     let settings = group.topology.settings();
-    let (backups, gap_ms) = (group.metadata.backups(), sentinel.archivist().gap_ms());
+    let backups = group.metadata.backups();
+    let after_gap = sentinel.archivist().backup_after_gap(backups, now_ms);
     // Neither the archived log nor a shard's last backup leads across a resharding.
     let is_kept =
         settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
     let useless_ms = [group.topology.resharded_ms, backups.replacement_due_ms(now_ms)];
-    let gaps_ms = useless_ms
-        .into_iter()
-        .filter(|_| is_kept)
-        .chain(backups.may_follow_gap(now_ms).then_some(gap_ms));
-    let after_gap = || backups.wanted_after(gaps_ms, is_kept, now_ms);
-    let Some(begin) = backups.due(now_ms, &settings.backup_schedule).or_else(after_gap) else {
-        return;
-    };
+    let in_place =
+        || backups.wanted_after(useless_ms.into_iter().filter(|_| is_kept), is_kept, now_ms);
+    let due = backups.due(now_ms, &settings.backup_schedule);
+    let Some(begin) = due.or_else(in_place).or(after_gap) else { return };
     let command = Command::Backup(BackupChange { step: Some(BackupStep::Begin(begin)) });
     let group = sentinel.group.clone();
     tokio::spawn(async move {
@@ -129,9 +126,14 @@ pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
     let group = sentinel.group.published();
     let settings = group.topology.settings();
     let now_ms = unix_ms(sentinel).unwrap_or_else(clock::wall_ms);
-    let (log_until_ms, log_trouble) = sentinel.archivist().status();
+    let (backups, archivist) = (group.metadata.backups(), sentinel.archivist());
+    let (log_until_ms, mut log_trouble) = archivist.status();
+    if log_trouble.is_empty() && archivist.delays_backup(backups, now_ms) {
+        "it had many gaps today, so the backup behind the last one waits; `holdfast backup create` makes it now"
+            .clone_into(&mut log_trouble);
+    }
     has_store(&group.topology).then(|| {
-        let backups = group.metadata.backups().status(now_ms, &settings.backup_schedule);
+        let backups = backups.status(now_ms, &settings.backup_schedule);
         v1::BackupStatus { log_until_ms, log_trouble, ..backups }
     })
 }

@@ -4,6 +4,7 @@
 //! What is archived is the store's to tell. A sentinel that begins to lead does not know it and has the first node
 //! that it asks look there; all others learn it, so that they keep the log behind it.
 
+use crate::core::metadata::backups::{Backups, BeginBackup};
 use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -71,6 +72,10 @@ pub struct Archivist {
     shards: BTreeMap<ShardId, Progress>,
     /// A log that did not reach back to its archive: from then on moments need a new backup. Unix time in ms.
     gap_ms: u64,
+    /// The number of the first backup that closes it, once that was looked up. Not a date: the clocks may have been ahead.
+    owed_from: Option<u64>,
+    /// When the last backups after gaps were due. A sentinel that comes to lead knows none, which costs a few more backups.
+    followed_ms: Vec<u64>,
 }
 
 impl Archivist {
@@ -190,7 +195,7 @@ impl Archivist {
                 let told = std::mem::take(&mut progress.failures) >= FAILURES_TOLD;
                 progress.trouble.clear();
                 if reply.gap {
-                    self.gap_ms = unix_ms;
+                    (self.gap_ms, self.owed_from) = (unix_ms.max(1), None);
                     let text = "a part of the log was not archived in time, or the shard has lost what was: a full backup follows";
                     return Some(event("log-archive-gap", order, text.to_owned()));
                 }
@@ -219,9 +224,33 @@ impl Archivist {
         self.shards.iter().filter(|(_, it)| has_ended(it)).map(|(shard, _)| *shard).collect()
     }
 
-    /// When a gap was found that only a full backup closes, Unix time in ms; 0: there was none.
+    /// When a gap was found that only a full backup closes, Unix time in ms; 0: there is none.
     pub fn gap_ms(&self) -> u64 {
         self.gap_ms
+    }
+
+    /// The backup that is to close it now. To be asked before any other one is begun.
+    pub fn backup_after_gap(&mut self, backups: &Backups, now_ms: u64) -> Option<BeginBackup> {
+        const FOLLOWED_MAX: usize = 32;
+        if self.gap_ms > 0
+            && backups.has_good_from(*self.owed_from.get_or_insert(backups.next_number()))
+        {
+            self.gap_ms = 0;
+        }
+        if self.gap_ms == 0 || self.delays_backup(backups, now_ms) {
+            return None;
+        }
+        let begin = backups.wanted_whatever_is_done(self.gap_ms, now_ms)?;
+        if self.followed_ms.last() != Some(&begin.due_ms) {
+            self.followed_ms.drain(..self.followed_ms.len().saturating_sub(FOLLOWED_MAX));
+            self.followed_ms.push(begin.due_ms);
+        }
+        Some(begin)
+    }
+
+    /// Whether there is a gap whose backup has to wait.
+    pub fn delays_backup(&self, backups: &Backups, now_ms: u64) -> bool {
+        self.gap_ms > 0 && !backups.may_follow_gap(&self.followed_ms, now_ms)
     }
 
     /// Up to when all shards are archived, Unix time in ms (0: not known), and why not further.
@@ -380,5 +409,21 @@ mod tests {
         assert!(archivist.ended().is_empty());
         archivist.answered(ms(3), 7, &order, Ok(reply(60)));
         assert_eq!((archivist.ended().len(), archivist.step(ms(4), MINUTE, &view)), (1, vec![]));
+    }
+
+    #[test]
+    fn a_gap_gets_one_backup_though_the_clocks_were_ahead() {
+        const NOW_MS: u64 = 1_798_765_200_000;
+        for (done_hours, gap_hours) in [(0, 0), (8, 0), (100, 0), (0, 8)] {
+            let [done_ms, gap_ms] = [done_hours, gap_hours].map(|hours| NOW_MS + hours * 3_600_000);
+            let mut backups = Backups::default();
+            backups.make_for_test(BeginBackup { nonce: 1, due_ms: done_ms - 5 }, done_ms);
+            let mut archivist = Archivist { gap_ms, ..Archivist::default() };
+            let begin = archivist.backup_after_gap(&backups, NOW_MS).expect("one is wanted");
+            backups.make_for_test(begin, NOW_MS);
+            assert_eq!(backups.all().len(), 2);
+            assert_eq!(archivist.backup_after_gap(&backups, NOW_MS + 1000), None);
+            assert_eq!(archivist.gap_ms(), 0);
+        }
     }
 }

@@ -156,17 +156,45 @@ impl Backups {
         self.wanted(dated_ms.or_else(|| is_owed.then_some(self.scheduled_until_ms + 1))?, now_ms)
     }
 
+    /// One for what happened at `due_ms`, even if that is dated before the last scheduled one, or is still to come.
+    pub fn wanted_whatever_is_done(&self, due_ms: u64, now_ms: u64) -> Option<BeginBackup> {
+        let is_misdated = is_to_come(due_ms, now_ms) || self.is_done(due_ms, now_ms);
+        self.wanted(if is_misdated { self.scheduled_until_ms + 1 } else { due_ms }, now_ms)
+    }
+
+    pub fn next_number(&self) -> u64 {
+        self.last_number + 1
+    }
+
+    /// Whether one with this number or a later one has succeeded.
+    pub fn has_good_from(&self, number: u64) -> bool {
+        self.backups.iter().any(|it| it.number >= number && it.ended_ms != 0 && it.error.is_empty())
+    }
+
+    /// Begins one and lets it succeed.
+    #[cfg(test)]
+    pub(crate) fn make_for_test(&mut self, begin: BeginBackup, time_ms: u64) {
+        let end = EndBackup { number: self.next_number(), error: String::new() };
+        for step in [BackupStep::Begin(begin), BackupStep::End(end)] {
+            let change = BackupChange { step: Some(step) };
+            self.apply(time_ms, &[v1::ShardInfo::default()], &change).unwrap();
+        }
+    }
+
     /// Whether one may follow a gap in the archive now. Where writes outrun the line to the store gaps never end, and backups
     /// one after the other would take that line, and fill the store: after a few in a day each waits twice as long as the last.
-    pub fn may_follow_gap(&self, now_ms: u64) -> bool {
+    /// `followed_ms`: when those were due.
+    pub fn may_follow_gap(&self, followed_ms: &[u64], now_ms: u64) -> bool {
         const AT_ONCE: usize = 6;
         const PAUSE_MS: u64 = 2 * 60 * 1000;
         let is_recent = |it: &&v1::Backup| {
             (1..=now_ms).contains(&it.ended_ms) && now_ms < it.ended_ms + 24 * HOUR_MS
         };
-        let made = || {
-            self.backups.iter().filter(is_recent).filter(|it| it.due_ms > 0 && it.error.is_empty())
+        let counts = |it: &&v1::Backup| {
+            it.error.is_empty()
+                && (followed_ms.contains(&it.due_ms) || bugs::active(Bug::AnyBackupDelaysGap))
         };
+        let made = || self.backups.iter().filter(is_recent).filter(counts);
         let Some((last, more)) = made().next_back().zip(made().count().checked_sub(AT_ONCE)) else {
             return true;
         };
@@ -175,7 +203,7 @@ impl Backups {
 
     /// A resharding has ended.
     pub(super) fn owe(&mut self) {
-        self.owed_from = self.last_number + 1;
+        self.owed_from = self.next_number();
     }
 
     /// The backup that was due at `due_ms`, unless there is a later one or another attempt has just failed.
@@ -419,14 +447,24 @@ mod tests {
         let (mut backups, mut begun) = (Backups::default(), Vec::new());
         for now_ms in (TIME_MS..TIME_MS + 3 * DAY_MS).step_by(120_000) {
             let wanted = backups.wanted_after([now_ms].into_iter(), true, now_ms);
-            if let Some(begin) = wanted.filter(|_| backups.may_follow_gap(now_ms)) {
+            if let Some(begin) = wanted.filter(|_| backups.may_follow_gap(&begun, now_ms)) {
                 let change = BackupChange { step: Some(BackupStep::Begin(begin)) };
                 backups.apply(now_ms, &shards(), &change).unwrap();
                 end(&mut backups, now_ms, "");
-                begun.push(now_ms - TIME_MS);
+                begun.push(now_ms);
             }
         }
-        assert!(begun[5] < HOUR_MS / 4 && (20..50).contains(&begun.len()), "{begun:?}");
+        assert!(begun[5] < TIME_MS + HOUR_MS / 4 && (20..50).contains(&begun.len()), "{begun:?}");
+    }
+
+    #[test]
+    fn the_first_gap_of_a_day_is_followed_by_a_backup_however_many_reshardings_were() {
+        let mut backups = Backups::default();
+        for now_ms in (TIME_MS..).step_by(120_000).take(14) {
+            let begin = backups.wanted_after([now_ms].into_iter(), true, now_ms).unwrap();
+            backups.make_for_test(begin, now_ms);
+        }
+        assert!(backups.may_follow_gap(&[], TIME_MS + HOUR_MS));
     }
 
     /// Ends the backup under way a minute after `now_ms`.
