@@ -51,6 +51,8 @@ struct Output {
     /// A long answer is not copied to the end of others.
     earlier: VecDeque<Parcel>,
     last: Parcel,
+    /// Of the one that the writer has.
+    taken_unasked_bytes: usize,
     /// The connection, while nothing waits and the writer sleeps.
     idle: Option<Arc<WriteHalf>>,
 }
@@ -93,6 +95,8 @@ pub(crate) struct Link {
     out: Mutex<Output>,
     /// Bytes in `out`, to be read without the lock.
     backlog: AtomicUsize,
+    /// Of those, and of what the writer has: see [`Replies::count_unasked`].
+    unasked_backlog: AtomicUsize,
     /// Until when it counts as heard, ms of the monotonic clock.
     heard_until_ms: AtomicU64,
     has_pinged: AtomicBool,
@@ -124,6 +128,7 @@ impl Link {
             worker,
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
+            unasked_backlog: AtomicUsize::new(0),
             heard_until_ms: AtomicU64::new(0),
             has_pinged: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -179,8 +184,7 @@ impl Link {
         }
         last.unasked_bytes += unasked;
         last.sending.grow_to(last.frames.len());
-        let backlog = output.len();
-        self.backlog.store(backlog, Ordering::Relaxed);
+        let backlog = self.note_backlog(&output);
         let is_too_long = is_stuck || output.is_too_long(waiting_bytes_max());
         drop(output);
         if is_too_long {
@@ -242,7 +246,7 @@ impl Link {
 
     /// What has gathered, in exchange for an empty buffer; waits for something,
     /// and lends the connection meanwhile. `None`: closed.
-    pub(crate) async fn take(&self, spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Parcel> {
+    pub(crate) async fn take(&self, mut spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Parcel> {
         debug_assert!(spare.is_empty(), "a spare buffer is empty");
         loop {
             {
@@ -251,14 +255,18 @@ impl Link {
                 if self.closed.load(Ordering::Acquire) {
                     return None;
                 }
-                if let Some(earlier) = out.earlier.pop_front() {
-                    self.backlog.store(out.len(), Ordering::Relaxed);
-                    return Some(earlier);
-                }
-                if !out.last.frames.is_empty() {
-                    self.backlog.store(0, Ordering::Relaxed);
-                    let next = Parcel { frames: spare, ..Parcel::default() };
-                    return Some(std::mem::replace(&mut out.last, next));
+                let taken = out.earlier.pop_front().or_else(|| {
+                    let has_any = !out.last.frames.is_empty();
+                    has_any.then(|| {
+                        let next =
+                            Parcel { frames: std::mem::take(&mut spare), ..Parcel::default() };
+                        std::mem::replace(&mut out.last, next)
+                    })
+                });
+                out.taken_unasked_bytes = taken.as_ref().map_or(0, |parcel| parcel.unasked_bytes);
+                self.note_backlog(&out);
+                if taken.is_some() {
+                    return taken;
                 }
                 out.idle = Some(Arc::clone(stream));
             }
@@ -269,11 +277,18 @@ impl Link {
     /// [`Link::take`] without waiting: what has gathered, and whether the link is closed.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn try_take(&self) -> (Vec<u8>, bool) {
-        self.backlog.store(0, Ordering::Relaxed);
         let mut out = lock(&self.out);
         let mut taken = std::mem::take(&mut out.last).frames;
         taken.splice(..0, out.earlier.drain(..).flat_map(|parcel| parcel.frames));
+        self.note_backlog(&out);
         (taken, self.closed.load(Ordering::Acquire))
+    }
+
+    fn note_backlog(&self, output: &Output) -> usize {
+        let (bytes, unasked_bytes) = (output.len(), output.sum(|parcel| parcel.unasked_bytes));
+        self.backlog.store(bytes, Ordering::Relaxed);
+        self.unasked_backlog.store(unasked_bytes + output.taken_unasked_bytes, Ordering::Relaxed);
+        bytes
     }
 
     pub(crate) fn backlog(&self) -> usize {
@@ -284,6 +299,7 @@ impl Link {
         self.closed.store(true, Ordering::Release);
         // Whoever still knows the link must hold neither the connection nor what was to go through it.
         *lock(&self.out) = Output::default();
+        self.unasked_backlog.store(0, Ordering::Relaxed);
         self.changed.notify_one();
         self.ended.notify_one();
     }
@@ -389,6 +405,8 @@ pub(crate) struct Replies {
     pub(crate) moment_ms: u64,
     /// What its buffers may keep together, if it is one of many.
     pub(crate) share_bytes: Option<usize>,
+    /// See [`Self::unasked_bytes`].
+    unasked_estimate: usize,
 }
 
 struct Gathered {
@@ -489,7 +507,31 @@ impl Replies {
     pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
         if let Some(out) = self.gathered(worker) {
             out.unasked_bytes += bytes;
+            self.unasked_estimate += bytes;
         }
+    }
+
+    /// How much of that is gathered here or waits in links, for all workers. They are looked at only after each MiB,
+    /// with what is `coming`.
+    #[inline]
+    pub(crate) fn unasked_bytes(&mut self, coming: usize) -> usize {
+        if self.unasked_estimate + coming >= 1 << 20 {
+            let of = |out: &Gathered| {
+                out.unasked_bytes + out.link.unasked_backlog.load(Ordering::Relaxed)
+            };
+            self.unasked_estimate = self.outputs.iter().map(of).sum();
+        }
+        self.unasked_estimate
+    }
+
+    /// Closes the link in which most of that waits, if it is over `bytes_min`: its slowness is not to cost the others their messages.
+    pub(crate) fn close_slowest(&self, bytes_min: usize) -> bool {
+        let bytes = |link: &&Link| link.unasked_backlog.load(Ordering::Relaxed);
+        let slowest = self.outputs.iter().map(|out| &*out.link).max_by_key(bytes);
+        let Some(link) = slowest.filter(|link| bytes(link) > bytes_min) else { return false };
+        tracing::warn!(worker = %link.worker, "too many messages wait for a link: it is closed");
+        link.close();
+        true
     }
 
     /// See [`Link::want_slow`].
@@ -618,6 +660,24 @@ mod tests {
         assert!(links.iter().zip(expected).all(|(link, frames)| link.try_take().0 == frames));
         let held = outcomes.buf.iter().filter(|byte| **byte != 0).count();
         assert!(held < 2 * MOVED_BYTES, "{held}");
+    }
+
+    #[test]
+    fn messages_of_all_workers_are_counted_until_they_are_written() {
+        let (table, mut replies) = (LinkTable::default(), Replies::default());
+        let links = [1, 2, 3].map(|worker| table.open(WorkerId(worker)));
+        replies.refresh(&table);
+        for link in &links {
+            replies.output(link.worker).unwrap().resize(3 << 20, 0);
+            replies.count_unasked(link.worker, 2 << 20);
+        }
+        assert_eq!(replies.unasked_bytes(0), 6 << 20);
+        replies.flush();
+        assert_eq!(replies.unasked_bytes(0), 6 << 20);
+        links[0].try_take();
+        assert!(!replies.close_slowest(2 << 20) && replies.close_slowest(1 << 20));
+        assert!(!links[0].try_take().1);
+        assert_eq!(replies.unasked_bytes(0), 2 << 20);
     }
 
     #[test]

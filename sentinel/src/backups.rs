@@ -129,7 +129,7 @@ pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
     let (backups, archivist) = (group.metadata.backups(), sentinel.archivist());
     let (log_until_ms, mut log_trouble) = archivist.status();
     if log_trouble.is_empty() && archivist.delays_backup(backups, now_ms) {
-        "it had many gaps today, so the backup behind the last one waits; `holdfast backup create` makes it now"
+        "there were so many gaps today that the backup behind the last one waits; `holdfast backup create` makes it now"
             .clone_into(&mut log_trouble);
     }
     has_store(&group.topology).then(|| {

@@ -140,6 +140,8 @@ pub(crate) struct Executor {
     tracked: Tracked,
     /// For subscribers' patterns, until the next duties.
     matching: Allowance,
+    /// Since when publishers wait for links.
+    piled_up_since: Option<Instant>,
     /// See [`Mark::hurried_until`].
     hurried_until: LogIndex,
     /// What the engine reports.
@@ -194,6 +196,7 @@ impl Executor {
             limits: EncodingLimits::default(),
             tracked: Tracked::default(),
             matching: Allowance::default(),
+            piled_up_since: None,
             watched: Watched::default(),
             stopped: false,
         };

@@ -9,6 +9,7 @@ use super::info::encode_names;
 use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{begin_answer, finish_answer};
 use holdfast_engine::Effect;
+use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{
@@ -19,8 +20,41 @@ use holdfast_proto::glob::{self, Allowance};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
+use std::time::Duration;
+
+/// Publishers wait so long for a slow link.
+const PILED_UP_MAX: Duration = Duration::from_secs(2);
 
 impl Executor {
+    /// Whether a message of this length has to wait until links have taken earlier ones.
+    pub(super) fn are_messages_piling_up(&mut self, len: usize) -> bool {
+        if self.replies.unasked_bytes(len) as u64 <= growth_bytes_max() / 8 {
+            self.piled_up_since = None;
+            return false;
+        }
+        if clock::since(*self.piled_up_since.get_or_insert_with(clock::instant)) > PILED_UP_MAX {
+            self.replies.close_slowest(0);
+            self.piled_up_since = None;
+        }
+        true
+    }
+
+    /// How many copies of so many bytes the node has room for, of those that are `wanted`. A publisher has waited for room, but
+    /// records cannot.
+    fn copies_that_fit(&mut self, wanted: usize, len: usize) -> usize {
+        let bytes_max = growth_bytes_max() as usize / 2;
+        loop {
+            let unasked = self.replies.unasked_bytes(wanted * len);
+            let room = bytes_max.saturating_sub(unasked);
+            if wanted * len <= room {
+                return wanted;
+            }
+            if !self.replies.close_slowest(bytes_max / 2) {
+                return (room / len).max(usize::from(unasked < room));
+            }
+        }
+    }
+
     /// PUBLISH or SPUBLISH outside transactions.
     pub(super) fn publish_message(&mut self, to: WorkerId, read: &ReadHeader, body: &[u8]) {
         let mut reply = Vec::new();
@@ -154,10 +188,9 @@ impl Executor {
         if receivers.is_empty() {
             return 0;
         }
-        // Each worker gets a copy.
-        receivers.truncate((growth_bytes_max() as usize / 2 / encoded.len()).max(1));
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
+        receivers.truncate(self.copies_that_fit(receivers.len(), encoded.len()));
         let mut clients = 0;
         let origin =
             Origin { slots_epoch: self.engine.slots_epoch(), term: self.shared.term_led() };

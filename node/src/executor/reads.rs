@@ -59,6 +59,8 @@ pub(crate) struct Reads {
     timed: Vec<WorkerId>,
     /// One has waited for [`BEHIND_MAX`]: nobody waits behind those.
     time_stands: bool,
+    /// A message waits for [`Condition::Room`], and all later ones behind it.
+    messages_wait: bool,
 }
 
 struct Parked {
@@ -91,7 +93,7 @@ enum Served {
 
 impl Reads {
     pub(super) fn wait_for_room(&self) -> bool {
-        !self.crowded.is_empty()
+        !self.crowded.is_empty() || self.messages_wait
     }
 
     pub(super) fn begin_turn(&mut self) {
@@ -247,7 +249,7 @@ impl Executor {
     pub(super) fn serve_ready_reads(&mut self) {
         self.reads.crowded.clone_from(&self.reads.spent);
         self.reads.timed.clear();
-        self.reads.time_stands = false;
+        (self.reads.time_stands, self.reads.messages_wait) = (false, false);
         if self.reads.waiting.is_empty() {
             return;
         }
@@ -336,6 +338,10 @@ impl Executor {
             return Served::Later(Condition::Written);
         }
         if read.op == ReadOp::Publish {
+            if self.reads.messages_wait || self.are_messages_piling_up(body.len()) {
+                self.reads.messages_wait = true;
+                return Served::Later(Condition::Room);
+            }
             self.publish_message(worker, read, body);
             return Served::Yes;
         }
@@ -452,7 +458,9 @@ impl Executor {
         let mut sent_back = BTreeSet::new();
         self.reads.waiting.retain(|(condition, read)| {
             let is_old = clock::since(read.since) >= PARKED_MAX || sent_back.contains(&read.worker);
-            let goes = matches!(condition, Condition::Room) && is_old;
+            // A message would come again behind later ones, and be dropped for that.
+            let goes =
+                matches!(condition, Condition::Room) && is_old && read.header.op != ReadOp::Publish;
             if goes {
                 sent_back.insert(read.worker);
                 replies.answer(read.worker, read.header.tag, AnswerStatus::Busy, &[]);

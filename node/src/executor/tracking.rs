@@ -22,6 +22,8 @@ const NAMES_BYTES_MAX: usize = 64 << 20;
 /// count them, and one node may lead all.
 const MEMORY_PART: u64 = 16;
 const KEY_BYTES: usize = 80;
+/// So much of one record is told however little memory is left: to have all forgotten takes nearly as much.
+const FEW_NAMES_BYTES: usize = 4096;
 
 type Readers = SmallVec<[WorkerId; 2]>;
 
@@ -141,7 +143,8 @@ impl Executor {
         }
         // Each worker gets a copy.
         let bytes: usize = told.values().flatten().map(|key| key.len()).sum();
-        if all || bytes as u64 > growth_bytes_max() / 4 {
+        let held = bytes + self.replies.unasked_bytes(bytes);
+        if all || (bytes > FEW_NAMES_BYTES && held as u64 > growth_bytes_max() / 4) {
             self.tracked.clear();
             self.replies.refresh(&self.node.links);
             for worker in self.replies.workers() {

@@ -233,7 +233,7 @@ impl Archivist {
     pub fn backup_after_gap(&mut self, backups: &Backups, now_ms: u64) -> Option<BeginBackup> {
         const FOLLOWED_MAX: usize = 32;
         if self.gap_ms > 0
-            && backups.has_good_from(*self.owed_from.get_or_insert(backups.next_number()))
+            && backups.has_good_from(*self.owed_from.get_or_insert_with(|| backups.next_number()))
         {
             self.gap_ms = 0;
         }
