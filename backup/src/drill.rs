@@ -41,7 +41,7 @@ fn prove(watched: &Watched<'_>, backup: &Manifest, part: &ShardPart) -> anyhow::
     let archive = ShardArchive { objects: watched, cluster_id, shard };
     let digest = archive.load(backup)?.digest();
     let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
-    let mut log = vault.runtime.block_on(vault.store.log(cluster_id, shard))?;
+    let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard))?;
     archive.keep_own(&part.founding, &mut backups, &mut log);
     let before = backups
         .iter()

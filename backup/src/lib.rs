@@ -28,4 +28,4 @@ pub use config::StoreConfig;
 pub use error::BackupError;
 pub use manifest::{Manifest, ShardPart};
 pub use seal::{BackupKey, KeyRing};
-pub use store::Store;
+pub use store::{FolderId, Store};

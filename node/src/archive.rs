@@ -10,7 +10,7 @@ use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::archive::{self, Complete, Heading, PIECE_BYTES, Piece, ShardLog, entries};
 use holdfast_backup::rebuild::{ShardArchive, Vault};
-use holdfast_backup::{KeyRing, Store, transfer};
+use holdfast_backup::{FolderId, KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
 use holdfast_platform::clock;
@@ -76,6 +76,29 @@ const LIST_EVERY: Duration = Duration::from_secs(3600);
 /// Of a longer archive only so many of the last pieces are looked at: more than are stored between two listings.
 const LISTED_PIECES: usize = 16 * 1024;
 
+/// When a replica first and last went on from what the store itself has.
+#[derive(Default)]
+pub(crate) struct Listings {
+    times: Option<(Duration, Duration)>,
+    /// What was at the place of its archive the last time.
+    folder: Option<FolderId>,
+}
+
+impl Listings {
+    /// While a store is not mounted, pieces go into the folder beneath it.
+    fn is_due(&self, now: Duration, folder: Option<FolderId>) -> bool {
+        let is_old = |(first, last): (Duration, Duration)| {
+            now >= last + last.saturating_sub(first).min(LIST_EVERY)
+        };
+        folder != self.folder || self.times.is_none_or(is_old)
+    }
+
+    fn note(&mut self, now: Duration, folder: Option<FolderId>) {
+        self.times.get_or_insert((now, now)).1 = now;
+        self.folder = folder;
+    }
+}
+
 /// Carries out an order in a cluster of so many shards.
 pub(crate) async fn archive(
     backups: &Backups,
@@ -140,10 +163,9 @@ impl Archiver {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let last = shared.applied_index();
-        let lists = request.archived_index == 0
-            || lock(&shared.store_listed).is_none_or(|(first, last)| {
-                begun >= last + last.saturating_sub(first).min(LIST_EVERY)
-            });
+        // As it is before the listing: if it is made or replaced from here on, the next order lists again.
+        let folder = self.store.log_folder_id(&self.cluster_id, shared.shard.0).await;
+        let lists = request.archived_index == 0 || lock(&shared.listings).is_due(begun, folder);
         let mut next = self.next(request, lists).await?;
         let until_ms = request.until_ms;
         if next.before.0 >= last {
@@ -169,7 +191,7 @@ impl Archiver {
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
         if lists {
-            lock(&shared.store_listed).get_or_insert((begun, begun)).1 = begun;
+            lock(&shared.listings).note(begun, folder);
         }
         let more = next.before.0 < last;
         let until_ms = if more { 0 } else { until_ms };
@@ -642,5 +664,34 @@ mod tests {
         let sizes =
             [None, Some(24 << 20), Some(0)].map(|unused| PieceSize::default().within(unused));
         assert_eq!(sizes, [PIECE_BYTES, 3 << 20, PieceSize::BYTES_MIN]);
+    }
+
+    #[tokio::test]
+    async fn a_store_is_listed_at_once_when_it_goes_and_when_it_is_back() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, away) = (root.path().join("store"), root.path().join("away"));
+        let config = toml::from_str(&format!("store = 'file://{}'\nkey-file = ''", path.display()));
+        let store = Store::open(&config.unwrap()).unwrap();
+        let (mut listings, mut now) = (Listings::default(), 10 * LIST_EVERY);
+        listings.note(Duration::ZERO, None);
+        let mut order = async || {
+            now += Duration::from_secs(60);
+            let folder = store.log_folder_id("0a", 1).await;
+            let lists = listings.is_due(now, folder);
+            if lists {
+                listings.note(now, folder);
+            }
+            store
+                .put_complete("0a", 1, &Complete { index: 1, term: 1, until_ms: 1 })
+                .await
+                .unwrap();
+            lists
+        };
+        assert_eq!([order().await, order().await, order().await], [true, true, false]);
+        std::fs::rename(&path, &away).unwrap();
+        assert_eq!([order().await, order().await, order().await], [true, true, false]);
+        std::fs::remove_dir_all(&path).unwrap();
+        std::fs::rename(&away, &path).unwrap();
+        assert_eq!([order().await, order().await], [true, false]);
     }
 }

@@ -47,10 +47,14 @@ pub(crate) fn run(
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
     let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
-    let mut log = vault.runtime.block_on(vault.store.log(cluster_id, shard.id))?;
+    let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard.id))?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
+    ensure!(
+        log.cut_from.is_none() || !is_short || !chain.is_empty(),
+        "its archived log has more pieces since the last backup than this node has the memory to list: give it more"
+    );
     let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));

@@ -134,8 +134,7 @@ pub(crate) struct ShardShared {
     pub(crate) unarchivable: AtomicU64,
     /// Entries in the log that the node may not bear to read again, as far as the executor has met them.
     pub(crate) long_entries: Mutex<Option<LongEntries>>,
-    /// When this replica first and last went on from what the store itself has.
-    pub(crate) store_listed: Mutex<Option<(Duration, Duration)>>,
+    pub(crate) listings: Mutex<crate::archive::Listings>,
     /// By the executor, for metrics.
     pub(crate) counters: Counters,
     /// Bytes of writes that wait for the consensus thread: the link server stops reading above a
@@ -275,7 +274,7 @@ impl ShardShared {
             piece_size: PieceSize::default(),
             unarchivable: AtomicU64::new(0),
             long_entries: Mutex::default(),
-            store_listed: Mutex::default(),
+            listings: Mutex::default(),
             counters: Counters::default(),
             queued_bytes: AtomicUsize::new(0),
             reads_came: AtomicBool::new(false),

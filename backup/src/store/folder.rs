@@ -1,11 +1,12 @@
 //! Objects as files. An object appears under its name when it is whole and on the disk.
 
-use super::{Failure, Object};
+use super::{Failure, FolderId, Object};
 use crate::archive::Piece;
 use bytes::Bytes;
 use holdfast_platform::{durable, random, room};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -187,6 +188,12 @@ impl Folder {
             Err(Failure::Missing) => Ok(T::default()),
             found => found,
         }
+    }
+
+    pub(super) async fn id(&self, name: &str) -> Result<FolderId, Failure> {
+        let path = self.path(name);
+        let folder = blocking(move || fs::metadata(path)).await?;
+        Ok(FolderId { device: folder.dev(), inode: folder.ino() })
     }
 
     pub(super) async fn remove_abandoned(&self, name: &str) -> Result<(), Failure> {

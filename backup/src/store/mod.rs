@@ -29,6 +29,13 @@ pub struct Object {
     pub bytes: u64,
 }
 
+/// Tells a folder from another one that has taken its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FolderId {
+    device: u64,
+    inode: u64,
+}
+
 /// Where objects are.
 #[derive(Clone)]
 enum Place {
@@ -142,6 +149,12 @@ impl Store {
         found.map_err(|failure| self.error(folder, failure))
     }
 
+    /// Of a shard's archived log. `None`: it has no folder, or that cannot be looked at.
+    pub async fn log_folder_id(&self, cluster_id: &str, shard: u32) -> Option<FolderId> {
+        let Place::Folder(place) = &self.place else { return None };
+        place.id(&archive::folder(cluster_id, shard)).await.ok()
+    }
+
     /// Removes what uploads of a shard's log have left whose processes were killed. A bucket shows nothing of those.
     pub async fn remove_abandoned(&self, cluster_id: &str, shard: u32) -> Result<(), BackupError> {
         let Place::Folder(place) = &self.place else { return Ok(()) };
@@ -232,6 +245,19 @@ impl Store {
     /// What is archived of a shard's log.
     pub async fn log(&self, cluster_id: &str, shard: u32) -> Result<ShardLog, BackupError> {
         self.end_of_log(cluster_id, shard, usize::MAX).await
+    }
+
+    /// The same, as far back as this process has the memory to work with.
+    pub async fn log_within_memory(
+        &self,
+        cluster_id: &str,
+        shard: u32,
+    ) -> Result<ShardLog, BackupError> {
+        // Twice as many may be kept, and each is copied a few times.
+        const PIECE_BYTES: u64 = 1024;
+        const PIECES_MIN: u64 = 16 * 1024;
+        let pieces = holdfast_platform::memory::unused().unwrap_or(u64::MAX) / PIECE_BYTES;
+        self.end_of_log(cluster_id, shard, pieces.max(PIECES_MIN) as usize).await
     }
 
     /// The same, but only so many of the last pieces if there are twice as many.
