@@ -54,6 +54,7 @@ mod hearsay;
 mod heartbeat;
 mod host;
 mod identity;
+mod incoming_messages;
 mod kept;
 mod link_server;
 mod links;

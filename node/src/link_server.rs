@@ -7,6 +7,7 @@
 //! allocated per request.
 
 use crate::allocator::{Admission, LONG_WRITE_BYTES, admit_long_write};
+use crate::incoming_messages::IncomingMessages;
 use crate::links::{self, Link, Replies};
 use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
@@ -28,7 +29,7 @@ use holdfast_platform::tcp::{Patience, make_room};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, OUT_OF_ROOM, RECORD_FLAGS_AT,
-    RECORD_HEADER_LEN, RecordHeader, RequestRef, Response, flags, whole_frames_len,
+    RECORD_HEADER_LEN, ReadOp, RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
@@ -298,6 +299,7 @@ async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
 
 pub(crate) struct Reader<'a> {
     node: &'a NodeShared,
+    messages: IncomingMessages,
     link: &'a Arc<Link>,
     worker: WorkerId,
     /// One per hosted shard, as of `registry_version`.
@@ -319,6 +321,7 @@ struct Stage {
 impl<'a> Reader<'a> {
     pub(crate) fn new(node: &'a NodeShared, link: &'a Arc<Link>, worker: WorkerId) -> Self {
         Self {
+            messages: IncomingMessages::default(),
             node,
             link,
             worker,
@@ -371,7 +374,12 @@ impl<'a> Reader<'a> {
         let (most, all) =
             self.stages.iter().map(queued).fold((0, 0), |(most, all), it| (it.max(most), all + it));
         let all_max = QUEUED_BYTES_MAX.max((self.node.memory_bytes / QUEUED_PART) as usize);
-        self.link.backlog() > QUEUED_BYTES_MAX || most > QUEUED_BYTES_MAX || all > all_max
+        self.link.backlog() > QUEUED_BYTES_MAX
+            || most > QUEUED_BYTES_MAX
+            || all > all_max
+            || self
+                .messages
+                .are_too_many(&self.node.links.incoming_messages, self.node.memory_bytes)
     }
 
     /// Takes all whole frames off the buffer and hands them on.
@@ -483,6 +491,11 @@ impl<'a> Reader<'a> {
 
     fn hand_on(&mut self, frames: &Bytes) {
         let mut told = Told::default();
+        let mut reads = self.stages.iter().flat_map(|stage| &stage.reads);
+        let counted = reads
+            .any(|read| read.header.op == ReadOp::Publish)
+            .then(|| self.messages.count(&self.node.links.incoming_messages, frames));
+        let frames = counted.as_ref().unwrap_or(frames);
         for stage in &mut self.stages {
             if stage.write_count > 0 {
                 self.node

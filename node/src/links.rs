@@ -6,6 +6,7 @@
 
 use crate::allocator::surges::{Sending, is_exhausted};
 use crate::allocator::{discard, waiting_bytes_max};
+use crate::incoming_messages::IncomingMessages;
 use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_engine::Outcomes;
@@ -97,6 +98,8 @@ pub(crate) struct Link {
     backlog: AtomicUsize,
     /// Of those, and of what the writer has: see [`Replies::count_unasked`].
     unasked_backlog: AtomicUsize,
+    /// The same of what all executors have [`Gathered`] for it, in steps.
+    unasked_coming: AtomicUsize,
     /// Until when it counts as heard, ms of the monotonic clock.
     heard_until_ms: AtomicU64,
     has_pinged: AtomicBool,
@@ -129,6 +132,7 @@ impl Link {
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
             unasked_backlog: AtomicUsize::new(0),
+            unasked_coming: AtomicUsize::new(0),
             heard_until_ms: AtomicU64::new(0),
             has_pinged: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -315,6 +319,7 @@ impl Link {
 pub(crate) struct LinkTable {
     /// What the workers have registered on these links.
     pub(crate) subscribers: Subscribers,
+    pub(crate) incoming_messages: IncomingMessages,
     links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
     version: AtomicU64,
     ids: AtomicU64,
@@ -413,8 +418,29 @@ struct Gathered {
     link: Arc<Link>,
     frames: Vec<u8>,
     unasked_bytes: usize,
+    /// So many of those are in [`Link::unasked_coming`].
+    announced_bytes: usize,
     /// The last one that the link was told.
     moment_ms: u64,
+}
+
+impl Gathered {
+    /// Other executors hear of it in such steps.
+    const STEP_BYTES: usize = 16 << 10;
+
+    #[inline]
+    fn announce(&mut self, bytes: usize) {
+        let more = bytes.wrapping_sub(std::mem::replace(&mut self.announced_bytes, bytes));
+        if more != 0 {
+            self.link.unasked_coming.fetch_add(more, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Gathered {
+    fn drop(&mut self) {
+        self.announce(0);
+    }
 }
 
 impl Replies {
@@ -426,7 +452,13 @@ impl Replies {
         }
         self.flush();
         self.version = version;
-        let begin = |link| Gathered { link, frames: Vec::new(), unasked_bytes: 0, moment_ms: 0 };
+        let begin = |link| Gathered {
+            link,
+            frames: Vec::new(),
+            unasked_bytes: 0,
+            announced_bytes: 0,
+            moment_ms: 0,
+        };
         self.outputs = lock(&table.links).values().cloned().map(begin).collect();
         self.last = 0;
     }
@@ -476,8 +508,10 @@ impl Replies {
     pub(crate) fn flush(&mut self) {
         let share_bytes =
             self.share_bytes.map_or(KEPT_BYTES_MAX, |bytes| bytes / self.outputs.len().max(1));
-        for Gathered { link, frames, unasked_bytes, .. } in &mut self.outputs {
-            link.push_counted(frames, std::mem::take(unasked_bytes), share_bytes);
+        for out in &mut self.outputs {
+            let unasked_bytes = std::mem::take(&mut out.unasked_bytes);
+            out.announce(0);
+            out.link.push_counted(&mut out.frames, unasked_bytes, share_bytes);
         }
     }
 
@@ -507,17 +541,21 @@ impl Replies {
     pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
         if let Some(out) = self.gathered(worker) {
             out.unasked_bytes += bytes;
+            if out.unasked_bytes >= out.announced_bytes + Gathered::STEP_BYTES {
+                out.announce(out.unasked_bytes);
+            }
             self.unasked_estimate += bytes;
         }
     }
 
-    /// How much of that is gathered here or waits in links, for all workers. They are looked at only after each MiB,
+    /// How much of that is gathered by any executor or waits in links, for all workers. They are looked at only after each MiB,
     /// with what is `coming`.
     #[inline]
     pub(crate) fn unasked_bytes(&mut self, coming: usize) -> usize {
         if self.unasked_estimate + coming >= 1 << 20 {
             let of = |out: &Gathered| {
-                out.unasked_bytes + out.link.unasked_backlog.load(Ordering::Relaxed)
+                out.link.unasked_coming.load(Ordering::Relaxed)
+                    + out.link.unasked_backlog.load(Ordering::Relaxed)
             };
             self.unasked_estimate = self.outputs.iter().map(of).sum();
         }
@@ -671,7 +709,11 @@ mod tests {
             replies.output(link.worker).unwrap().resize(3 << 20, 0);
             replies.count_unasked(link.worker, 2 << 20);
         }
-        assert_eq!(replies.unasked_bytes(0), 6 << 20);
+        let mut other = Replies::default();
+        other.refresh(&table);
+        other.count_unasked(WorkerId(1), 1 << 20);
+        assert_eq!([replies.unasked_bytes(0), other.unasked_bytes(0)], [7 << 20; 2]);
+        drop(other);
         replies.flush();
         assert_eq!(replies.unasked_bytes(0), 6 << 20);
         links[0].try_take();
