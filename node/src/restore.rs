@@ -51,11 +51,17 @@ pub(crate) fn run(
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
+    let part = backup.and_then(|backup| backup.part(shard.id));
+    // A gap behind a backup that the listing reaches is a real one.
+    let is_beyond_listing = log.cut_from.is_some()
+        && log
+            .parts()
+            .first()
+            .is_some_and(|first| part.is_none_or(|part| first.first > part.index + 1));
     ensure!(
-        log.cut_from.is_none() || !is_short || !chain.is_empty(),
+        !is_beyond_listing,
         "its archived log has more pieces since the last backup than this node has the memory to list: give it more"
     );
-    let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
     let noted = log.complete.as_ref().map(|complete| (complete.term, complete.index));
