@@ -166,7 +166,7 @@ fn second_argument(request: &[u8]) -> Option<&[u8]> {
 #[inline]
 fn name_and_key(request: &[u8]) -> Option<(&[u8], &[u8])> {
     // `*3 $3 SET $16 key…`: past the number of arguments, then past the first one.
-    let start = 1 + request.iter().position(|&byte| byte == b'\n')?;
+    let start = holdfast_proto::resp::head_len(request)?;
     let (name, rest) = bulk(&request[start..])?;
     bulk(rest).map(|(key, _)| (name, key))
 }

@@ -55,10 +55,10 @@ impl NodeCommand {
 
     /// Costs a comparison of a few bytes for every other command.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
-        // "*1\r\n$4\r\nINFO": the name begins after the second line feed, and no node command is
+        // "*1\r\n$4\r\nINFO": the name begins after the second line, and no node command is
         // shorter than 4 or longer than 7 bytes, so its length is one digit. The number of arguments
         // has any number of digits (PUBSUB NUMSUB).
-        let name_at = body.iter().position(|&byte| byte == b'\n')? + 5;
+        let name_at = holdfast_proto::resp::head_len(body)? + 4;
         let name = body.get(name_at..name_at + 4)?;
         let first = name[0] | 0x20;
         if !matches!(first, b'i' | b's' | b'm' | b'p' | b'c') {

@@ -6,7 +6,7 @@
 //!
 //! Likewise two words in front of all that say by which co-location rules the script's keys are found.
 
-use crate::resp::encode;
+use crate::resp::{encode, head_len};
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The word before name and permissions. (A client's words are text, by custom.)
@@ -40,7 +40,7 @@ pub fn wrap_in_rules(rules: &str, raw: &[u8]) -> Bytes {
 }
 
 fn prefix(words: &[&[u8]], raw: &[u8], len: usize) -> Bytes {
-    let head = memchr::memchr(b'\n', raw).map_or(0, |at| at + 1);
+    let head = head_len(raw).unwrap_or(0);
     let room = raw.len() + words.iter().map(|word| word.len()).sum::<usize>() + 64;
     let mut out = BytesMut::with_capacity(room);
     encode::array(&mut out, len + words.len());
@@ -76,8 +76,28 @@ pub fn split_caller<'a, 'b>(args: &'b [&'a [u8]]) -> (Option<Caller<'a>>, &'b [&
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::parse_array;
+    use crate::resp::{Decoded, Limits, decode_request, parse_array};
     use smallvec::SmallVec;
+
+    #[test]
+    fn no_command_is_smuggled_behind_lines_without_a_line_feed() {
+        let inner = b"\n$3\r\nDEL\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc";
+        let command: [&[u8]; 4] = [b"EVAL", b"return 1", b"0", inner];
+        let mut sent = b"*4\rX".to_vec();
+        for word in command {
+            sent.extend([format!("${}\rX", word.len()).as_bytes(), word, b"YZ"].concat());
+        }
+        let mut canonical = Vec::new();
+        encode::command(&mut canonical, command.iter().copied());
+        let decoded = decode_request(&mut BytesMut::from(&sent[..]), &Limits::AUTHENTICATED);
+        assert!(matches!(decoded, Ok(Decoded::Request(request)) if request.raw == canonical));
+        let caller = Caller { name: b"joe", permissions: b"~a* -@all +eval" };
+        for wrapped in [caller.wrap(&sent, 4), wrap_in_rules("rules", &sent)] {
+            let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+            parse_array(&wrapped, &mut args).unwrap();
+            assert_eq!(split_caller(&args).1, command);
+        }
+    }
 
     #[test]
     fn a_caller_goes_in_front_and_comes_off_again() {

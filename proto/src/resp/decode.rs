@@ -6,6 +6,7 @@
 use super::encode;
 use super::inline::split_args;
 use super::limits::Limits;
+use crate::bugs::{self, Bug};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
@@ -168,6 +169,7 @@ impl Decoder {
                     self.blanks += 1;
                     continue;
                 }
+                end_line(buf, next);
                 self.at = next;
                 self.remaining = Some(count);
             }
@@ -193,6 +195,7 @@ impl Decoder {
                         self.remaining = Some(remaining);
                         return Ok(false);
                     };
+                    end_line(buf, next);
                     self.at = next;
                     len
                 }
@@ -209,10 +212,29 @@ impl Decoder {
             }
             self.args.push(self.at, end);
             self.at = end + 2;
+            end_line(buf, self.at);
             remaining -= 1;
         }
         Ok(true)
     }
+}
+
+/// Redis does not look at what ends a line. But others look at a request without parsing all of it, and must see the same as
+/// those who have checked it.
+#[inline]
+fn end_line(buf: &mut [u8], next: usize) {
+    if !bugs::active(Bug::CommandSmuggled) {
+        buf[next - 2..next].copy_from_slice(b"\r\n");
+    }
+}
+
+/// Where the first argument's line begins in a whole request, whatever ends the line before.
+#[inline]
+pub fn head_len(raw: &[u8]) -> Option<usize> {
+    if bugs::active(Bug::CommandSmuggled) {
+        return raw.iter().position(|&byte| byte == b'\n').map(|at| at + 1);
+    }
+    raw.iter().position(|&byte| byte == b'\r').map(|at| at + 2).filter(|len| *len <= raw.len())
 }
 
 /// Room for the rest of a big argument, so that it is not moved again and again as it arrives.

@@ -11,7 +11,9 @@ mod inline;
 pub mod limits;
 pub mod reply;
 
-pub use decode::{Args, Decoded, Decoder, ProtocolError, RawRequest, decode_request, parse_array};
+pub use decode::{
+    Args, Decoded, Decoder, ProtocolError, RawRequest, decode_request, head_len, parse_array,
+};
 pub use inline::split_args;
 pub use limits::Limits;
 pub use reply::{ReplyError, ReplyScanner, Value};
