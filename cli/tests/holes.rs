@@ -362,6 +362,28 @@ async fn long_replies_of_writes_on_many_shards_end_no_node() {
 }
 
 #[tokio::test]
+async fn waiters_get_all_that_one_write_brings_them() {
+    const WAITERS: usize = 45;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let (mut writer, element) = (cluster.connect().await.unwrap(), "x".repeat(2 << 20));
+    let mut waiters = tokio::task::JoinSet::new();
+    for _ in 0..WAITERS {
+        let mut client = cluster.connect().await.unwrap();
+        waiters
+            .spawn(async move { client.call(&["XREAD", "BLOCK", "0", "STREAMS", "s", "0"]).await });
+    }
+    let all_wait = format!("blocked_clients:{WAITERS}");
+    while !texts(&writer.call(&["INFO", "clients"]).await.unwrap())[0].contains(&all_wait) {
+        tokio::task::yield_now().await;
+    }
+    writer.call(&["XADD", "s", "*", "f", &element]).await.unwrap();
+    for reply in waiters.join_all().await {
+        assert!(matches!(reply.unwrap(), Value::Array(_)));
+    }
+}
+
+#[tokio::test]
 async fn large_scripts_of_many_shards_end_no_node() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), SHARDS as u32).await;

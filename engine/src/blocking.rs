@@ -2,7 +2,8 @@
 //!
 //! A *waiter* keeps the command as it came. When one of its keys changes, the command is executed
 //! again at the end of the record that changed it; if it does not block this time, that was its
-//! answer. Waiters of a key are served in the order in which they blocked.
+//! answer. Waiters of a key are served in the order in which they blocked. Those for whose replies an entry has no room
+//! are *left over*, for records which the primary proposes.
 //!
 //! While its worker has no link to the primary a waiter is *suspended*: if the proxy is dead, what it took would be lost.
 
@@ -35,7 +36,28 @@ pub(crate) struct BlockRequest {
     pub(crate) command: Option<Box<[u8]>>,
 }
 
+/// As the time to be looked at again: one for all, so that they keep their order.
+const LEFT_OVER: u64 = 0;
+
 impl BlockRequest {
+    /// What it waits for has come in time, but the entry had no room for its reply.
+    pub(crate) fn is_left_over(&self) -> bool {
+        self.look_again_ms == Some(LEFT_OVER)
+    }
+
+    /// Whether it ends with a time-out now.
+    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
+        self.deadline_ms.is_some_and(|at| at <= now_ms) && !self.is_left_over()
+    }
+
+    /// For a shard whose clock is ahead by so much.
+    pub(crate) fn shift(&mut self, by_ms: i64) {
+        let look_again_ms = self.look_again_ms.as_mut().filter(|at| **at != LEFT_OVER);
+        for at in self.deadline_ms.iter_mut().chain(look_again_ms) {
+            *at = at.saturating_add_signed(by_ms);
+        }
+    }
+
     /// When the primary has to do something about it.
     fn wake_ms(&self) -> Option<u64> {
         self.deadline_ms.into_iter().chain(self.look_again_ms).min()
@@ -222,6 +244,13 @@ impl Waiters {
         }
     }
 
+    /// See [`BlockRequest::is_left_over`].
+    pub(crate) fn leave_over(&mut self, order: u64) {
+        if self.get(order).is_some_and(|waiter| !waiter.request.is_left_over()) {
+            self.set_look_again(order, Some(LEFT_OVER));
+        }
+    }
+
     /// Has a waiter looked at again, as if its first key had changed; those before it are asked first.
     pub(crate) fn look_again(&mut self, order: u64) {
         self.set_look_again(order, None);
@@ -234,12 +263,16 @@ impl Waiters {
         }
     }
 
-    /// Some waiters of a slot whose time to be looked at has come.
-    pub(crate) fn to_look_again(&self, slot: Slot, now_ms: u64) -> Vec<u64> {
+    /// Some waiters whose time to be looked at has come, in the slot of this one.
+    pub(crate) fn to_look_again(&self, with: WaiterName, now_ms: u64) -> Vec<u64> {
         const TOGETHER_MAX: usize = 64;
         let is_due = |order: &u64| {
-            let waiter = &self.waiters[order];
-            waiter.name.slot == slot && waiter.request.look_again_ms.is_some_and(|at| at <= now_ms)
+            let Waiter { name, request, .. } = &self.waiters[order];
+            // Any number can read the same entries, and another worker's link may be full.
+            let reads = matches!(request.kind, BlockKind::Stream | BlockKind::StreamGroup);
+            name.slot == with.slot
+                && request.look_again_ms.is_some_and(|at| at <= now_ms)
+                && !(reads && request.is_left_over() && name.worker != with.worker)
         };
         self.deadlines.iter().take(TOGETHER_MAX).map(|(_, order)| *order).filter(is_due).collect()
     }
@@ -338,7 +371,13 @@ impl Waiters {
 
     /// The first waiters that have to be woken by `now_ms`. Few of them run their commands again: that may take long,
     /// and nothing that a shard proposes itself can be put off, nor overtaken by the news that a client has left.
-    pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = WaiterName> {
+    /// Those that are left over stay so unless their worker `has_room`.
+    pub(crate) fn due(
+        &self,
+        now_ms: u64,
+        mut has_room: impl FnMut(WorkerId) -> bool,
+    ) -> impl Iterator<Item = WaiterName> {
+        const LOOKED_AT_MAX: usize = 16 * 1024;
         const RUN_AGAIN_MAX: usize = 4;
         /// Time-outs do not wait behind so many others.
         const PASSED_MAX: usize = 1024;
@@ -346,9 +385,11 @@ impl Waiters {
         self.deadlines
             .iter()
             .take_while(move |&&(deadline, _)| deadline <= now_ms)
+            .take(LOOKED_AT_MAX)
             .filter_map(|(_, order)| self.waiters.get(order))
+            .filter(move |waiter| !waiter.request.is_left_over() || has_room(waiter.name.worker))
             .map(move |waiter| {
-                let runs = waiter.request.deadline_ms.is_none_or(|at| at > now_ms);
+                let runs = !waiter.request.is_over(now_ms);
                 run_again += usize::from(runs);
                 (waiter.name, if runs { run_again } else { 0 })
             })

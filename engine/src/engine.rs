@@ -275,10 +275,14 @@ impl Engine {
         self.space.clock_ahead_ms
     }
 
-    /// Blocked commands whose time is over: the primary proposes an Unblock record for each.
-    pub fn due_unblocks(&self, now_ms: u64, limit: usize, due: &mut Vec<(WorkerId, Slot, u64)>) {
-        let names = self.space.waiters.due(now_ms).take(limit);
-        due.extend(names.map(|name| (name.worker, name.slot, name.seq)));
+    /// Blocked commands whose time is over: the primary proposes an Unblock record for each. So it does for those that an
+    /// entry had no room to serve, if their worker `has_room` for replies.
+    pub fn due_unblocks(
+        &self,
+        now_ms: u64,
+        has_room: impl FnMut(WorkerId) -> bool,
+    ) -> impl Iterator<Item = (WorkerId, Slot, u64)> {
+        self.space.waiters.due(now_ms, has_room).map(|name| (name.worker, name.slot, name.seq))
     }
 
     /// Blocked commands of other workers than these which may still take something: worker, slot, seq and tag. The

@@ -62,6 +62,7 @@
 //! | 23 | commands that store what they make of sets, `LMOVEM`, `SPOP` of a whole set, and `DUMP` in scripts are refused before they hold 64 MiB more than there is room for |
 //! | 24 | so are `BITOP`, and in records `SORT`, searches of places and reads that combine sets; while memory is short, a new script of `EVAL` pushes older ones out |
 //! | 24 | beyond what the waiters of one record get together, each gets one new entry in all, not one of each of its streams |
+//! | 25 | an entry serves waiters until their replies have 32 MiB; the others are left over for the next ones; moves of slots say which values are packed |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -73,7 +74,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 24;
+pub const LEVEL: u16 = 25;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -72,11 +72,9 @@ fn waits_end_by_time_out() {
     assert_eq!(client.all("BLPOP k 0.5"), blocked(1));
     let deadline = client.engine.next_unblock_at().unwrap();
     assert_eq!(deadline, client.time_ms + 500);
-    let mut due = Vec::new();
-    client.engine.due_unblocks(deadline - 1, 10, &mut due);
-    assert_eq!(due, []);
+    assert_eq!(client.engine.due_unblocks(deadline - 1, |_| true).count(), 0);
     assert_eq!(client.unblock(1, UnblockReason::Timeout), [], "too early");
-    client.engine.due_unblocks(deadline, 10, &mut due);
+    let due: Vec<_> = client.engine.due_unblocks(deadline, |_| false).collect();
     assert_eq!(due, [(WorkerId(1), Slot::default(), 1)]);
     client.time_ms = deadline;
     assert_eq!(client.unblock(1, UnblockReason::Timeout), [reply(1, "*-1\r\n")]);
@@ -93,11 +91,7 @@ fn few_waiters_run_their_commands_again_in_one_entry() {
         client.run(&format!("XREADGROUP GROUP g c STREAMS {key} >"));
         client.all(&format!("XREADGROUP GROUP g d BLOCK 9000 CLAIM 5000 STREAMS {key} >"));
     }
-    let due_after = |ms| {
-        let mut due = Vec::new();
-        client.engine.due_unblocks(client.time_ms + ms, 100, &mut due);
-        due.len()
-    };
+    let due_after = |ms| client.engine.due_unblocks(client.time_ms + ms, |_| true).count();
     assert_eq!([0, 6000, 10_000].map(due_after), [0, 4, 20]);
 }
 
@@ -351,11 +345,71 @@ fn a_wait_that_is_resumed_has_no_others_run_again() {
 
 #[test]
 fn any_number_of_waiters_get_about_as_much_as_one_reply_may_have() {
-    let mut client = Client::new();
+    let mut client = Client { level: 24, ..Client::new() };
     for _ in 0..70 {
         client.all("XREAD BLOCK 0 STREAMS s $");
     }
     let answers = client.all(&format!("XADD s * f {}", "x".repeat(8 << 20)));
     let refused = answers.iter().filter(|(.., text)| text.contains(crate::reply::TOO_LONG)).count();
     assert_eq!((answers.len(), refused), (71, 5));
+}
+
+/// Does what a primary does for waiters whose time has come, until none is left; the answers of each entry.
+fn look_again(client: &mut Client) -> Vec<Vec<Answer>> {
+    std::iter::from_fn(|| {
+        client.time_ms += 1;
+        let (.., seq) = client.engine.due_unblocks(client.time_ms, |_| true).next()?;
+        Some(client.unblock(seq, UnblockReason::Timeout))
+    })
+    .collect()
+}
+
+#[test]
+fn waiters_beyond_what_an_entry_serves_keep_their_order_and_lose_nothing() {
+    let mut client = Client::new();
+    for _ in 0..200 {
+        client.all("BLPOP none k 0");
+    }
+    for number in 1..=50 {
+        client.run(&format!("RPUSH from {}:{number}", "x".repeat(2 << 20)));
+    }
+    let smallest = crate::ReplyBounds::within(0, 1, true);
+    client.engine.bound_replies(smallest);
+    let mut entries = vec![client.all("RENAME from k").split_off(1)];
+    client.restart();
+    client.engine.bound_replies(smallest);
+    entries.extend(look_again(&mut client));
+    for (number, (tag, _, text)) in (1..).zip(entries.concat()) {
+        assert!(tag == number && text.ends_with(&format!("x:{number}\r\n")), "{number}");
+    }
+    assert_eq!(entries.iter().map(Vec::len).collect::<Vec<_>>()[..4], [16, 16, 16, 2]);
+    assert_eq!(client.engine.stats().blocked_commands, 150);
+}
+
+#[test]
+fn nor_do_readers_of_one_long_entry_whose_time_is_over_meanwhile() {
+    let mut client = Client::new();
+    for group in 0..35 {
+        client.run(&format!("XGROUP CREATE s {group} $ MKSTREAM"));
+        client.all(&format!("XREADGROUP GROUP {group} c BLOCK 900 NOACK STREAMS s >"));
+        client.all("XREAD BLOCK 900 STREAMS s $");
+    }
+    client.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
+    let mut answers = client.all(&format!("XADD s * f {}", "x".repeat(1 << 20))).split_off(1);
+    client.time_ms += 1000;
+    assert_eq!(client.engine.due_unblocks(client.time_ms, |_| false).count(), 0);
+    answers.extend(look_again(&mut client).concat());
+    assert_eq!(answers.iter().filter(|(.., text)| text.len() > 1 << 20).count(), 70);
+}
+
+#[test]
+fn a_waiter_that_was_left_to_a_later_entry_waits_on_if_its_key_has_changed() {
+    let mut client = Client::new();
+    client.all("BLPOP k 0");
+    client.all("BLPOP k 0");
+    assert_eq!(client.all(&format!("RPUSH k {} y", "x".repeat(32 << 20))).len(), 2);
+    client.run("SET k text");
+    assert_eq!(look_again(&mut client), [[]]);
+    client.run("DEL k");
+    assert_eq!(client.all("RPUSH k z")[1], reply(2, "*2\r\n$1\r\nk\r\n$1\r\nz\r\n"));
 }

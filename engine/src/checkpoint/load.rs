@@ -8,6 +8,7 @@ use crate::hash;
 use crate::level::LEVEL;
 use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
+use crate::rdb::value::Stored;
 use crate::rdb::{self, kind, opcode};
 use holdfast_proto::slot::Slot;
 use std::borrow::Cow;
@@ -216,8 +217,14 @@ impl<R: Read> Loader<R> {
                 Cow::Owned(bytes) => Entry::new_raw(&self.key, bytes, expire_at),
             }
         } else {
+            let stored = match table {
+                true => Stored::Table,
+                // Not all builds before have marked their tables.
+                false if self.engine.space.level >= 4 => Stored::Packed,
+                false => Stored::NotKnown,
+            };
             let value =
-                rdb::value::read_own(kind, table, &mut self.input, &self.engine.cfg.limits)?;
+                rdb::value::read_own(kind, stored, &mut self.input, &self.engine.cfg.limits)?;
             Entry::new(&self.key, value, expire_at)
         };
         self.in_value = false;

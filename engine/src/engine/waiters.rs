@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Turn {
     seed: u64,
     index: u32,
-    /// Bytes of their replies. Beyond the longest reply the others get an error: any number of them may read one long entry.
+    /// Bytes of their replies. Below level 25, beyond the longest reply the others get an error: any number of them may read one long entry.
     replied: usize,
     /// See [`crate::blocking::Waiters::claims_left`].
     claims_left: Option<usize>,
@@ -56,12 +56,12 @@ impl Engine {
                 // A time-out proposed too early (by a primary whose clock ran ahead) is void.
                 let request = self.space.waiters.get(order).map(|waiter| &waiter.request);
                 let is_due = |at: Option<u64>| at.is_some_and(|at| at <= self.time_ms);
-                let over = is_due(request.and_then(|request| request.deadline_ms));
+                let over = request.is_some_and(|request| request.is_over(self.time_ms));
                 if !over && is_due(request.and_then(|request| request.look_again_ms)) {
                     if self.space.level < 22 || bugs::active(Bug::AllOfKeyLookAgain) {
                         self.space.waiters.look_again(order);
                     } else {
-                        self.look_again_with_others(order, slot);
+                        self.look_again_with_others(order, name);
                     }
                 }
                 if over { self.space.waiters.remove(order) } else { None }
@@ -86,7 +86,7 @@ impl Engine {
     }
 
     /// Together with some whose time has come too, as far as that is quick: nobody can put this record off.
-    fn look_again_with_others(&mut self, order: u64, slot: Slot) {
+    fn look_again_with_others(&mut self, order: u64, name: WaiterName) {
         const BYTES_MAX: usize = 4 << 20;
         /// What it is worth to look how long a node is.
         const NODE_BYTES: usize = 16;
@@ -96,7 +96,7 @@ impl Engine {
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         // About what they go through, by content alone: a look-up takes one node.
         let (mut orders, mut bytes, mut longest) = (BTreeSet::from([order]), 0, BTreeMap::new());
-        'others: for other in self.space.waiters.to_look_again(slot, self.time_ms) {
+        'others: for other in self.space.waiters.to_look_again(name, self.time_ms) {
             let Some(waiter) = self.space.waiters.get(other) else { continue };
             let (db, names) = (waiter.db, waiter.request.keys.clone());
             bytes += waiter.counted();
@@ -133,22 +133,17 @@ impl Engine {
         let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
         let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
         let turn = &mut Turn { seed, index, replied: 0, claims_left };
-        if let Some(order) = self.space.waiters.take_resumed()
-            && let Some(waiter) = self.space.waiters.get(order)
-        {
-            let (db, keys) = (waiter.db, waiter.request.keys.clone());
-            for key in keys {
-                let kind = self.kind_of(&(db, key));
-                if self.serve(order, kind, turn, position, out)
-                    || self.space.waiters.get(order).is_none()
-                {
-                    break;
-                }
-            }
+        if let Some(order) = self.space.waiters.take_resumed() {
+            self.serve_by_any_key(order, turn, position, out);
         }
         for order in self.space.waiters.take_looking() {
-            // Only those of groups look again, and they are run whatever their keys are.
-            self.serve(order, None, turn, position, out);
+            let kind = self.space.waiters.get(order).map(|waiter| waiter.request.kind);
+            if kind == Some(BlockKind::StreamGroup) {
+                // It is run whatever its keys are.
+                self.serve(order, None, turn, position, out);
+            } else {
+                self.serve_by_any_key(order, turn, position, out);
+            }
         }
         while let together @ 1.. = self.space.waiters.ready_count() {
             // A command looks at all its keys: to run it for each would take the square of their number.
@@ -172,6 +167,25 @@ impl Engine {
         }
     }
 
+    fn serve_by_any_key(
+        &mut self,
+        order: u64,
+        turn: &mut Turn,
+        position: &mut u32,
+        out: &mut Outcomes,
+    ) {
+        let Some(waiter) = self.space.waiters.get(order) else { return };
+        let (db, keys) = (waiter.db, waiter.request.keys.clone());
+        for key in keys {
+            let kind = self.kind_of(&(db, key));
+            if self.serve(order, kind, turn, position, out)
+                || self.space.waiters.get(order).is_none()
+            {
+                break;
+            }
+        }
+    }
+
     /// Which waits the key can end now.
     fn kind_of(&mut self, (db, key): &(u16, Box<[u8]>)) -> Option<BlockKind> {
         let clock =
@@ -184,7 +198,7 @@ impl Engine {
         }
     }
 
-    /// Whether it has read streams in vain: nothing that another waiter does changes that.
+    /// Whether it has read streams in vain, or is left to a later entry: nothing that another waiter does changes that.
     fn serve(
         &mut self,
         order: u64,
@@ -197,6 +211,14 @@ impl Engine {
         let wanted = waiter.request.kind;
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
+        }
+        if self.space.level >= 25 && !bugs::active(Bug::WaitersServedAtOnce) {
+            // It would take its element, and its reply might not be held.
+            if !self.space.scripting.queue.may_serve() {
+                self.space.waiters.leave_over(order);
+                return true;
+            }
+            self.holding.begin_record(out.buf.len());
         }
         let waiter = waiter.clone();
         *position += 1;
@@ -221,7 +243,9 @@ impl Engine {
             out.buf.truncate(start);
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
-        turn.replied += out.buf.len() - start + self.holding.skipped;
+        let len = out.buf.len() - start + self.holding.skipped;
+        turn.replied += len;
+        self.space.scripting.queue.served(len);
         self.holding.end_reply(&mut out.buf, start);
         self.space.waiters.remove(order);
         self.answer_waiter(&waiter, start, out);

@@ -98,7 +98,7 @@ impl Export {
             busy: BTreeSet::new(),
             long_names_bytes: 0,
             scripts: BTreeSet::new(),
-            writer: Writer::new(space.clock_ahead_ms),
+            writer: Writer::new(space.clock_ahead_ms, space.level),
             taken: 0,
             offset: 0,
             first_pass: None,

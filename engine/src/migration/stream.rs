@@ -9,6 +9,7 @@ use crate::entry::{Deadline, Entry};
 use crate::evict::Access;
 use crate::lane::Lane;
 use crate::rdb::encode::{StringWriter, length, plain_string};
+use crate::rdb::value::Stored;
 use crate::rdb::{self, kind};
 use crate::script::{Function, Libraries};
 use crate::table::Keyed;
@@ -28,6 +29,9 @@ const NEVER: u8 = 0;
 const AFTER: u8 = 1;
 const MOMENT: u8 = 2;
 
+/// From level 25 on, before a kind of value that does not say so itself.
+const PACKED: u8 = 0xff;
+
 /// An item as the target keeps it.
 pub(super) enum Item {
     Key(u16, Entry),
@@ -46,13 +50,14 @@ pub(super) enum Item {
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     strings: StringWriter,
+    level: u16,
 }
 
 impl Writer {
-    pub(super) fn new(clock_ahead_ms: i64) -> Self {
+    pub(super) fn new(clock_ahead_ms: i64, level: u16) -> Self {
         let mut strings = StringWriter::plain();
         strings.clock_ahead_ms = clock_ahead_ms;
-        Self { bytes: Vec::new(), strings }
+        Self { bytes: Vec::new(), strings, level }
     }
 
     fn item(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>, &mut StringWriter)) {
@@ -65,6 +70,7 @@ impl Writer {
     }
 
     pub(super) fn key(&mut self, db: u16, entry: &Entry) {
+        let marks = self.level >= 25 && rdb::value::is_hidden_packed(entry.value());
         self.item(KEY, |out, strings| {
             length(db.into(), out);
             plain_string(entry.key(), out);
@@ -76,6 +82,7 @@ impl Writer {
                 }
             }
             length(entry.access().shifted(strings.clock_ahead_ms).0.into(), out);
+            out.extend(marks.then_some(PACKED));
             out.push(rdb::value::kind_of(entry.value()));
             rdb::value::write(entry.value(), strings, out);
             // The times of consumer groups are written as the shard has them.
@@ -175,11 +182,15 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
         _ => return Err(LoadError::Section),
     };
     let access = Access(input.number()? as u32).shifted(by_ms);
-    let mut entry = match input.0.byte()? {
+    let (stored, kind) = match input.0.byte()? {
+        PACKED => (Stored::Packed, input.0.byte()?),
+        kind => (Stored::NotKnown, kind),
+    };
+    let mut entry = match kind {
         kind::STRING => Entry::new_string(&key, input.0.string()?, expire_at),
         kind => {
             // All replicas of the target read the same, so none is slower than its primary.
-            let mut value = rdb::value::read_own(kind, false, &mut input.0, &cfg.limits)?;
+            let mut value = rdb::value::read_own(kind, stored, &mut input.0, &cfg.limits)?;
             if let Value::Stream(stream) = &mut value {
                 stream.shift_times(by_ms.saturating_add(input.number()? as i64));
             }
@@ -191,9 +202,6 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
 }
 
 fn shifted(mut waiter: Waiter, by_ms: i64) -> Waiter {
-    let request = &mut waiter.request;
-    for at in [&mut request.deadline_ms, &mut request.look_again_ms].into_iter().flatten() {
-        *at = at.saturating_add_signed(by_ms);
-    }
+    waiter.request.shift(by_ms);
     waiter
 }

@@ -210,6 +210,38 @@ fn what_changes_during_the_copy_arrives_and_nothing_shows_before_the_commit() {
     assert_eq!(pair.source.run("DBSIZE"), ":1");
 }
 
+#[test]
+fn what_was_packed_under_higher_limits_stays_so_through_restarts_and_moves() {
+    let mut pair = Pair::with(&[
+        "HSET {m}h f 1 g 2",
+        "ZADD {m}z 1 m 2 n",
+        "SADD {m}s m n",
+        "SADD {m}i 1 2",
+        "HSET {m}d f 1 g 2",
+        "HEXPIRE {m}d 100 FIELDS 1 f",
+    ]);
+    let encodings = |shard: &mut Shard| {
+        ["h", "z", "s", "i", "d"].map(|key| {
+            let (mut body, mut reply, key) = (Vec::new(), Vec::new(), format!("{{m}}{key}"));
+            encode::command(&mut body, ["OBJECT", "ENCODING", &key].map(str::as_bytes).into_iter());
+            let op = holdfast_proto::frame::ReadOp::Command;
+            shard.engine.read(shard.time_ms, 0, false, op, &body, &mut reply);
+            String::from_utf8(reply).unwrap()
+        })
+    };
+    let packed = encodings(&mut pair.source);
+    assert!(packed.iter().all(|it| it.contains("listpack") || it.contains("intset")), "{packed:?}");
+    let lowest = [0; crate::config::LIMITS_LEN];
+    for shard in [&mut pair.source, &mut pair.target] {
+        shard.apply(RecordOp::SetLimits, WorkerId::SHARD, Slot::default(), &lowest);
+    }
+    pair.source.restart();
+    assert_eq!(encodings(&mut pair.source), packed);
+    pair.seal().unwrap();
+    pair.commit();
+    assert_eq!(encodings(&mut pair.target), packed);
+}
+
 /// Each may take half a second, and all are installed by one record.
 #[test]
 fn libraries_arrive_without_being_run() {

@@ -19,6 +19,7 @@ use crate::value::seen::Seen;
 use crate::value::set::Set;
 use crate::value::zset::{Inserted, ZSet};
 use crate::value::{Value, ValueRef};
+use holdfast_proto::bugs::{self, Bug};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -249,25 +250,49 @@ pub(crate) fn is_hidden_table(value: ValueRef<'_>) -> bool {
     }
 }
 
-/// As [`read`], for what an engine has written: a table stays one, also if it has shrunk. Packed, each command on it would take
-/// many times as long here as on the primary, which is what clients wait for. `hidden_table`: see [`is_hidden_table`].
+/// Whether a value is packed, and is written under a kind that tables have too.
+pub(crate) fn is_hidden_packed(value: ValueRef<'_>) -> bool {
+    [kind::SET, kind::HASH_METADATA].contains(&kind_of(value)) && !is_hidden_table(value)
+}
+
+/// How a collection was stored when it was written.
+#[derive(Clone, Copy)]
+pub(crate) enum Stored {
+    Packed,
+    Table,
+    NotKnown,
+}
+
+/// As [`read`], for what an engine has written; `told` counts where the kind does not say. A table stays one, also if it has shrunk:
+/// packed, each command on it would take many times as long here as on the primary, which is what clients wait for. And what was
+/// packed stays so, also if the limits have been lowered since: tables would take up to twenty times the memory.
 pub(crate) fn read_own<S: Source>(
     kind: u8,
-    hidden_table: bool,
+    told: Stored,
     input: &mut Decoder<S>,
     limits: &EncodingLimits,
 ) -> Result<Value, Error> {
-    if !hidden_table && ![kind::HASH, kind::ZSET_2].contains(&kind) {
-        return read(kind, input, limits);
-    }
-    let tables = EncodingLimits {
-        hash_max_listpack_entries: 0,
-        set_max_intset_entries: 0,
-        set_max_listpack_entries: 0,
-        zset_max_listpack_entries: 0,
+    let stored = match kind {
+        kind::HASH | kind::ZSET_2 => Stored::Table,
+        kind::SET_INTSET | kind::HASH_LISTPACK | kind::ZSET_LISTPACK => Stored::Packed,
+        _ => told,
+    };
+    let entries = match stored {
+        Stored::Table => 0,
+        Stored::Packed if !bugs::active(Bug::PackedLoadedAsTables) => crate::value::PACKED_MAX,
+        _ => return read(kind, input, limits),
+    };
+    let limits = EncodingLimits {
+        hash_max_listpack_entries: entries,
+        set_max_intset_entries: entries,
+        set_max_listpack_entries: entries,
+        zset_max_listpack_entries: entries,
+        hash_max_listpack_value: usize::MAX,
+        set_max_listpack_value: usize::MAX,
+        zset_max_listpack_value: usize::MAX,
         ..limits.clone()
     };
-    read(kind, input, &tables)
+    read(kind, input, &limits)
 }
 
 /// Reads a value whose type byte was `kind`. Unless it is a stream, it has at least one element.

@@ -6,6 +6,7 @@
 //!
 //! Likewise a write that reads is put off when the replies before it in its entry are long: every replica holds them until the entry ends.
 //! Replies whose length may depend on the replica cannot count for that. Of those each replica drops what is too much for it.
+//! Waiters are left to a later entry in the same way.
 
 use super::trial::FIRST;
 use crate::record_kinds::{may_reply_long, may_run_script};
@@ -18,6 +19,8 @@ const TURN_SHARE: u64 = 25;
 const REPLIED_BYTES_MAX: usize = 64 << 20;
 /// The same for replies that do not count. More, since to drop one is worse than to put its record off.
 const UNCOUNTED_BYTES_MAX: usize = 4 * REPLIED_BYTES_MAX;
+/// Of the replies of waiters. With those of the records, less than the smallest node holds of an entry.
+const SERVED_BYTES_MAX: usize = REPLIED_BYTES_MAX / 2;
 /// An entry has too few records for shorter ones to add up to much.
 const LONG_REPLY_BYTES: usize = 4096;
 
@@ -32,6 +35,8 @@ pub(crate) struct Queue {
     turn: u64,
     /// Bytes of long replies.
     replied: usize,
+    /// Bytes of all replies to waiters.
+    served: usize,
     /// Those of transactions that may have been others on another replica. Nothing of the state follows from this.
     uncounted: usize,
     /// A reply of the present record may be longer on another replica, and leave less room for those behind it.
@@ -45,6 +50,7 @@ impl Queue {
             used: 0,
             of_record: 0,
             replied: 0,
+            served: 0,
             uncounted: 0,
             differs: false,
             turn: (script_budget / TURN_SHARE).clamp(1, FIRST),
@@ -57,6 +63,7 @@ impl Queue {
         (self.differs, self.of_record) = (false, 0);
         if index == 0 || seed != self.seed {
             (self.seed, self.used, self.replied, self.uncounted) = (seed, 0, 0, 0);
+            self.served = 0;
         }
     }
 
@@ -72,6 +79,16 @@ impl Queue {
         if bytes > LONG_REPLY_BYTES && !self.differs {
             self.replied += bytes;
         }
+    }
+
+    /// A waiter has got a reply of this length.
+    pub(crate) fn served(&mut self, bytes: usize) {
+        self.served += bytes;
+    }
+
+    /// Whether one more waiter is served in this entry.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.served < SERVED_BYTES_MAX && self.replied <= REPLIED_BYTES_MAX
     }
 
     /// Whether the reply of the present transaction, which is so long, is held until the entry ends.

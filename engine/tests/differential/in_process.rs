@@ -387,8 +387,8 @@ impl InProcess {
 
     /// Ends the waits whose time is over.
     pub(crate) fn unblock_due(&mut self) {
-        let mut due = Vec::new();
-        self.engine.due_unblocks(wall_clock_ms().max(self.time_ms), 100, &mut due);
+        let now_ms = wall_clock_ms().max(self.time_ms);
+        let due: Vec<_> = self.engine.due_unblocks(now_ms, |_| true).collect();
         for (worker, slot, seq) in due {
             let mut body = seq.to_le_bytes().to_vec();
             body.push(UnblockReason::Timeout as u8);

@@ -241,8 +241,8 @@ impl Primary {
     fn do_duties(&mut self) {
         self.end_entry();
         self.time_ms += self.rng.below(3000) as u64;
-        let mut waits = Vec::new();
-        self.replica.engine.due_unblocks(self.time_ms, 100, &mut waits);
+        let waits: Vec<_> =
+            self.replica.engine.due_unblocks(self.time_ms, |_| true).take(100).collect();
         for (worker, slot, seq) in waits {
             assert_eq!(slot, Slot::default());
             let body = [&seq.to_le_bytes()[..], &[UnblockReason::Timeout as u8]].concat();

@@ -1,6 +1,7 @@
 //! What the primary puts into the log by itself: ends of waits, expired keys, the passing of time.
 
 use super::Executor;
+use super::reads::{BACKLOG_BYTES_MAX, ROOM_PERIOD};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -10,7 +11,7 @@ use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::glob::Allowance;
-use holdfast_proto::ids::{LogIndex, WorkerId};
+use holdfast_proto::ids::LogIndex;
 use holdfast_proto::slot::Slot;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -35,6 +36,8 @@ const SHORTAGE_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Duties {
     tick: Option<Instant>,
     unblock: Option<Instant>,
+    /// All waiters that were due had full links.
+    unblock_after: Option<Instant>,
     suspend: Option<Instant>,
     expire: Option<Instant>,
     limits: Option<Instant>,
@@ -57,7 +60,7 @@ impl Duties {
             .is_some_and(|(at, since)| at == applied && clock::since(since) > PROPOSAL_TIMEOUT / 2)
     }
 
-    /// A record of [`WorkerId::SHARD`] was applied.
+    /// A record of the shard's own was applied.
     pub(crate) fn applied(&mut self, header: &RecordHeader) {
         match header.op {
             RecordOp::Tick => self.tick = None,
@@ -103,6 +106,7 @@ impl Executor {
             && may_propose(self.duties.unblock)
             && !self.duties.is_stalled(self.applied)
             && self.engine.next_unblock_at().is_some_and(|at| at <= self.shared.now_ms())
+            && self.duties.unblock_after.is_none_or(|at| at <= clock::instant())
     }
 
     pub(super) fn do_duties(&mut self) {
@@ -185,10 +189,12 @@ impl Executor {
     }
 
     fn collect_unblocks(&mut self, now_ms: u64, records: &mut Vec<InternalRecord>) {
-        let mut due: Vec<(WorkerId, Slot, u64)> = Vec::new();
-        self.engine.due_unblocks(now_ms, UNBLOCKS_MAX, &mut due);
+        let has_room = |worker| self.replies.backlog(worker) <= BACKLOG_BYTES_MAX;
+        let due: Vec<_> = self.engine.due_unblocks(now_ms, has_room).take(UNBLOCKS_MAX).collect();
         if !due.is_empty() {
             self.duties.unblock = Some(clock::instant());
+        } else if self.engine.next_unblock_at().is_some_and(|at| at <= now_ms) {
+            self.duties.unblock_after = Some(clock::instant() + 5 * ROOM_PERIOD);
         }
         records.extend(due.into_iter().map(|(w, slot, seq)| InternalRecord::unblock(w, slot, seq)));
     }
