@@ -268,8 +268,9 @@ fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
 async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
     let mut spare = Vec::new();
     let writing = async {
-        while let Some(parcel) = link.take(spare, &write).await {
-            let (sending, unasked_bytes) = (write.send(&parcel.frames), parcel.unasked_bytes);
+        while let Some(mut parcel) = link.take(spare, &write).await {
+            let unasked_bytes = parcel.unasked_bytes();
+            let sending = link.send(&mut parcel, &write);
             let sent = if unasked_bytes <= QUEUED_BYTES_MAX || bugs::active(Bug::MessagesBlockLink)
             {
                 sending.await
@@ -349,6 +350,9 @@ impl<'a> Reader<'a> {
             while self.must_pause() {
                 // Its silence is of this node's making.
                 self.link.hear(clock::monotonic());
+                if self.has_too_many_messages() && !bugs::active(Bug::SilentWhilePaused) {
+                    self.give_sign_of_life(&mut last_sign);
+                }
                 tokio::time::sleep(PAUSE).await;
                 // What is counted for a replica that has closed is never taken.
                 self.refresh();
@@ -360,7 +364,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The proxy's pings are behind the frame that is coming. If it gave the link up for that, it would begin with the same frame again.
+    /// The proxy's pings are behind the frame that is coming, or behind its messages. If it gave the link up for that, it would send those again.
     fn give_sign_of_life(&self, last: &mut Duration) {
         let now = clock::monotonic();
         if now >= *last + SIGN_OF_LIFE_EVERY {
@@ -377,9 +381,11 @@ impl<'a> Reader<'a> {
         self.link.backlog() > QUEUED_BYTES_MAX
             || most > QUEUED_BYTES_MAX
             || all > all_max
-            || self
-                .messages
-                .are_too_many(&self.node.links.incoming_messages, self.node.memory_bytes)
+            || self.has_too_many_messages()
+    }
+
+    fn has_too_many_messages(&self) -> bool {
+        self.messages.are_too_many(&self.node.links.incoming_messages, self.node.memory_bytes)
     }
 
     /// Takes all whole frames off the buffer and hands them on.

@@ -245,6 +245,32 @@ fn a_write_that_is_slow_to_come_keeps_its_link() {
     assert_eq!(signs.take(3).count(), 3);
 }
 
+#[test]
+fn a_link_that_is_not_read_from_for_its_messages_gets_signs_of_life() {
+    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
+    cluster.memory_mb = Some(128);
+    cluster.start_node(1);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"INCR", b"n"]);
+    // It waits for a write that never comes, until it is given up.
+    let read = ReadRequest {
+        shard: ShardId(1),
+        flags: 0,
+        db: 0,
+        slot: Slot::of_key(b"k"),
+        tag: 1,
+        depends_on_slot: Slot::of_key(b"k"),
+        depends_on_seq: 100,
+        op: ReadOp::Publish,
+        body: vec![0; 9 << 20].into(),
+    };
+    let link = client.link.as_mut().unwrap();
+    link.send(&Request::Read(read)).unwrap();
+    let told = std::iter::repeat_with(|| link.receive(PATIENCE).unwrap());
+    let before = told.take_while(|it| !matches!(it, Response::Answer { .. }));
+    assert!(before.filter(|it| matches!(it, Response::Pong { .. })).take(5).count() == 5);
+}
+
 /// Of a second worker, which listens to `c`.
 fn registered_link(cluster: &Cluster, topic: Topic) -> Link {
     let (mut link, mut entries) =

@@ -120,6 +120,7 @@ impl Executor {
         self.bound_buffers();
         self.engine.drop_idle_code();
         self.matching = Allowance::default();
+        self.tell_of_dropped_messages();
         if !self.shared.is_serving() {
             return;
         }

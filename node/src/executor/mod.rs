@@ -140,8 +140,7 @@ pub(crate) struct Executor {
     tracked: Tracked,
     /// For subscribers' patterns, until the next duties.
     matching: Allowance,
-    /// Since when publishers wait for links.
-    piled_up_since: Option<Instant>,
+    pile: publish::Pile,
     /// See [`Mark::hurried_until`].
     hurried_until: LogIndex,
     /// What the engine reports.
@@ -196,7 +195,7 @@ impl Executor {
             limits: EncodingLimits::default(),
             tracked: Tracked::default(),
             matching: Allowance::default(),
-            piled_up_since: None,
+            pile: publish::Pile::default(),
             watched: Watched::default(),
             stopped: false,
         };

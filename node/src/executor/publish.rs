@@ -7,7 +7,7 @@
 use super::Executor;
 use super::info::encode_names;
 use crate::allocator::{growth_bytes_max, surges};
-use crate::links::{begin_answer, finish_answer};
+use crate::links::{Replies, SharedMessage, begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
@@ -20,38 +20,110 @@ use holdfast_proto::glob::{self, Allowance};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Publishers wait so long for a slow link.
+/// Publishers wait so long for links that together write less than [`PROGRESS_BYTES`].
 const PILED_UP_MAX: Duration = Duration::from_secs(2);
+const PROGRESS_BYTES: usize = 8 << 20;
+/// Shorter messages are copied for each link: that is quicker.
+const SHARED_BYTES_MIN: usize = 256;
+const TELL_EVERY: Duration = Duration::from_secs(10);
+
+/// What an executor does when messages pile up in the links. Publishers wait; records cannot, so theirs are dropped in the end.
+#[derive(Default)]
+pub(super) struct Pile {
+    /// Since when publishers wait without progress, and how much was to be sent then.
+    since: Option<(Instant, usize)>,
+    /// Since the operator was last told.
+    dropped: u64,
+    told_at: Option<Instant>,
+}
+
+impl Pile {
+    /// Publishers wait while so much is to be sent: whether that has not become less for too long.
+    fn is_stuck(&mut self, now: Instant, to_send: usize) -> bool {
+        let without_progress = self.since.filter(|(_, then)| to_send + PROGRESS_BYTES > *then);
+        let since = without_progress.unwrap_or((now, to_send));
+        let is_stuck = now.saturating_duration_since(since.0) > PILED_UP_MAX;
+        self.since = (!is_stuck).then_some(since);
+        is_stuck
+    }
+}
+
+/// Puts a message into the outputs of its receivers, if the node has `bytes_max` for all that waits; how many clients get it.
+/// `publisher`: whose link has brought it.
+fn send_to(
+    replies: &mut Replies,
+    receivers: &[(WorkerId, u32)],
+    (message, encoded): (&Message<'_>, &[u8]),
+    (publisher, origin): (Option<WorkerId>, Origin),
+    bytes_max: usize,
+) -> Option<u64> {
+    let workers = || receivers.iter().map(|(worker, _)| *worker);
+    // The publisher's own link is not read from while it is full.
+    let others = workers().filter(|worker| Some(*worker) != publisher).count();
+    let shares = others > 1
+        && encoded.len() >= SHARED_BYTES_MIN
+        && !bugs::active(Bug::MessageCopiedForEachLink);
+    let bytes = match shares {
+        true => encoded.len() + others * SharedMessage::PLACE_BYTES,
+        false => encoded.len() * others,
+    };
+    if bytes > 0 && !replies.make_room(bytes, bytes_max, workers()) {
+        return None;
+    }
+    let put = |out: &mut Vec<u8>| {
+        let start = surges::count(|| push_message(out, encoded));
+        if message.resent {
+            Message::mark_resent(&mut out[start..]);
+        }
+    };
+    let shared = shares.then(|| {
+        let mut frame = Vec::new();
+        put(&mut frame);
+        replies.share(frame)
+    });
+    let is_published = matches!(message.source, Source::Worker { .. });
+    let mut clients = 0;
+    for &(worker, count) in receivers {
+        let names_origin = is_published && replies.wants_origins(worker);
+        let Some(out) = replies.output(worker) else { continue };
+        if names_origin {
+            push_origin(out, origin);
+        }
+        match &shared {
+            _ if publisher == Some(worker) => put(out),
+            Some(shared) => replies.send_shared(worker, shared),
+            None => {
+                put(out);
+                replies.count_unasked(worker, encoded.len());
+            }
+        }
+        clients += u64::from(count);
+    }
+    Some(clients)
+}
 
 impl Executor {
-    /// Whether a message of this length has to wait until links have taken earlier ones.
-    pub(super) fn are_messages_piling_up(&mut self, len: usize) -> bool {
-        if self.replies.unasked_bytes(len) as u64 <= growth_bytes_max() / 8 {
-            self.piled_up_since = None;
+    /// Whether a published message has to wait until links have taken earlier ones.
+    pub(super) fn are_messages_piling_up(&mut self) -> bool {
+        let to_send = self.replies.unasked().to_send;
+        if to_send as u64 <= growth_bytes_max() / 8 {
+            self.pile.since = None;
             return false;
         }
-        if clock::since(*self.piled_up_since.get_or_insert_with(clock::instant)) > PILED_UP_MAX {
-            self.replies.close_slowest(0);
-            self.piled_up_since = None;
+        if self.pile.is_stuck(clock::instant(), to_send) {
+            self.replies.close_slowest();
         }
         true
     }
 
-    /// How many copies of so many bytes the node has room for, of those that are `wanted`. A publisher has waited for room, but
-    /// records cannot.
-    fn copies_that_fit(&mut self, wanted: usize, len: usize) -> usize {
-        let bytes_max = growth_bytes_max() as usize / 2;
-        loop {
-            let unasked = self.replies.unasked_bytes(wanted * len);
-            let room = bytes_max.saturating_sub(unasked);
-            if wanted * len <= room {
-                return wanted;
-            }
-            if !self.replies.close_slowest(bytes_max / 2) {
-                return (room / len).max(usize::from(unasked < room));
-            }
+    pub(super) fn tell_of_dropped_messages(&mut self) {
+        let Pile { dropped, told_at, .. } = &mut self.pile;
+        if *dropped > 0 && told_at.is_none_or(|at| clock::since(at) >= TELL_EVERY) {
+            let (shard, messages) = (self.shared.shard, std::mem::take(dropped));
+            tracing::warn!(%shard, messages, "messages were dropped: too many wait for links");
+            *told_at = Some(clock::instant());
         }
     }
 
@@ -190,28 +262,12 @@ impl Executor {
         }
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
-        receivers.truncate(self.copies_that_fit(receivers.len(), encoded.len()));
-        let mut clients = 0;
         let origin =
             Origin { slots_epoch: self.engine.slots_epoch(), term: self.shared.term_led() };
-        let is_published = matches!(message.source, Source::Worker { .. });
-        for (worker, count) in receivers {
-            let names_origin = is_published && self.replies.wants_origins(worker);
-            if let Some(out) = self.replies.output(worker) {
-                if names_origin {
-                    push_origin(out, origin);
-                }
-                let start = surges::count(|| push_message(out, encoded));
-                if message.resent {
-                    Message::mark_resent(&mut out[start..]);
-                }
-                clients += u64::from(count);
-            }
-            if publisher != Some(worker) {
-                self.replies.count_unasked(worker, encoded.len());
-            }
-        }
-        clients
+        let (from, bytes_max) = ((publisher, origin), growth_bytes_max() as usize / 2);
+        let clients = send_to(&mut self.replies, &receivers, (message, encoded), from, bytes_max);
+        self.pile.dropped += u64::from(clients.is_none());
+        clients.unwrap_or(0)
     }
 
     /// The PUBSUB commands; `args` begins with the subcommand.
@@ -244,5 +300,54 @@ impl Executor {
                 encode::error(reply, &text);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::links::LinkTable;
+    use holdfast_proto::frame::Response;
+    use holdfast_proto::ids::Term;
+
+    #[test]
+    fn a_long_message_is_held_once_for_all_workers_and_dropped_beyond_the_bound() {
+        let (table, mut replies) = (LinkTable::default(), Replies::default());
+        let receivers: Vec<_> = (1..=32).map(|worker| (WorkerId(worker), 2)).collect();
+        let links: Vec<_> = receivers.iter().map(|(worker, _)| table.open(*worker)).collect();
+        replies.refresh(&table);
+        let from = (Some(WorkerId(1)), Origin { slots_epoch: 1, term: Term(1) });
+        let mut send = |number| {
+            let (channel, payload) = (b"c", &[number; 100_000]);
+            let message =
+                Message { source: Source::Nowhere, sharded: false, resent: true, channel, payload };
+            let mut encoded = Vec::new();
+            Message { resent: false, ..message }.encode(&mut encoded);
+            send_to(&mut replies, &receivers, (&message, &encoded), from, 1 << 20)
+        };
+        assert!((0..10).all(|number| send(number) == Some(64)));
+        assert_eq!(send(10), None);
+        replies.flush();
+        for link in links {
+            let mut bytes = bytes::BytesMut::from(&link.try_take().0[..]);
+            for number in 0..10 {
+                let Ok(Some(Response::Message { message })) = Response::decode(&mut bytes) else {
+                    panic!("message {number} is missing")
+                };
+                let message = Message::decode(&message).unwrap();
+                assert!(message.resent && message.payload == [number; 100_000]);
+            }
+            assert!(bytes.is_empty());
+        }
+        assert_eq!(replies.unasked().held, 0);
+    }
+
+    #[test]
+    fn publishers_wait_for_links_as_long_as_those_get_on() {
+        let (mut pile, begun) = (Pile::default(), clock::instant());
+        let looks = [(0, 100), (2, 90), (4, 80), (5, 79), (7, 78), (8, 78)];
+        let stuck =
+            looks.map(|(at, mib)| pile.is_stuck(begun + Duration::from_secs(at), mib << 20));
+        assert_eq!(stuck, [false, false, false, false, true, false]);
     }
 }

@@ -338,7 +338,7 @@ impl Executor {
             return Served::Later(Condition::Written);
         }
         if read.op == ReadOp::Publish {
-            if self.reads.messages_wait || self.are_messages_piling_up(body.len()) {
+            if self.reads.messages_wait || self.are_messages_piling_up() {
                 self.reads.messages_wait = true;
                 return Served::Later(Condition::Room);
             }

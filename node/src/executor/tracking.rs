@@ -143,7 +143,7 @@ impl Executor {
         }
         // Each worker gets a copy.
         let bytes: usize = told.values().flatten().map(|key| key.len()).sum();
-        let held = bytes + self.replies.unasked_bytes(bytes);
+        let held = bytes + self.replies.unasked().held;
         if all || (bytes > FEW_NAMES_BYTES && held as u64 > growth_bytes_max() / 4) {
             self.tracked.clear();
             self.replies.refresh(&self.node.links);

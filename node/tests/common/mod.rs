@@ -85,6 +85,8 @@ pub(crate) struct Cluster {
     pub(crate) folder: tempfile::TempDir,
     pub(crate) topology: v1::Topology,
     pub(crate) nodes: Vec<Option<Child>>,
+    /// What nodes that start from now on take for their limit.
+    pub(crate) memory_mb: Option<u64>,
 }
 
 impl Cluster {
@@ -172,7 +174,8 @@ impl Cluster {
             ..Default::default()
         };
         let count = nodes as usize;
-        let cluster = Self { folder, topology, nodes: (0..count).map(|_| None).collect() };
+        let nodes = (0..count).map(|_| None).collect();
+        let cluster = Self { folder, topology, nodes, memory_mb: None };
         cluster.write_topology();
         cluster
     }
@@ -201,6 +204,7 @@ impl Cluster {
             .args(["--exact", "node_process", "--nocapture"])
             .env(NODE_ENV, self.dir(id))
             .env("HOLDFAST_FAULTS", "1")
+            .envs(self.memory_mb.map(|mb| ("HOLDFAST_MEMORY_MB", mb.to_string())))
             .stdout(Stdio::null())
             .stderr(
                 std::fs::File::options()

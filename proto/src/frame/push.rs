@@ -208,6 +208,7 @@ pub fn push_origin(out: &mut impl BufMut, origin: Origin) {
 
 /// Appends a message's frame; `encoded` is an encoded [`Message`].
 pub fn push_message(out: &mut Vec<u8>, encoded: &[u8]) -> usize {
+    out.reserve(5 + encoded.len());
     out.put_u32_le((1 + encoded.len()) as u32);
     out.put_u8(super::KIND_MESSAGE);
     let start = out.len();
