@@ -83,11 +83,19 @@ impl Manifest {
         #[derive(Deserialize)]
         struct Version {
             format: u32,
+            checksum: Option<String>,
         }
         let version: Version = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if version.format != FORMAT {
             let format = version.format;
             return Err(format!("it has format {format}, this build knows {FORMAT}"));
+        }
+        // Earlier builds wrote none.
+        if let Some(checksum) = version.checksum.filter(|_| !bugs::active(Bug::ManifestNotSummed)) {
+            let text = String::from_utf8_lossy(bytes);
+            if text.split_once(',').is_none_or(|(_, rest)| checksum_of(rest) != checksum) {
+                return Err("its checksum is wrong".to_owned());
+            }
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         manifest.check_slots()?;
@@ -109,7 +117,10 @@ impl Manifest {
 
     /// The text that [`Manifest::parse`] reads back.
     pub fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form")
+        let text =
+            serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form");
+        let members = &text[1..];
+        format!("{{\n  \"checksum\": \"{}\",{members}", checksum_of(members))
     }
 
     /// The checkpoint of one shard.
@@ -159,6 +170,12 @@ impl Manifest {
     pub fn object_name(&self, part: &ShardPart) -> String {
         format!("{}/{}", folder(&self.cluster_id, &self.id), part.object)
     }
+}
+
+/// Of the text behind the first member, which is the checksum. A wrong index would have a restore leave out entries of the log.
+fn checksum_of(members: &str) -> String {
+    let text: Vec<u8> = members.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    hex::encode(digest(&SHA256, &text))
 }
 
 /// The oldest first. One that was made while the clocks were ahead does not count by its date.
@@ -250,6 +267,21 @@ mod tests {
         for slots in [&[(0, 8000)][..], &[(1, 16_383)], &[(0, 9), (9, 16_383)], &[]] {
             let text = sample(&[slots]).to_json();
             assert!(Manifest::parse(text.as_bytes()).unwrap_err().contains("slot"), "{slots:?}");
+        }
+    }
+
+    #[test]
+    fn any_wrong_digit_of_a_manifest_is_noticed() {
+        let whole = sample(&[&[(0, 16_383)]]);
+        let text = whole.to_json();
+        for (at, _) in text.match_indices(|it: char| it.is_ascii_digit()) {
+            let mut wrong = text.clone().into_bytes();
+            wrong[at] ^= 1;
+            assert!(Manifest::parse(&wrong).is_err(), "{}", &text[..=at]);
+        }
+        let of_earlier_build = serde_json::to_string(&whole).unwrap();
+        for text in [text.replace('\n', "\r\n"), of_earlier_build] {
+            assert_eq!(Manifest::parse(text.as_bytes()).unwrap(), whole);
         }
     }
 

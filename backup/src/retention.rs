@@ -161,8 +161,9 @@ pub async fn prune(
     now_ms: u64,
 ) -> Result<Removed, BackupError> {
     let (mut finished, mut unfinished, mut spared) = (Vec::new(), Vec::new(), Vec::new());
-    for id in store.backups(cluster_id).await? {
-        match store.manifest(cluster_id, &id).await {
+    let mut damaged = Vec::new();
+    for (id, found) in store.all_manifests(cluster_id).await? {
+        match found {
             Ok(manifest) if manifest.is_in_future(now_ms) => spared.push(manifest),
             Ok(manifest) => finished.push(manifest),
             // One wrong answer must not cost a backup.
@@ -172,8 +173,7 @@ pub async fn prune(
                 }
             }
             // Not understood: a newer build's, or damaged. Somebody may still want to look at it.
-            Err(BackupError::Damaged { .. }) => {}
-            Err(error) => return Err(error),
+            Err(_) => damaged.push(id),
         }
     }
     // Those of another founding were kept by its rules, and its log counts other entries.
@@ -191,9 +191,9 @@ pub async fn prune(
             removed.backups.push(id.to_owned());
         }
     }
-    for backup in finished.iter().chain(&spared) {
+    for id in finished.iter().chain(&spared).map(|backup| &backup.id).chain(&damaged) {
         // A restore reads the log after its backup too.
-        if store.holds(cluster_id, &backup.id).await?.is_read(now_ms) {
+        if store.holds(cluster_id, id).await?.is_read(now_ms) {
             return Ok(removed);
         }
     }

@@ -10,6 +10,7 @@ use crate::error::BackupError;
 use crate::manifest::{self, Manifest};
 use crate::retention::Holds;
 use bytes::Bytes;
+use holdfast_proto::bugs::{self, Bug};
 #[cfg(not(feature = "s3"))]
 use no_bucket as bucket;
 
@@ -90,7 +91,10 @@ impl Store {
     pub(crate) fn error(&self, name: &str, failure: Failure) -> BackupError {
         match failure {
             Failure::Missing => BackupError::Missing(name.to_owned()),
-            Failure::Other(reason) => BackupError::Store { url: self.url.clone(), reason },
+            Failure::Other(reason) => {
+                let reason = if name.is_empty() { reason } else { format!("{reason} ({name})") };
+                BackupError::Store { url: self.url.clone(), reason }
+            }
         }
     }
 
@@ -222,16 +226,43 @@ impl Store {
         Ok(wrong.collect())
     }
 
-    /// The backups that are finished and understood, oldest first.
-    pub async fn manifests(&self, cluster_id: &str) -> Result<Vec<Manifest>, BackupError> {
-        let mut manifests = Vec::new();
-        for id in self.backups(cluster_id).await? {
-            match self.manifest(cluster_id, &id).await {
-                Ok(manifest) => manifests.push(manifest),
+    /// All of [`Self::backups`], each with its manifest, unless that is [`BackupError::Missing`] or [`BackupError::Damaged`].
+    /// One that cannot be read counts as damaged if a later one can, also between two tries: else it may be the store that fails.
+    pub async fn all_manifests(
+        &self,
+        cluster_id: &str,
+    ) -> Result<Vec<(String, Result<Manifest, BackupError>)>, BackupError> {
+        let (mut all, mut newest) = (Vec::new(), None::<String>);
+        for id in self.backups(cluster_id).await?.into_iter().rev() {
+            let mut found = self.manifest(cluster_id, &id).await;
+            if let (Err(BackupError::Store { .. }), Some(newest)) = (&found, &newest)
+                && !bugs::active(Bug::OldManifestBlocks)
+            {
+                self.manifest(cluster_id, newest).await?;
+                found = match self.manifest(cluster_id, &id).await {
+                    Err(BackupError::Store { reason, .. }) => {
+                        self.manifest(cluster_id, newest).await?;
+                        let name = manifest::manifest_name(cluster_id, &id);
+                        Err(BackupError::Damaged { name, reason })
+                    }
+                    found => found,
+                };
+            }
+            match found {
+                Ok(_) => _ = newest.get_or_insert_with(|| id.clone()),
                 Err(BackupError::Missing(_) | BackupError::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
+            all.push((id, found));
         }
+        all.reverse();
+        Ok(all)
+    }
+
+    /// The backups that are finished and understood, oldest first.
+    pub async fn manifests(&self, cluster_id: &str) -> Result<Vec<Manifest>, BackupError> {
+        let all = self.all_manifests(cluster_id).await?;
+        let mut manifests: Vec<_> = all.into_iter().filter_map(|(_, found)| found.ok()).collect();
         manifest::sort(&mut manifests);
         Ok(manifests)
     }
@@ -268,11 +299,11 @@ impl Store {
         pieces: usize,
     ) -> Result<ShardLog, BackupError> {
         let folder = archive::folder(cluster_id, shard);
-        let complete = match self.get(&format!("{folder}/{}", chain::COMPLETE)).await {
-            // Unreadable, it is as if it had not been written yet.
-            Ok(text) => serde_json::from_slice(&text).ok(),
-            Err(BackupError::Missing(_)) => None,
-            Err(error) => return Err(error),
+        // Unreadable in a store that lists it, it is as if it had not been written yet.
+        let (complete, failure) = match self.get(&format!("{folder}/{}", chain::COMPLETE)).await {
+            Ok(text) => (serde_json::from_slice(&text).ok(), None),
+            Err(BackupError::Missing(_)) => (None, None),
+            Err(error) => (None, Some(error)),
         };
         let take = move |(log, lists_any): &mut (ShardLog, bool), object: Object| {
             *lists_any = true;
@@ -282,6 +313,9 @@ impl Store {
             }
         };
         let (mut log, lists_any) = self.fold_objects(&folder, take).await?;
+        if let Some(error) = failure.filter(|_| !lists_any) {
+            return Err(error);
+        }
         // Since the last cut, earlier pieces have come than some that it took.
         if log.cut_from.is_some() {
             log.cut_to(pieces);
@@ -458,6 +492,23 @@ mod no_bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_unreadable_manifest_hides_no_later_backup() {
+        let root = tempfile::tempdir().unwrap();
+        let place = Place::Folder(folder::Folder::new(root.path().to_str().unwrap()));
+        let store = Store { place, url: String::new() };
+        let spoil = |name: &str| std::fs::create_dir_all(root.path().join(name)).unwrap();
+        let part = manifest::ShardPart { slots: vec![(0, 16_383)], ..Default::default() };
+        let (format, id, cluster_id) = (manifest::FORMAT, "2".to_owned(), "0a".to_owned());
+        let good = Manifest { format, id, cluster_id, shards: vec![part], ..Default::default() };
+        store.put(&manifest::manifest_name("0a", "2"), good.to_json().into()).await.unwrap();
+        spoil(&manifest::manifest_name("0a", "1"));
+        assert_eq!(store.manifests("0a").await.unwrap(), [good]);
+        spoil(&manifest::manifest_name("0a", "3"));
+        let error = store.manifests("0a").await.unwrap_err().to_string();
+        assert!(error.contains("3/manifest.json"), "it may be needed: {error}");
+    }
 
     #[tokio::test]
     async fn the_end_of_a_long_archive_is_found_with_few_of_its_pieces() {

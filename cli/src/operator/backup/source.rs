@@ -84,12 +84,7 @@ impl Source {
     ) -> anyhow::Result<Vec<(String, String, Result<Manifest, BackupError>)>> {
         let mut all = Vec::new();
         for cluster in self.clusters().await? {
-            for id in self.store.backups(&cluster).await? {
-                let manifest = match self.store.manifest(&cluster, &id).await {
-                    found
-                    @ (Ok(_) | Err(BackupError::Missing(_) | BackupError::Damaged { .. })) => found,
-                    Err(error) => return Err(error.into()),
-                };
+            for (id, manifest) in self.store.all_manifests(&cluster).await? {
                 all.push((cluster.clone(), id, manifest));
             }
         }
