@@ -97,6 +97,13 @@ impl Listings {
         self.times.get_or_insert((now, now)).1 = now;
         self.folder = folder;
     }
+
+    /// After an upload. The next order may find the former folder again, without that piece.
+    fn note_upload(&mut self, folder: Option<FolderId>) {
+        if folder != self.folder && !bugs::active(Bug::StoreSwappedWithinOrder) {
+            self.times = None;
+        }
+    }
 }
 
 /// Carries out an order in a cluster of so many shards.
@@ -164,7 +171,8 @@ impl Archiver {
         }
         let last = shared.applied_index();
         // As it is before the listing: if it is made or replaced from here on, the next order lists again.
-        let folder = self.store.log_folder_id(&self.cluster_id, shared.shard.0).await;
+        let folder_id = || self.store.log_folder_id(&self.cluster_id, shared.shard.0);
+        let folder = folder_id().await;
         let lists = request.archived_index == 0 || lock(&shared.listings).is_due(begun, folder);
         let mut next = self.next(request, lists).await?;
         let until_ms = request.until_ms;
@@ -187,6 +195,13 @@ impl Archiver {
             let (size, sent_at) = (shared.piece_size.before_upload(), clock::monotonic());
             self.put(gathered).await?;
             shared.piece_size.after_upload(size, clock::monotonic() - sent_at);
+            let now_at = folder_id().await;
+            lock(&shared.listings).note_upload(now_at);
+            // The first piece makes its folder. Otherwise the log is kept until a listing has shown what the store has.
+            ensure!(
+                folder.is_none() || now_at == folder,
+                "the folder of the archive was replaced during an upload"
+            );
             shared.note_archived(next.before.0);
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
@@ -664,6 +679,27 @@ mod tests {
         let sizes =
             [None, Some(24 << 20), Some(0)].map(|unused| PieceSize::default().within(unused));
         assert_eq!(sizes, [PIECE_BYTES, 3 << 20, PieceSize::BYTES_MIN]);
+    }
+
+    #[tokio::test]
+    async fn a_piece_that_went_to_another_folder_has_the_store_listed() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, away) = (root.path().join("store"), root.path().join("away"));
+        let config = toml::from_str(&format!("store = 'file://{}'\nkey-file = ''", path.display()));
+        let store = Store::open(&config.unwrap()).unwrap();
+        let upload = async || {
+            let complete = Complete { index: 1, term: 1, until_ms: 1 };
+            store.put_complete("0a", 1, &complete).await.unwrap();
+            store.log_folder_id("0a", 1).await
+        };
+        let (mut listings, folder) = (Listings::default(), upload().await);
+        listings.note(Duration::ZERO, folder);
+        listings.note(LIST_EVERY, folder);
+        listings.note_upload(upload().await);
+        assert!(!listings.is_due(LIST_EVERY, folder));
+        std::fs::rename(&path, &away).unwrap();
+        listings.note_upload(upload().await);
+        assert!(listings.is_due(LIST_EVERY, folder));
     }
 
     #[tokio::test]

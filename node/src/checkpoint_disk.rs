@@ -282,8 +282,10 @@ pub(crate) fn load_checkpoint(
     index: LogIndex,
     config: EngineConfig,
 ) -> anyhow::Result<Engine> {
-    let file = checkpoint_files::list(folder)?.into_iter().find(|file| file.index == index);
-    let file = file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"));
+    let file = checkpoint_files::list(folder).map_err(anyhow::Error::from).and_then(|files| {
+        let file = files.into_iter().find(|file| file.index == index);
+        file.with_context(|| format!("{shard}: there is no whole checkpoint at {index}"))
+    });
     file.and_then(|file| load_described(folder, shard, file, config.clone())).or_else(|error| {
         // It may be the description that is damaged. The checkpoint has a checksum of its own.
         let Ok(Some(file)) = checkpoint_files::misdescribed(folder, index) else {

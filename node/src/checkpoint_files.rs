@@ -4,6 +4,7 @@
 use holdfast_engine::CheckpointSummary;
 use holdfast_platform::durable::{self, DurableFile};
 use holdfast_platform::room::{self, Room};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -155,7 +156,7 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let mut metas = Vec::new();
+    let (mut metas, mut unreadable) = (Vec::new(), Vec::new());
     for entry in entries {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -166,7 +167,13 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
             // A newer one has just taken its place.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
-            text => text?,
+            Err(error) => {
+                let number = &name["checkpoint-".len()..name.len() - ".json".len()];
+                let error = io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                unreadable.push((LogIndex(number.parse().unwrap_or(u64::MAX)), error));
+                continue;
+            }
+            Ok(text) => text,
         };
         let Some(meta) = CheckpointFile::from_json(&text) else {
             tracing::warn!(path = %path.display(), "a checkpoint's description is damaged");
@@ -179,7 +186,12 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
         }
     }
     metas.sort_by_key(|meta| std::cmp::Reverse(meta.index));
-    Ok(metas)
+    // Beside a newer one that can be read it is a bad sector. Else it may be the disk that fails, which says nothing about the file.
+    let newest = metas.first().filter(|_| !bugs::active(Bug::OldDescriptionBlocks));
+    match unreadable.into_iter().find(|(index, _)| newest.is_none_or(|it| it.index <= *index)) {
+        Some((_, error)) => Err(error),
+        None => Ok(metas),
+    }
 }
 
 /// Removes a replica's checkpoints.
@@ -405,6 +417,18 @@ mod tests {
         assert!(CheckedReader::open(folder.path(), &found[0]).unwrap().verify().is_err());
         fs::write(rdb_path(folder.path(), LogIndex(12)), b"da").unwrap();
         assert_eq!(list(folder.path()).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn an_unreadable_description_hides_no_newer_checkpoint() {
+        let folder = tempfile::tempdir().unwrap();
+        Writer::create(folder.path(), "taken").unwrap().finish(LogIndex(7)).unwrap();
+        let spoil =
+            |index| fs::create_dir(description_path(folder.path(), LogIndex(index))).unwrap();
+        spoil(5);
+        assert_eq!(list(folder.path()).unwrap().len(), 1);
+        spoil(9);
+        assert!(list(folder.path()).unwrap_err().to_string().contains("9.json"));
     }
 
     #[test]

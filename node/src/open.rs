@@ -761,7 +761,12 @@ mod tests {
             let disk = Logs(MemoryStore::new());
             disk.write_log(LogWrite { shard: SHARD, raft_id: RaftId(8), ..LogWrite::default() })
                 .unwrap();
-            let origin = Some(v1::ReplicaOrigin { raft_id: 8, last_index: 1, term: 2 });
+            let origin = Some(v1::ReplicaOrigin {
+                raft_id: 8,
+                last_index: 1,
+                term: 2,
+                ..Default::default()
+            });
             let replica = v1::ReplicaInfo { raft_id: 9, origin, ..Default::default() };
             let found = find(&disk, &info(recoveries), &replica, false, EngineConfig::default());
             found.unwrap().stored.unwrap().hard_state.term.0

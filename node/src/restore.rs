@@ -7,14 +7,16 @@ use crate::kept::{self, Kept};
 use anyhow::ensure;
 use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
+use holdfast_backup::archive::ShardLog;
 use holdfast_backup::manifest::founding_of;
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::seal::SealError;
 use holdfast_engine::replay::Replay;
 use holdfast_engine::{Engine, EngineConfig};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::placement;
+use holdfast_proto::{placement, v1};
 use std::path::Path;
 
 /// Nobody here can tell a store that is away from a file that is damaged for good.
@@ -52,16 +54,6 @@ pub(crate) fn run(
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
     let part = backup.and_then(|backup| backup.part(shard.id));
-    // A gap behind a backup that the listing reaches is a real one.
-    let is_beyond_listing = log.cut_from.is_some()
-        && log
-            .parts()
-            .first()
-            .is_some_and(|first| part.is_none_or(|part| first.first > part.index + 1));
-    ensure!(
-        !is_beyond_listing,
-        "its archived log has more pieces since the last backup than this node has the memory to list: give it more"
-    );
     let end = chain.last().map(|last| (last.last, last.piece.term));
     let end = end.or_else(|| part.map(|part| (part.index, part.term.max(1))));
     let noted = log.complete.as_ref().map(|complete| (complete.term, complete.index));
@@ -72,7 +64,19 @@ pub(crate) fn run(
     let kept = kept.filter(|kept| {
         last_known <= Some(kept.term.0) && end.is_none_or(|(index, _)| index <= kept.index.0)
     });
+    let reached = [part.map(|part| part.index), kept.as_ref().map(|kept| kept.index.0)];
+    ensure!(
+        is_listed_far_enough(&log, reached),
+        "its archived log has more pieces since the last backup than this node has the memory to list: give it more"
+    );
     let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
+    let archives = ClusterSettings::of(&what.spec).backup_log_interval > 0;
+    let is_behind = !shard.slots.is_empty() && is_behind_backup(what.replica.origin, end);
+    ensure!(
+        !(is_behind && archives),
+        "the store has neither its last backup nor a log that leads there: it may not be mounted, or that backup is damaged. To go on from what it has, which \
+         may be nothing: `holdfast parameters set backup-log-interval=0`"
+    );
     let replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
@@ -80,15 +84,14 @@ pub(crate) fn run(
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
-            !backups.is_empty()
-                || ClusterSettings::of(&what.spec).backup_log_interval == 0
-                || shard.slots.is_empty(),
+            !backups.is_empty() || !archives || shard.slots.is_empty(),
             "the store has nothing of it. To go on without its keys: `holdfast parameters set backup-log-interval=0`"
         );
         Replay::new(Engine::new(empty))
     };
     let lacks = match end {
         None => Some("the store has nothing of it: it goes on empty"),
+        _ if is_behind => Some("the store lacks its last backup: it goes on from an earlier state"),
         _ if replay.engine().slots_epoch() != shard.slots_epoch => {
             Some("slots have moved since it was archived: keys that came with them are missing")
         }
@@ -105,6 +108,23 @@ pub(crate) fn run(
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
     Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
+}
+
+/// Whether this index and term lie before the last backup that the sentinels know. Beneath a store that is not mounted
+/// may lie what was archived when it last was not.
+fn is_behind_backup(origin: Option<v1::ReplicaOrigin>, end: Option<(u64, u64)>) -> bool {
+    let (index, term) = end.unwrap_or_default();
+    origin.is_some_and(|it| (term, index) < (it.backup_term, it.backup_index))
+        && !bugs::active(Bug::LeftoversRestored)
+}
+
+/// Whether the pieces that a listing has left out are of no use, with a backup and a kept copy that reach so far.
+fn is_listed_far_enough(log: &ShardLog, [backup, kept]: [Option<u64>; 2]) -> bool {
+    let Some(first) = log.cut_from.and_then(|_| log.parts().first().map(|part| part.first)) else {
+        return true;
+    };
+    // A gap behind a backup that the listing reaches is a real one.
+    backup.is_some_and(|index| first <= index + 1) || kept >= log.end().map(|(index, _)| index)
 }
 
 /// Writes the state of a shard that has no slots, and so nothing that a store could bring back.
@@ -144,6 +164,28 @@ fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_backup::archive::Piece;
+
+    #[test]
+    fn a_listing_that_was_cut_does_if_a_backup_reaches_it_or_a_kept_copy_its_end() {
+        let (before, term, from_ms, until_ms, sets_aside) = (1, 1, 1, 1, false);
+        let (first, last) = (101, 200);
+        let piece = Piece { first, last, before, term, from_ms, until_ms, sets_aside };
+        let whole = ShardLog { pieces: vec![piece], ..ShardLog::default() };
+        let cut = ShardLog { cut_from: Some(1), ..whole.clone() };
+        let reached = [[None; 2], [Some(99), Some(199)], [Some(100), None], [None, Some(200)]];
+        assert_eq!(reached.map(|it| is_listed_far_enough(&cut, it)), [false, false, true, true]);
+        assert!(is_listed_far_enough(&whole, [None; 2]));
+    }
+
+    #[test]
+    fn a_store_that_lacks_the_last_backup_does_only_with_the_log_up_to_that() {
+        let origin = v1::ReplicaOrigin { backup_term: 2, backup_index: 50, ..Default::default() };
+        let logs = [None, Some((49, 2)), Some((90, 1)), Some((50, 2)), Some((30, 3))];
+        let is_behind = logs.map(|log| is_behind_backup(Some(origin), log));
+        assert_eq!(is_behind, [true, true, true, false, false]);
+        assert!(!is_behind_backup(Some(v1::ReplicaOrigin::default()), None));
+    }
 
     #[test]
     fn a_wrong_key_is_no_reason_to_delete_anything() {

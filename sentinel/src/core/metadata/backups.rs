@@ -171,6 +171,12 @@ impl Backups {
         self.backups.iter().any(|it| it.number >= number && it.ended_ms != 0 && it.error.is_empty())
     }
 
+    /// Term and index of the last entry that a shard has in the last good one.
+    pub(super) fn last_entry(&self, shard: u32) -> Option<(u64, u64)> {
+        let good = self.backups.iter().rfind(|it| it.ended_ms != 0 && it.error.is_empty())?;
+        good.parts.iter().find(|part| part.shard == shard).map(|part| (part.term, part.index))
+    }
+
     /// Begins one and lets it succeed.
     #[cfg(test)]
     pub(crate) fn make_for_test(&mut self, begin: BeginBackup, time_ms: u64) {

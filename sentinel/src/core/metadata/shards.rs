@@ -195,10 +195,14 @@ impl Metadata {
 
     pub(super) fn refound_shard(&mut self, command: &RefoundShard) -> Applied {
         let from = command.from.unwrap_or_default();
-        let mut last_raft_id = self.last_raft_id;
-        let topology = self.topology_mut()?;
-        let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         let restores = from.raft_id == 0 && from.node != 0;
+        let (mut last_raft_id, backed_up) =
+            (self.last_raft_id, self.backups.last_entry(command.shard));
+        let topology = self.topology_mut()?;
+        // Earlier builds would leave it out, and their metadata would differ.
+        let (backup_term, backup_index) =
+            backed_up.filter(|_| restores && topology.level >= 25).unwrap_or_default();
+        let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         if restores {
             shard.replicas = vec![v1::ReplicaInfo { node: from.node, ..Default::default() }];
             shard.primary_node = 0;
@@ -218,6 +222,8 @@ impl Metadata {
                 raft_id: from.raft_id,
                 last_index: from.last_index,
                 term: command.term,
+                backup_term,
+                backup_index,
             });
             let role = if origin.is_some() { ReplicaRole::Voter } else { ReplicaRole::Learner };
             let (raft_id, node, role) = (last_raft_id, replica.node, role.into());
