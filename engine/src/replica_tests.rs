@@ -128,3 +128,66 @@ proptest! {
         prop_assert_eq!(plain.engine.growth(), restored.engine.growth());
     }
 }
+
+/// Or a shard that is filled with such values could not be loaded by the nodes that have made them.
+#[test]
+fn no_value_takes_much_more_after_a_restart() {
+    let each = |count: usize, text: &str| {
+        (1..=count).map(|number| text.replace('#', &number.to_string())).collect::<String>()
+    };
+    let long = "x".repeat(100);
+    let mut shapes = vec![
+        format!("SADD k x{} {}; SREM k x", each(125, " #"), i64::MAX),
+        "XGROUP CREATE k g $ MKSTREAM".to_owned(),
+        "XGROUP CREATE k g $ MKSTREAM; XGROUP CREATECONSUMER k g c".to_owned(),
+        "XADD k IDMP p 1 * f v".to_owned(),
+        "PFADD k a b c".to_owned(),
+    ];
+    for count in [1, 2, 5, 33, 129, 257, 513, 1025] {
+        let (numbers, pairs) = (each(count, " #"), each(count, " # 1"));
+        let entries = each(count, "XADD k # f v; ");
+        let read = format!("{entries}XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >");
+        shapes.extend([
+            format!("SETRANGE k {count} x"),
+            format!("RPUSH k{numbers}"),
+            format!("LPUSH k{}", each(count, &format!(" {long}"))),
+            format!("SADD k{numbers}"),
+            format!("SADD k{numbers} {long}; SREM k {long}"),
+            format!("ZADD k{}", each(count, " 1 #")),
+            format!("ZADD k 1 {long}{}", each(count, " # #")),
+            format!("HSET k{pairs}"),
+            format!("HSET k{pairs} {long} 1"),
+            format!("HSET k{pairs}; HEXPIRE k 9999 FIELDS 1 {count}"),
+            format!("HSET k{pairs}; HEXPIRE k 9999 FIELDS {count}{numbers}"),
+            format!("{entries}XLEN k"),
+            format!("{read}; XNACK k g SILENT IDS {count}{numbers}"),
+            read,
+            format!("XGROUP CREATE k g $ MKSTREAM{}", each(count, "; XGROUP CREATECONSUMER k g #")),
+            format!("XADD k 1 f v{}", each(count, "; XGROUP CREATE k # $")),
+        ]);
+    }
+    let mut swollen = Vec::new();
+    for shape in shapes {
+        let mut client = Client::new();
+        for command in shape.split("; ") {
+            assert!(!client.run(command).starts_with('-'), "{command}");
+        }
+        client.run("COPY k copy");
+        let bytes = |client: &mut Client| {
+            let clock = Clock { now_ms: 0, applied_ms: 0, apply: false, script: false };
+            let mut keys = client.engine.space.keys(0, clock);
+            [&b"k"[..], b"copy"].map(|key| {
+                let entry = keys.peek_live(key).unwrap();
+                entry.own_memory() + entry.accounted()
+            })
+        };
+        let before = bytes(&mut client);
+        client.restart();
+        let after = bytes(&mut client);
+        if (0..2).any(|at| after[at] > before[at] * 5 / 4) {
+            let end = &shape[shape.len().saturating_sub(50)..];
+            swollen.push(format!("{before:?} to {after:?}: {shape:.30} … {end}"));
+        }
+    }
+    assert!(swollen.is_empty(), "{swollen:#?}");
+}

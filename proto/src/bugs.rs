@@ -601,6 +601,8 @@ bugs! {
         CommandSmuggled,
         /// A checkpoint's description that cannot be read hides newer ones.
         OldDescriptionBlocks,
+        /// Sets of numbers, groups and deadlines are loaded in a larger form than they had.
+        LoadedValuesSwell,
     }
 }
 

@@ -97,6 +97,7 @@ pub(super) fn read<S: Source>(
             }
         }
     }
+    reading.hash.end_loading();
     Ok(reading.hash)
 }
 

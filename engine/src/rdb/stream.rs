@@ -153,7 +153,7 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
     }
     // In another order each would move all the others.
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut groups = Groups::default();
+    let mut groups = Groups::with_room(found.len());
     for group in found {
         if !groups.insert(group) {
             return Err(Error::Corrupt("a consumer group stands twice"));

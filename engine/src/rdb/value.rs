@@ -292,8 +292,15 @@ pub(crate) fn read_own<S: Source>(
         zset_max_listpack_value: usize::MAX,
         ..limits.clone()
     };
+    if kind == kind::SET && entries > 0 && !bugs::active(Bug::LoadedValuesSwell) {
+        // As an intset each number would take as much as the largest.
+        let set = read_set(Set::packed(), kind, input, &limits)?;
+        return if set.is_empty() { Err(EMPTY) } else { Ok(Value::Set(set)) };
+    }
     read(kind, input, &limits)
 }
+
+const EMPTY: Error = Error::Corrupt("empty collection");
 
 /// Reads a value whose type byte was `kind`. Unless it is a stream, it has at least one element.
 pub(crate) fn read<S: Source>(
@@ -312,7 +319,7 @@ pub(crate) fn read<S: Source>(
             Value::List(read_list(kind, input, limits)?)
         }
         kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => {
-            Value::Set(read_set(kind, input, limits)?)
+            Value::Set(read_set(Set::new(), kind, input, limits)?)
         }
         kind::ZSET | kind::ZSET_2 | kind::ZSET_ZIPLIST | kind::ZSET_LISTPACK => {
             Value::ZSet(read_zset(kind, input, limits)?)
@@ -342,7 +349,7 @@ pub(crate) fn read<S: Source>(
         Value::Hash(hash) => hash.len(),
         Value::Int(_) | Value::Str(_) | Value::Stream(_) => 1,
     };
-    if len == 0 { Err(Error::Corrupt("empty collection")) } else { Ok(value) }
+    if len == 0 { Err(EMPTY) } else { Ok(value) }
 }
 
 fn read_list<S: Source>(
@@ -397,11 +404,12 @@ fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EncodingLimits) -> Resul
 }
 
 fn read_set<S: Source>(
+    mut set: Set,
     kind: u8,
     input: &mut Decoder<S>,
     limits: &EncodingLimits,
 ) -> Result<Set, Error> {
-    let (mut set, mut seen) = (Set::new(), Seen::new());
+    let mut seen = Seen::new();
     let mut add = |member: &[u8]| set.load(member, &mut seen, limits).then_some(()).ok_or(TWICE);
     let mut digits = itoa::Buffer::new();
     match kind {

@@ -356,6 +356,13 @@ impl Hash {
         }
     }
 
+    /// After the last [`Self::load`]: gives back room for deadlines that have not come.
+    pub(crate) fn end_loading(&mut self) {
+        if let Repr::Dated(dated) = &mut self.0 {
+            dated.deadlines.shrink_to_fit();
+        }
+    }
+
     fn make_dated(&mut self) {
         if let Repr::Packed(packed) = &mut self.0 {
             let deadlines = vec![NEVER; packed.len() / 2];

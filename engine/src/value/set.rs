@@ -44,6 +44,11 @@ impl Set {
         Self(Repr::Ints(IntSet::new()))
     }
 
+    /// An empty one that stays a listpack, also if it gets only numbers.
+    pub(crate) fn packed() -> Self {
+        Self(Repr::Packed(Packed::new()))
+    }
+
     /// An empty set with room for so many members, too many for the small encodings.
     pub(crate) fn with_room(members: usize) -> Self {
         let mut table = Table::new();

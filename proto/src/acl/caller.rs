@@ -85,7 +85,7 @@ mod tests {
         let command: [&[u8]; 4] = [b"EVAL", b"return 1", b"0", inner];
         let mut sent = b"*4\rX".to_vec();
         for word in command {
-            sent.extend([format!("${}\rX", word.len()).as_bytes(), word, b"YZ"].concat());
+            sent.extend([format!("${}\rX", word.len()).as_bytes(), word, b"Y\xff"].concat());
         }
         let mut canonical = Vec::new();
         encode::command(&mut canonical, command.iter().copied());

@@ -220,7 +220,7 @@ impl Decoder {
 }
 
 /// Redis does not look at what ends a line. But others look at a request without parsing all of it, and must see the same as
-/// those who have checked it.
+/// those who have checked it; and its last byte could pass for a [stamp](crate::migration::stamp).
 #[inline]
 fn end_line(buf: &mut [u8], next: usize) {
     if !bugs::active(Bug::CommandSmuggled) {

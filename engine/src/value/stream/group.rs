@@ -497,6 +497,11 @@ impl Clone for Groups {
 }
 
 impl Groups {
+    /// For just so many.
+    pub(crate) fn with_room(groups: usize) -> Self {
+        Self { list: Vec::with_capacity(groups), ..Self::default() }
+    }
+
     pub(crate) fn memory(&self) -> usize {
         self.memory + allocated(self.list.capacity() * size_of::<Group>())
     }
