@@ -239,3 +239,13 @@ fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
     confirm_void(&mut world);
     assert!(world.told(client).starts_with("-TRYAGAIN"));
 }
+
+#[test]
+fn a_wait_whose_client_has_left_is_not_sent_again_after_a_move() {
+    let (mut world, client, [key, _]) = resharding();
+    world.send(client, &format!("BLPOP {key} 0"));
+    let now = world.now();
+    world.core.client_gone(client, now);
+    refuse_all(&mut world);
+    assert_eq!(texts(&world.received(0))[0], "PING");
+}

@@ -570,3 +570,15 @@ fn subscriptions_have_a_part_of_the_smallest_nodes_memory() {
     assert!(is_taken(&mut world, greedy, "RESET", String::new()));
     assert_eq!(fill(&mut world), 77);
 }
+
+#[test]
+fn a_long_name_is_registered_alone() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("SUBSCRIBE a b {} c", "z".repeat(300_000)));
+    let names = |told: Vec<String>| {
+        let first = told.into_iter().filter(|words| words.starts_with("0: "));
+        first.map(|words| words.matches("channel").count()).collect::<Vec<_>>()
+    };
+    assert_eq!(names(world.confirm()), [2, 1, 1]);
+}

@@ -108,6 +108,7 @@ impl Upstream {
             AnswerStatus::Moving => {
                 self.note_alive(index, link);
                 if self.requests.of_tag(tag).is_some() {
+                    self.drop_if_abandoned_wait(index);
                     self.retry_later(index);
                 }
             }

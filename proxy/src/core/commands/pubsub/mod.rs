@@ -36,6 +36,11 @@ const CONFIRM_AFTER_US: u64 = 1_000_000;
 /// Registrations are sent in frames of about this size.
 const REGISTER_BYTES: usize = 256 * 1024;
 
+/// Whether a name joins these registrations. The longest leaves little room in its frame.
+fn fits(entries: &[u8], name: &[u8]) -> bool {
+    entries.is_empty() || entries.len() + name.len() <= REGISTER_BYTES
+}
+
 /// The commands of this module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PushCommand {
@@ -250,8 +255,7 @@ impl PubSub {
     /// Entries for some that changed; names without clients are forgotten.
     fn take_changes(&mut self) -> BytesMut {
         let mut entries = BytesMut::new();
-        while entries.len() < REGISTER_BYTES
-            && let Some((topic, name)) = self.changed.pop_front()
+        while let Some((topic, name)) = self.changed.pop_front_if(|(_, name)| fits(&entries, name))
         {
             let topics = &mut self.topics[topic as usize];
             let Some(subscribers) = topics.get_mut(&name) else { continue };
@@ -572,13 +576,12 @@ impl WorkerCore {
         let mut entries = BytesMut::new();
         for topic in Topic::ALL {
             for (name, subscribers) in &self.pubsub.topics[topic as usize] {
-                let clients = subscribers.staying();
-                Registration { topic, name, clients }.encode(&mut entries);
-                if entries.len() >= REGISTER_BYTES {
+                if !fits(&entries, name) {
                     let entries = entries.split().freeze();
                     // Not the last one: its confirmation says nothing.
                     self.upstream.write(link, &Frame::Register { number: 0, entries });
                 }
+                Registration { topic, name, clients: subscribers.staying() }.encode(&mut entries);
             }
         }
         let frame = Frame::Register { number: self.pubsub.number, entries: entries.freeze() };
