@@ -51,7 +51,7 @@ impl Age {
         let stored = match std::fs::read(folder.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
-            Err(error) => return Err(error),
+            Err(error) => return Err(durable::naming(&folder.join(FILE), error)),
         };
         Ok(Self { folder: folder.to_owned(), instance: instance.to_owned(), stored, start })
     }

@@ -169,7 +169,7 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
             Err(error) => {
                 let number = &name["checkpoint-".len()..name.len() - ".json".len()];
-                let error = io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                let error = durable::naming(&path, error);
                 unreadable.push((LogIndex(number.parse().unwrap_or(u64::MAX)), error));
                 continue;
             }

@@ -62,8 +62,8 @@ impl Kept {
         Ok(Some(Self { folder, index, term }))
     }
 
-    /// The latest of a shard below `all`.
-    pub(crate) fn find(all: &Path, shard: ShardId) -> io::Result<Option<Self>> {
+    /// The latest of a shard below `all`, of this term at least. Earlier ones are not read: they may be damaged.
+    pub(crate) fn find(all: &Path, shard: ShardId, least: Term) -> io::Result<Option<Self>> {
         if !all.try_exists()? {
             return Ok(None);
         }
@@ -73,7 +73,7 @@ impl Kept {
         let mut found = Vec::new();
         for entry in fs::read_dir(all)? {
             let folder = entry?.path();
-            if let Some(term) = term_of(&folder)
+            if let Some(term) = term_of(&folder).filter(|term| *term >= least.0)
                 && let Some(file) = checkpoint_files::list(&folder)?.first()
             {
                 found.push(Self { folder, index: file.index, term: Term(term) });

@@ -377,12 +377,14 @@ impl ReplicaDisk for DataDisk {
             return restore::without_slots(what, empty, &self.folder(what.shard()));
         }
         let _inside = self.restores.enter_blocking();
+        let term = Term(what.replica.origin.map_or(0, |origin| origin.term));
         restore::run(
             self.backups.config()?,
             &to_hex(cluster_id),
             what,
             empty,
-            Kept::find(&self.data.kept_dir(), what.shard()).context("read the folder `kept`")?,
+            Kept::find(&self.data.kept_dir(), what.shard(), term)
+                .context("read the folder `kept`")?,
             &self.folder(what.shard()),
         )
     }

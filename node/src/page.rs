@@ -28,7 +28,11 @@ impl Page {
     pub(crate) fn of_file(path: &Path) -> io::Result<Self> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        if file.metadata()?.len() < BYTES as u64 {
+        // Mapped, a bad sector would end the process at each start. Written anew, it is as if the file had been lost.
+        if let Err(error) = file.read_exact_at(&mut [0; BYTES], 0) {
+            if error.kind() != io::ErrorKind::UnexpectedEof {
+                tracing::warn!(path = %path.display(), %error, "a file cannot be read, and is made anew");
+            }
             // Every byte: a store into a hole of a file on a full disk would end the process.
             file.write_all_at(&[0; BYTES], 0)?;
         }

@@ -108,6 +108,11 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The same error, which says what file it is about.
+pub fn naming(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
 /// Replaces `path` as a whole: temporary file, fsync, rename, fsync of the folder. A full disk is waited for;
 /// another failed write, or a failed sync, ends the process.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -31,7 +31,7 @@ pub fn count(folder: &Path) -> io::Result<Start> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Start { directory: random::number(), number: 0 }
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(crate::durable::naming(&path, error)),
     };
     let start = Start { number: former.number + 1, ..former };
     write(folder, start).map(|()| start)

@@ -144,7 +144,7 @@ impl SideRecord {
                 (record, false)
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Record::default(), true),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(durable::naming(&path, error).into()),
         };
         Ok(Self { path: Some(path), record, missing, ..Self::default() })
     }

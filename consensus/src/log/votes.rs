@@ -62,7 +62,7 @@ impl Votes {
         if !path.try_exists()? {
             durable::replace(&path, &[0; FILE_BYTES])?;
         }
-        let bytes = fs::read(&path)?;
+        let bytes = fs::read(&path).map_err(|error| durable::naming(&path, error))?;
         let slots = bytes.as_chunks().0;
         let used = slots.iter().rposition(|slot| decode(slot).is_some()).map_or(0, |at| at + 1);
         let groups = slots.iter().filter_map(decode).collect();
