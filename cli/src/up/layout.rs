@@ -74,6 +74,7 @@ impl Layout {
             let layout: Self = serde_json::from_str(&text)
                 .with_context(|| format!("{} is not a cluster description", path.display()))?;
             layout.check_against(args)?;
+            layout.check_secret(&args.data_dir)?;
             layout
         } else if was_used(&args.data_dir) {
             // A new secret would replace the last copies of the one that the sentinels' data are encrypted with.
@@ -92,6 +93,21 @@ impl Layout {
         };
         layout.take_client_ports(args)?;
         Ok(layout)
+    }
+
+    /// A damaged one would replace the last copies of the one that the sentinels' data are encrypted with.
+    fn check_secret(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let path = data_dir.join("conf/secret");
+        // What is missing or cut short is written anew.
+        let used = std::fs::read(&path).unwrap_or_default();
+        if used.len() == self.secret.len() && used != self.secret.as_bytes() {
+            bail!(
+                "{} and {} have different secrets, so one of them is damaged: put in both the one that cluster.toml has",
+                data_dir.join(FILE).display(),
+                path.display()
+            );
+        }
+        Ok(())
     }
 
     /// For the next `up`. Only if it differs: the disk may be full.
@@ -353,6 +369,11 @@ mod tests {
         changed.save(folder.path()).unwrap();
         assert_eq!(layout("--plain-port 0").unwrap().client_ports(), [8000, 8001]);
         assert!(layout("--plain-port 8001").is_err());
+        std::fs::create_dir(folder.path().join("conf")).unwrap();
+        for (used, is_same) in [("0".repeat(64), false), (changed.secret, true)] {
+            std::fs::write(folder.path().join("conf/secret"), used).unwrap();
+            assert_eq!(layout("").is_ok(), is_same);
+        }
         std::fs::rename(folder.path().join(FILE), folder.path().join("cluster.toml")).unwrap();
         assert!(layout("").is_err());
     }
