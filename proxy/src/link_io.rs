@@ -118,7 +118,7 @@ fn poll_write(
         }
         out.advance(written);
     }
-    if out.capacity() > READ_BYTES {
+    if out.try_reclaim(4 * READ_BYTES) {
         // After a burst of large values.
         *out = BytesMut::new();
     }

@@ -491,7 +491,7 @@ impl WorkerCore {
             return false;
         };
         client.active_us = self.now_us;
-        client.shrink_if_idle();
+        client.shrink_after(bytes);
         let goes_on = self.clients.has_read(key.index);
         if goes_on {
             self.settle();

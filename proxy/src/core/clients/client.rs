@@ -24,7 +24,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// A client buffer larger than this is given back when it is empty.
-const KEPT_BUFFER_BYTES: usize = 4 * 1024;
+const KEPT_BUFFER_BYTES: usize = 16 * 1024;
+/// So much that has been written may stay in front of a rest, which alone is counted.
+const WRITTEN_BYTES_MAX: usize = 256 * 1024;
 
 /// Why a client's input is not processed further for now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +102,8 @@ pub(crate) struct Client {
     /// How far the unfinished request at the front of `input` is understood, if it is long.
     pub(crate) decoder: Option<Box<Decoder>>,
     pub(crate) output: BytesMut,
+    /// Since that was last empty or moved.
+    written_bytes: usize,
     pub(super) replies: VecDeque<Item>,
     /// Number of the first item of `replies`; counts up and wraps.
     pub(super) first_reply: u32,
@@ -199,6 +203,7 @@ impl Client {
             input: BytesMut::new(),
             decoder: None,
             output: BytesMut::new(),
+            written_bytes: 0,
             replies: VecDeque::new(),
             first_reply: 0,
             last_ready: 0,
@@ -303,13 +308,20 @@ impl Client {
         self.open_reads.before_write(slot).find(|reply| !self.is_answered(*reply))
     }
 
-    /// Gives memory back while nothing is going on.
-    pub(crate) fn shrink_if_idle(&mut self) {
-        if self.input.is_empty() && self.input.capacity() > 0 {
+    /// So much of the output has been written: gives memory back. The capacity of a buffer does not tell of what lies
+    /// before its beginning.
+    pub(crate) fn shrink_after(&mut self, written_bytes: usize) {
+        if self.input.is_empty() {
             self.input = BytesMut::new();
         }
-        if self.output.is_empty() && self.output.capacity() > KEPT_BUFFER_BYTES {
-            self.output = BytesMut::new();
+        self.written_bytes += written_bytes;
+        if self.output.is_empty() {
+            self.written_bytes = 0;
+            if self.output.try_reclaim(KEPT_BUFFER_BYTES + 1) {
+                self.output = BytesMut::new();
+            }
+        } else if self.written_bytes > WRITTEN_BYTES_MAX.max(3 * self.output.len()) {
+            (self.output, self.written_bytes) = (BytesMut::from(&self.output[..]), 0);
         }
         if self.replies.is_empty() {
             self.last_writes = SmallVec::new();

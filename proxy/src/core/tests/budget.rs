@@ -559,3 +559,18 @@ fn what_a_killed_client_had_waiting_is_not_executed() {
     world.pass(200, &[0, 1, 2]);
     assert!(world.received(0).is_empty());
 }
+
+#[test]
+fn a_long_reply_that_was_read_leaves_no_buffer() {
+    for unread in [0, 100] {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, &format!("ECHO {}", "x".repeat(1 << 20)));
+        let (output, _) = world.core.client_output(client).unwrap();
+        let written = output.len() - unread;
+        bytes::Buf::advance(output, written);
+        world.core.client_written(client, written);
+        let (output, _) = world.core.client_output(client).unwrap();
+        assert!(output.len() == unread && !output.try_reclaim(100_000), "{unread}");
+    }
+}
