@@ -1,7 +1,8 @@
 //! What the primary puts into the log by itself: ends of waits, expired keys, the passing of time.
 
 use super::Executor;
-use super::reads::{BACKLOG_BYTES_MAX, ROOM_PERIOD};
+use super::reads::ROOM_PERIOD;
+use crate::allocator::growth_bytes_max;
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -27,6 +28,8 @@ const EXPIRE_BUDGET: usize = 20_000;
 const EXPIRE_FIELDS: usize = 20_000;
 /// A proposal that is not applied by then was lost with a leadership: propose again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// After so long some waiters that are left over are served however busy the links are.
+const LEFT_OVER_MAX: Duration = Duration::from_secs(1);
 /// Writes are refused when there were too few replicas for this long: a new primary has not heard of all at
 /// first, and what it knows of them is up to half a second old.
 const SHORTAGE_MIN: Duration = Duration::from_secs(1);
@@ -36,8 +39,10 @@ const SHORTAGE_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Duties {
     tick: Option<Instant>,
     unblock: Option<Instant>,
-    /// All waiters that were due had full links.
+    /// All waiters that were due were left over, and their links had no room.
     unblock_after: Option<Instant>,
+    /// Since when waiters have been due all the time, or were last late.
+    due_since: Option<Instant>,
     suspend: Option<Instant>,
     expire: Option<Instant>,
     limits: Option<Instant>,
@@ -190,12 +195,23 @@ impl Executor {
     }
 
     fn collect_unblocks(&mut self, now_ms: u64, records: &mut Vec<InternalRecord>) {
-        let has_room = |worker| self.replies.backlog(worker) <= BACKLOG_BYTES_MAX;
+        if self.engine.next_unblock_at().is_none_or(|at| at > now_ms) {
+            self.duties.due_since = None;
+            return;
+        }
+        let is_late =
+            self.duties.due_since.take_if(|at| clock::since(*at) > LEFT_OVER_MAX).is_some();
+        self.duties.due_since.get_or_insert_with(clock::instant);
+        self.replies.refresh(&self.node.links);
+        let with_room = self
+            .replies
+            .workers_with_room(growth_bytes_max() as usize / 4, is_late.then(clock::monotonic));
+        let has_room = |worker| with_room.contains(&worker);
         let due: Vec<_> = self.engine.due_unblocks(now_ms, has_room).take(UNBLOCKS_MAX).collect();
-        if !due.is_empty() {
-            self.duties.unblock = Some(clock::instant());
-        } else if self.engine.next_unblock_at().is_some_and(|at| at <= now_ms) {
+        if due.is_empty() {
             self.duties.unblock_after = Some(clock::instant() + 5 * ROOM_PERIOD);
+        } else {
+            self.duties.unblock = Some(clock::instant());
         }
         records.extend(due.into_iter().map(|(w, slot, seq)| InternalRecord::unblock(w, slot, seq)));
     }

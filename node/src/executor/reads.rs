@@ -35,7 +35,7 @@ const BEHIND_MAX: Duration = Duration::from_millis(500);
 const LONG_READ: Duration = Duration::from_millis(20);
 /// No read of a worker is executed while so much waits to be written to it: a few short requests can ask for
 /// gigabytes.
-pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// How often reads that wait for that are looked at.
 pub(super) const ROOM_PERIOD: Duration = Duration::from_millis(2);
 

@@ -94,12 +94,16 @@ pub(crate) struct Link {
     out: Mutex<Output>,
     /// Bytes in `out`, to be read without the lock.
     backlog: AtomicUsize,
+    /// Of the parcel that the writer has.
+    at_writer: AtomicUsize,
     /// What the writer has still to write that is [`unasked`].
     unasked_at_writer: AtomicUsize,
     ledger: Arc<Ledger>,
     /// Until when it counts as heard, ms of the monotonic clock.
     heard_until_ms: AtomicU64,
     has_pinged: AtomicBool,
+    /// Nothing has come since it was given a long parcel.
+    is_unheard_since_long: AtomicBool,
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
@@ -134,10 +138,12 @@ impl Link {
             worker,
             out: Mutex::default(),
             backlog: AtomicUsize::new(0),
+            at_writer: AtomicUsize::new(0),
             unasked_at_writer: AtomicUsize::new(0),
             ledger,
             heard_until_ms: AtomicU64::new(0),
             has_pinged: AtomicBool::new(false),
+            is_unheard_since_long: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
@@ -174,6 +180,9 @@ impl Link {
         }
         let Output { earlier, last, .. } = &mut *output;
         let (was_empty, own_bytes) = (last.is_empty(), parcel.frames.len());
+        if own_bytes > AT_ONCE_BYTES_MAX {
+            self.is_unheard_since_long.store(true, Ordering::Relaxed);
+        }
         // What is in the log is executed, however slow the link is. Its worker sends it again, and gets what was kept.
         let is_stuck = own_bytes.min(self.backlog()) > KEPT_BYTES_MAX && is_exhausted();
         if !was_empty && own_bytes > KEPT_BYTES_MAX {
@@ -210,6 +219,7 @@ impl Link {
     /// Something has come behind the hello, so the worker has had the answer to that.
     pub(crate) fn hear(&self, now: Duration) {
         self.heard_until_ms.store((now + HEARD_WITHIN).as_millis() as u64, Ordering::Relaxed);
+        self.is_unheard_since_long.store(false, Ordering::Relaxed);
     }
 
     /// Its worker pings, and will go on doing so.
@@ -255,6 +265,7 @@ impl Link {
                         std::mem::replace(&mut out.last, Parcel::of(std::mem::take(&mut spare)))
                     })
                 });
+                self.at_writer.store(taken.as_ref().map_or(0, Parcel::len), Ordering::Relaxed);
                 let unasked_bytes = taken.as_ref().map_or(0, Parcel::unasked_bytes);
                 self.unasked_at_writer.store(unasked_bytes, Ordering::Relaxed);
                 self.note_backlog(&out);

@@ -2,7 +2,7 @@
 
 use super::parcel::{Parcel, SharedMessage};
 use super::unasked::{Ledger, Unasked};
-use super::{KEPT_BYTES_MAX, Link, LinkTable};
+use super::{AT_ONCE_BYTES_MAX, KEPT_BYTES_MAX, Link, LinkTable};
 use crate::allocator::discard;
 use crate::lock::lock;
 use holdfast_engine::Outcomes;
@@ -11,6 +11,7 @@ use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, put_
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Long replies are copied in such steps.
 const MOVED_BYTES: usize = 1 << 20;
@@ -183,6 +184,30 @@ impl Replies {
         }
     }
 
+    /// The workers that can be given long replies which could also wait, while all links together may hold `bytes_max`. What the
+    /// system has buffered for one that has stopped is lost with its link, so each has been heard since its last.
+    /// `late_at`: the replies have waited long by this time. Other traffic must not keep them from a worker that keeps up.
+    pub(crate) fn workers_with_room(
+        &self,
+        bytes_max: usize,
+        late_at: Option<Duration>,
+    ) -> Vec<WorkerId> {
+        let bytes = |out: &Gathered| {
+            out.parcel.len() + out.link.backlog() + out.link.at_writer.load(Ordering::Relaxed)
+        };
+        let all: usize = self.outputs.iter().map(bytes).sum();
+        // Slow links leave half of it to those that keep up.
+        let each_max = if all <= bytes_max / 2 { KEPT_BYTES_MAX } else { AT_ONCE_BYTES_MAX };
+        let has_room = |out: &&Gathered| {
+            all <= bytes_max
+                && bytes(out) <= each_max
+                && out.parcel.len() <= AT_ONCE_BYTES_MAX
+                && !out.link.is_unheard_since_long.load(Ordering::Relaxed)
+                || late_at.is_some_and(|now| out.link.is_alive(now) && bytes(out) <= KEPT_BYTES_MAX)
+        };
+        self.outputs.iter().filter(has_room).map(|out| out.link.worker).collect()
+    }
+
     /// See [`Link::want_slow`].
     pub(crate) fn wants_slow(&mut self, worker: WorkerId) -> bool {
         self.gathered(worker).is_some_and(|out| out.link.wants_slow.load(Ordering::Relaxed))
@@ -353,6 +378,23 @@ mod tests {
         replies.close_slowest();
         assert!(!links[0].try_take().1);
         assert_eq!(replies.unasked(), of_copies(2));
+    }
+
+    #[test]
+    fn a_worker_has_room_if_it_is_heard_and_neither_its_link_nor_all_are_full() {
+        let (_table, mut replies, links) = with_links::<3>();
+        for (worker, mib) in [(1, 1), (2, 5)] {
+            replies.output(WorkerId(worker)).unwrap().resize(mib << 20, 0);
+        }
+        replies.flush();
+        let with_room = |mib: usize| {
+            replies.workers_with_room(mib << 20, None).iter().map(|it| it.0).collect::<Vec<_>>()
+        };
+        assert_eq!(with_room(100), [3]);
+        links.iter().for_each(|link| link.hear(Duration::ZERO));
+        assert_eq!([100, 10, 5].map(with_room), [vec![1, 3], vec![3], vec![]]);
+        let late = |second| replies.workers_with_room(0, Some(Duration::from_secs(second))).len();
+        assert_eq!([0, 2].map(late), [2, 0]);
     }
 
     #[test]
