@@ -4,11 +4,11 @@
 use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
 use crate::kept::{self, Kept};
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
 use holdfast_backup::archive::ShardLog;
-use holdfast_backup::manifest::founding_of;
+use holdfast_backup::manifest::{self, Manifest, founding_of};
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::seal::SealError;
 use holdfast_engine::replay::Replay;
@@ -22,6 +22,9 @@ use std::path::Path;
 /// Nobody here can tell a store that is away from a file that is damaged for good.
 const UNREADABLE: &str = "it cannot be restored. If a piece of the log is damaged for good, take it out of the store: the shard \
     goes on from before it. A damaged backup: `holdfast backup delete --force`";
+
+const GO_ON: &str = "`holdfast parameters set backup-log-interval=0`. Set it back once the shard serves, or nothing is archived any more, \
+    and make a backup";
 
 /// What a restore holds besides the data: pieces on their way, and what unpacks them.
 pub(crate) const BUFFER_BYTES: u64 = 32 << 20;
@@ -48,7 +51,10 @@ pub(crate) fn run(
     folder: &Path,
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
-    let mut backups = vault.runtime.block_on(vault.store.manifests(cluster_id))?;
+    let all = vault.runtime.block_on(vault.store.all_manifests(cluster_id))?;
+    let damage = damage_of_newest(&all);
+    let mut backups: Vec<_> = all.into_iter().filter_map(|(_, found)| found.ok()).collect();
+    manifest::sort(&mut backups);
     let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard.id))?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
@@ -72,10 +78,16 @@ pub(crate) fn run(
     let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
     let archives = ClusterSettings::of(&what.spec).backup_log_interval > 0;
     let is_behind = !shard.slots.is_empty() && is_behind_backup(what.replica.origin, end);
+    if let Some(damage) = damage.filter(|_| is_behind || end.is_none() && !shard.slots.is_empty()) {
+        bail!(
+            "{damage}. Put a copy of that file back; or have it believed as it is, by taking its line `checksum` out; or give the \
+             backup up with `holdfast backup delete --force`"
+        );
+    }
     ensure!(
         !(is_behind && archives),
-        "the store has neither its last backup nor a log that leads there: it may not be mounted, or that backup is damaged. To go on from what it has, which \
-         may be nothing: `holdfast parameters set backup-log-interval=0`"
+        "the store has neither its last backup nor a log that leads there: it may not be mounted. To go on from what it has, which \
+         may be nothing: {GO_ON}"
     );
     let replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
@@ -85,7 +97,7 @@ pub(crate) fn run(
         // An empty store may be a folder that is not mounted yet.
         ensure!(
             !backups.is_empty() || !archives || shard.slots.is_empty(),
-            "the store has nothing of it. To go on without its keys: `holdfast parameters set backup-log-interval=0`"
+            "the store has nothing of it. To go on without its keys: {GO_ON}"
         );
         Replay::new(Engine::new(empty))
     };
@@ -108,6 +120,12 @@ pub(crate) fn run(
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
     Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
+}
+
+/// What is wrong with the manifest of the last backup that was finished.
+fn damage_of_newest(all: &[(String, Result<Manifest, BackupError>)]) -> Option<String> {
+    let (_, newest) = all.iter().rfind(|(_, it)| !matches!(it, Err(BackupError::Missing(_))))?;
+    newest.as_ref().err().map(ToString::to_string)
 }
 
 /// Whether this index and term lie before the last backup that the sentinels know. Beneath a store that is not mounted
@@ -157,7 +175,7 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
     })
 }
 
-fn is_misdated(backups: &[holdfast_backup::Manifest]) -> bool {
+fn is_misdated(backups: &[Manifest]) -> bool {
     backups.last().is_some_and(|last| backups.iter().any(|other| other.begun_ms > last.begun_ms))
 }
 
@@ -185,6 +203,16 @@ mod tests {
         let is_behind = logs.map(|log| is_behind_backup(Some(origin), log));
         assert_eq!(is_behind, [true, true, true, false, false]);
         assert!(!is_behind_backup(Some(v1::ReplicaOrigin::default()), None));
+    }
+
+    #[test]
+    fn a_damaged_manifest_is_not_taken_for_none_unless_a_later_one_is_whole() {
+        let damaged = BackupError::Damaged { name: "m".to_owned(), reason: String::new() };
+        let found =
+            [Err(damaged), Err(BackupError::Missing(String::new())), Ok(Manifest::default())];
+        let all = found.map(|found| (String::new(), found));
+        let is_damaged = [0, 1, 2, 3].map(|count| damage_of_newest(&all[..count]).is_some());
+        assert_eq!(is_damaged, [false, true, true, false]);
     }
 
     #[test]

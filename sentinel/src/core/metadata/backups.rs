@@ -38,7 +38,7 @@ pub struct Backups {
     /// What was found then; empty: it can be restored.
     #[prost(string, tag = "6")]
     damage: String,
-    /// Slots have moved, and no backup with this number or a later one has succeeded; 0: none is owed, or an earlier build
+    /// One is [owed](Self::owe), and no backup with this number or a later one has succeeded; 0: none is owed, or an earlier build
     /// has made the snapshot.
     #[prost(uint64, tag = "7")]
     owed_from: u64,
@@ -207,7 +207,7 @@ impl Backups {
         now_ms >= last.ended_ms + (PAUSE_MS << more).min(4 * HOUR_MS)
     }
 
-    /// A resharding has ended.
+    /// A resharding has ended, or the sentinels have forgotten their backups.
     pub(super) fn owe(&mut self) {
         self.owed_from = self.next_number();
     }

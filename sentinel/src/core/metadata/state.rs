@@ -339,6 +339,8 @@ impl Metadata {
             return Err(Rejection::Invalid(text.to_owned()));
         }
         self.adopt(heard.clone());
+        // A restore tells by the last one whether it has the right store.
+        self.backups.owe();
         self.last_worker_id += WORKERS_UNHEARD_MAX;
         if !is_empty {
             // These sentinels may have given ids again: all proxies begin new sessions.

@@ -822,6 +822,7 @@ fn an_empty_cluster_goes_on_from_a_nodes_topology_and_gives_no_id_again() {
     apply(&mut state, recall()).unwrap();
     assert!(state.version() > heard.version);
     assert_eq!(state.topology().unwrap().shards, heard.shards);
+    assert!(state.backups.wanted_after([].into_iter(), true, 1 << 40).is_some(), "none is known");
     let back = v1::NodeInfo { id: 1, ..node("a", 1000, 2) };
     assert_eq!(apply(&mut state, register(back)), Ok(Outcome::NodeRegistered { id: 1 }));
     let new = apply(&mut state, register(node("b", 2000, 1)));
