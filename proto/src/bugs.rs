@@ -603,6 +603,16 @@ bugs! {
         OldDescriptionBlocks,
         /// Sets of numbers, groups and deadlines are loaded in a larger form than they had.
         LoadedValuesSwell,
+        /// Waiters that are left over stay so for as long as their worker is away.
+        AbsentStayLeftOver,
+        /// The replies of waiters that have taken elements are kept no further than others.
+        TakenElementsNotKept,
+        /// A new primary takes a leap of its clock for time that has passed.
+        LeapTakenForTime,
+        /// A client keeps the buffer of a long request for the sake of what has come behind it.
+        ProcessedInputKept,
+        /// An open transaction counts with the bytes of its commands alone.
+        QueueUncounted,
     }
 }
 
