@@ -371,7 +371,7 @@ impl Waiters {
 
     /// The first waiters that have to be woken by `now_ms`. Few of them run their commands again: that may take long,
     /// and nothing that a shard proposes itself can be put off, nor overtaken by the news that a client has left.
-    /// Those that are left over stay so unless their worker `has_room`.
+    /// Those that are left over stay so unless their worker `has_room`, or they are suspended and will get no reply.
     pub(crate) fn due(
         &self,
         now_ms: u64,
@@ -381,13 +381,19 @@ impl Waiters {
         const RUN_AGAIN_MAX: usize = 4;
         /// Time-outs do not wait behind so many others.
         const PASSED_MAX: usize = 1024;
+        let waiter = |(_, order): &(u64, u64)| self.waiters.get(order);
+        let behind_left_over = (LEFT_OVER + 1, 0);
+        let left_over = self.deadlines.range(..behind_left_over).take(LOOKED_AT_MAX);
+        let left_over = left_over.filter_map(waiter).filter(move |waiter| {
+            (waiter.suspended && !bugs::active(Bug::AbsentStayLeftOver))
+                || has_room(waiter.name.worker)
+        });
+        let others = self.deadlines.range(behind_left_over..).take(LOOKED_AT_MAX);
+        let others = others.take_while(move |(at, _)| *at <= now_ms).filter_map(waiter);
         let mut run_again = 0;
-        self.deadlines
-            .iter()
-            .take_while(move |&&(deadline, _)| deadline <= now_ms)
-            .take(LOOKED_AT_MAX)
-            .filter_map(|(_, order)| self.waiters.get(order))
-            .filter(move |waiter| !waiter.request.is_left_over() || has_room(waiter.name.worker))
+        left_over
+            .take(RUN_AGAIN_MAX)
+            .chain(others)
             .map(move |waiter| {
                 let runs = !waiter.request.is_over(now_ms);
                 run_again += usize::from(runs);

@@ -210,7 +210,7 @@ impl Engine {
             } else {
                 error
             });
-            self.answer_waiter(&waiter, start, out);
+            self.answer_waiter(&waiter, start, 0, out);
         }
     }
 

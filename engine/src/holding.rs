@@ -29,7 +29,9 @@ pub struct ReplyBounds {
     /// Of all records since the outcomes were cleared.
     entry: usize,
     /// For records that are sent again.
-    pub(crate) kept: usize,
+    kept: usize,
+    /// The same where a reply has what was taken out of the data.
+    kept_taken: usize,
     /// Of what one record or read tells others.
     pub(crate) effects: usize,
     /// Of the copies from which one read makes its reply.
@@ -50,9 +52,19 @@ impl ReplyBounds {
             // Records are put off before that, unless their replies may be others on other replicas.
             entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
+            // A checkpoint may hold them once more.
+            kept_taken: (left / 2 / shards.max(1)).max(ANSWERED_MIN),
             effects: (left / 4).max(EFFECTS_MIN),
             operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),
         }
+    }
+
+    /// How far kept replies may go with one of this length, whose command has freed so many bytes of the data. What was taken out
+    /// is nowhere else, and takes no more memory than before.
+    #[inline]
+    pub(crate) fn kept_with(&self, len: usize, freed: usize) -> usize {
+        let has_taken = freed > len / 2 && !bugs::active(Bug::TakenElementsNotKept);
+        if has_taken { self.kept_taken } else { self.kept }
     }
 }
 

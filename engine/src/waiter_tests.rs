@@ -413,3 +413,53 @@ fn a_waiter_that_was_left_to_a_later_entry_waits_on_if_its_key_has_changed() {
     client.run("DEL k");
     assert_eq!(client.all("RPUSH k z")[1], reply(2, "*2\r\n$1\r\nk\r\n$1\r\nz\r\n"));
 }
+
+/// Thirty waiters for fifty elements of 2 MiB, of which an entry has served the first, on the smallest node.
+fn with_waiters_left_over() -> Client {
+    let mut client = Client::new();
+    for _ in 0..30 {
+        client.all("BLPOP k 0");
+    }
+    for _ in 0..50 {
+        client.run(&format!("RPUSH from {}", "x".repeat(2 << 20)));
+    }
+    client.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
+    assert_eq!(client.all("RENAME from k").len(), 1 + 16);
+    client
+}
+
+#[test]
+fn replies_with_what_was_taken_out_are_kept_beyond_others() {
+    let mut client = with_waiters_left_over();
+    (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
+    let kept_mib = |client: &Client| client.engine.clients_memory() >> 20;
+    assert_eq!(kept_mib(&client), 32);
+    client.all("LMOVE k k LEFT RIGHT");
+    assert_eq!(kept_mib(&client), 32, "its element is still there");
+    client.all("LPOP k");
+    assert_eq!(kept_mib(&client), 34);
+}
+
+#[test]
+fn waiters_of_an_absent_worker_do_not_stay_left_over() {
+    let mut client = with_waiters_left_over();
+    (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
+    let first = client.engine.due_unblocks(client.time_ms, |_| false).next();
+    assert_eq!(client.unblock(first.expect("it is due").2, UnblockReason::Timeout), []);
+    assert_eq!(client.engine.next_unblock_at(), None);
+    assert_eq!(client.run("LLEN k"), ":34\r\n");
+}
+
+#[test]
+fn a_time_out_does_not_wait_behind_any_number_that_are_left_over() {
+    let mut client = Client::new();
+    client.all("BLPOP other 1");
+    for _ in 0..17_000 {
+        client.all("BLPOP k 0");
+    }
+    client.all(&format!("RPUSH k {} y", "x".repeat(32 << 20)));
+    for has_room in [false, true] {
+        let mut due = client.engine.due_unblocks(client.time_ms + 2000, |_| has_room);
+        assert!(due.any(|(.., seq)| seq == 1));
+    }
+}

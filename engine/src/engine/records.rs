@@ -163,7 +163,7 @@ impl Engine {
         // A transaction cannot be put off for the sake of a script: it may have begun with other commands.
         self.space.scripting.whole =
             header.op != RecordOp::Command || header.flags & flags::LONG != 0;
-        let mut start = out.buf.len();
+        let (mut start, memory) = (out.buf.len(), self.space.memory_of(place.db));
         self.holding.begin_reply(start);
         let request = if header.flags & flags::REFUSED != 0 {
             let text = std::str::from_utf8(body).ok().filter(|text| !text.is_empty());
@@ -199,7 +199,8 @@ impl Engine {
         }
         let Some(mut request) = request else {
             self.holding.end_reply(&mut out.buf, start);
-            let kept = self.lanes.to_keep(&out.buf[start..], self.holding.bounds.kept);
+            let freed = memory.saturating_sub(self.space.memory_of(place.db));
+            let kept = self.to_keep(&out.buf[start..], freed);
             self.lanes.keep(slot, worker, kept);
             return out.finish(worker, tag, AnswerStatus::Reply, start);
         };
@@ -225,6 +226,12 @@ impl Engine {
         self.lanes.keep(slot, worker, Kept::Blocked);
         self.space.waiters.add(waiter);
         out.finish(worker, tag, AnswerStatus::Blocked, start);
+    }
+
+    /// What is kept of a reply whose command has freed so many bytes.
+    #[inline]
+    pub(super) fn to_keep(&self, reply: &[u8], freed: usize) -> Kept {
+        self.lanes.to_keep(reply, self.holding.bounds.kept_with(reply.len(), freed))
     }
 
     /// Runs one command in apply mode; `Some` if it has to wait.

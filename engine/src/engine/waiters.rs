@@ -80,7 +80,7 @@ impl Engine {
             } else {
                 reply.null_array();
             }
-            self.answer_waiter(&waiter, start, out);
+            self.answer_waiter(&waiter, start, 0, out);
         }
         waited
     }
@@ -232,7 +232,7 @@ impl Engine {
             index: turn.index,
             position: *position,
         };
-        let start = out.buf.len();
+        let (start, memory) = (out.buf.len(), self.space.memory_of(waiter.db));
         self.holding.begin_reply(start);
         if turn.replied > REPLY_BYTES_MAX && self.space.level >= 5 {
             Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
@@ -248,7 +248,8 @@ impl Engine {
         self.space.scripting.queue.served(len);
         self.holding.end_reply(&mut out.buf, start);
         self.space.waiters.remove(order);
-        self.answer_waiter(&waiter, start, out);
+        let freed = memory.saturating_sub(self.space.memory_of(waiter.db));
+        self.answer_waiter(&waiter, start, freed, out);
         false
     }
 
@@ -265,10 +266,16 @@ impl Engine {
         request
     }
 
-    /// Keeps and sends the final reply of a blocked command, which stands from `start` on.
-    pub(crate) fn answer_waiter(&mut self, waiter: &Waiter, start: usize, out: &mut Outcomes) {
+    /// Keeps and sends the final reply of a blocked command, which stands from `start` on, and has `freed` bytes of the data.
+    pub(crate) fn answer_waiter(
+        &mut self,
+        waiter: &Waiter,
+        start: usize,
+        freed: usize,
+        out: &mut Outcomes,
+    ) {
         let WaiterName { worker, slot, seq } = waiter.name;
-        let kept = self.lanes.to_keep(&out.buf[start..], self.holding.bounds.kept);
+        let kept = self.to_keep(&out.buf[start..], freed);
         self.lanes.unblocked(slot, worker, seq, kept);
         out.finish(worker, waiter.tag, AnswerStatus::Reply, start);
     }

@@ -196,6 +196,12 @@ impl Keyspace {
         self.dbs.iter().map(|db| db.memory + db.dated.memory()).sum::<usize>() + FIXED_BYTES
     }
 
+    /// Of the keys of one database.
+    #[inline]
+    pub(crate) fn memory_of(&self, db: u16) -> usize {
+        self.dbs.get(usize::from(db)).map_or(0, |db| db.memory)
+    }
+
     pub(crate) fn seed(&self) -> u64 {
         self.seed
     }

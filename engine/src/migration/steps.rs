@@ -50,7 +50,7 @@ impl Engine {
             } else {
                 OUTDATED
             });
-            self.answer_waiter(&waiter, start, out);
+            self.answer_waiter(&waiter, start, 0, out);
         }
         // The target does not know who tracks these keys.
         self.space.effects.all_changed();
