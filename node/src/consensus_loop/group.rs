@@ -284,6 +284,9 @@ impl Group {
             if message.settled > 0 {
                 self.impasse.is_over();
             }
+            if message.time_us > 0 {
+                self.clock.hear(clock::monotonic(), term, message.time_us);
+            }
         }
         if message.kind == VOTE_RESPONSE {
             shell.node.clock.hear_vote(&message);
@@ -360,10 +363,6 @@ impl Group {
         }
         if !self.catch_up.is_over() {
             self.catch_up.look(now, &self.replica.status());
-        } else if !shell.node.clock.awaits_majority() {
-            let (unix_us, ahead_ms) =
-                (shell.node.clock.unix_us(), self.handle.shared.clock_ahead_ms());
-            self.clock.watch(clock::monotonic(), unix_us, ahead_ms);
         }
         self.publish_status();
         self.tick_awaited();
@@ -603,6 +602,8 @@ impl Group {
                 {
                     message.settled = self.handle.shared.backlog.settled().0;
                     message.spares_short = self.spares_short();
+                    message.time_us =
+                        if self.serves { self.clock.time_us(clock::monotonic()) } else { 0 };
                     message.loads = self.heirs.another_loads(RaftId(message.to));
                 }
                 // Its first writes may leave before its executor has heard that it serves.

@@ -10,13 +10,11 @@
 
 use crate::cluster_clock::CAUSE_AHEAD_MAX_MS;
 use holdfast_proto::bugs;
+use holdfast_proto::ids::Term;
 use std::time::Duration;
 
 /// A difference beyond this is no correction: the clock was set.
 const CORRECTION_MAX: i64 = 2_000_000;
-
-/// A primary has recorded by then that the clock was set, and all nodes have heard of that.
-const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 
 /// In µs, except for stamps and the clock's lead, which are in ms.
 #[derive(Debug, Default)]
@@ -25,37 +23,46 @@ pub(crate) struct ShardClock {
     /// When it was that time, by the monotonic clock.
     at: Duration,
     last_stamp: u64,
-    /// From the monotonic clock to the time that the clock showed at the last look.
-    watched: Option<i64>,
-    /// The same before it leapt, and when that was.
-    before_leap: Option<(i64, Duration)>,
+    /// From the monotonic clock to the time that primaries have told, this one included, and when that was heard.
+    told: Option<(i64, Duration)>,
+    told_in: Term,
 }
 
 impl ShardClock {
     /// This replica is the primary now. `applied_ms`: the time of the last entry; `unix_us`: the
     /// clock; `ahead_ms`: its recorded lead.
+    ///
+    /// When the clock is set, its node and the log learn that at different moments, which are far apart while no sentinel is
+    /// heard. The difference is no time that has passed: the clock is believed only as far as the last primary's time has gone on.
     pub(crate) fn begin(&mut self, now: Duration, unix_us: u64, ahead_ms: i64, applied_ms: u64) {
         self.last_stamp = self.last_stamp.max(applied_ms);
-        if self.watched.is_some() {
-            self.watch(now, unix_us, ahead_ms);
-        }
-        let steady =
-            self.before_leap.map(|(distance, _)| (now.as_micros() as i64 + distance) as u64);
-        let time = shown(unix_us, ahead_ms).min(steady.unwrap_or(u64::MAX));
-        self.time = time.max(self.last_stamp * 1000);
+        let shown = shown(unix_us, ahead_ms);
+        let steady = self.told.take().and_then(|(distance, at)| {
+            let steady = now.as_micros() as i64 + distance;
+            let has_leapt =
+                shown as i64 > steady + CORRECTION_MAX + drift_us(now.saturating_sub(at));
+            (has_leapt && !bugs::active(bugs::Bug::LeapTakenForTime)).then_some(steady as u64)
+        });
+        self.time = steady.unwrap_or(shown).max(self.last_stamp * 1000);
+        self.note(now, self.time);
         self.at = now;
     }
 
-    /// On any replica. When the clock is set, its node and the log learn that at different moments. If it comes to lead
-    /// in between, it must not take the difference for time that has passed.
-    pub(crate) fn watch(&mut self, now: Duration, unix_us: u64, ahead_ms: i64) {
-        let distance = shown(unix_us, ahead_ms) as i64 - now.as_micros() as i64;
-        let is_near = |other: i64| (distance - other).abs() <= CORRECTION_MAX;
-        self.before_leap.take_if(|(_, at)| now >= *at + SETTLED_WITHIN);
-        if let Some(last) = self.watched.replace(distance).filter(|last| !is_near(*last)) {
-            self.before_leap.get_or_insert((last, now));
+    /// The primary of this term has told its [`Self::time_us`].
+    pub(crate) fn hear(&mut self, now: Duration, term: Term, time_us: u64) {
+        // It may have begun behind the former one.
+        if std::mem::replace(&mut self.told_in, term) != term {
+            self.told = None;
         }
-        self.before_leap.take_if(|(before, _)| is_near(*before));
+        self.note(now, time_us);
+    }
+
+    /// A message may have waited, so the latest time counts; but monotonic clocks differ in pace.
+    fn note(&mut self, now: Duration, time_us: u64) {
+        let former = self.told.map_or(i64::MIN, |(distance, at)| {
+            distance - drift_us(now.saturating_sub(at)).min(CORRECTION_MAX / 20)
+        });
+        self.told = Some((former.max(time_us as i64 - now.as_micros() as i64), now));
     }
 
     /// Follows the clock. `Some`: it was set, and the lead to be recorded is this.
@@ -75,6 +82,7 @@ impl ShardClock {
             _ => shown.max(self.time + passed / 2).max(least),
         };
         self.at = now;
+        self.note(now, self.time);
         was_set.then(|| (unix_us as i64 - steady as i64) / 1000)
     }
 
@@ -96,13 +104,22 @@ impl ShardClock {
     }
 
     fn time_ms(&self, now: Duration) -> u64 {
-        ((now.as_micros() as i64 + self.distance()) / 1000) as u64
+        self.time_us(now) / 1000
+    }
+
+    pub(crate) fn time_us(&self, now: Duration) -> u64 {
+        (now.as_micros() as i64 + self.distance()) as u64
     }
 
     /// From the monotonic clock to the time, µs.
     pub(crate) fn distance(&self) -> i64 {
         self.time as i64 - self.at.as_micros() as i64
     }
+}
+
+/// By so much two monotonic clocks may come to differ.
+fn drift_us(passed: Duration) -> i64 {
+    passed.as_millis() as i64
 }
 
 /// The time as the clock shows it.
@@ -208,11 +225,43 @@ mod tests {
     fn who_comes_to_lead_while_the_clock_is_set_moves_no_time() {
         // Its node has heard of it first, or the log has.
         for (clock_ahead_ms, recorded_ms) in [(DAY, 0), (0, -DAY)] {
-            let mut clock = ShardClock::default();
-            clock.watch(ms(0), unix(0, 0), 0);
-            clock.begin(ms(50), unix(50, clock_ahead_ms), recorded_ms, UNIX);
-            assert_eq!(clock.stamp(ms(60)), UNIX + 60);
+            // However long the other takes.
+            for late in [50, 600_000] {
+                let mut clock = ShardClock::default();
+                clock.hear(ms(0), Term(1), unix(0, 0));
+                clock.begin(ms(late), unix(late, clock_ahead_ms), recorded_ms, UNIX);
+                assert_eq!(clock.stamp(ms(late + 10)), UNIX + late + 10);
+            }
         }
+    }
+
+    #[test]
+    fn nor_does_a_primary_that_leads_again() {
+        let mut clock = begun();
+        clock.follow(ms(50), unix(50, 0), 0);
+        clock.begin(ms(60_000), unix(60_000, DAY), 0, UNIX);
+        assert_eq!(clock.stamp(ms(60_000)), UNIX + 60_000);
+    }
+
+    #[test]
+    fn neither_a_heartbeat_that_has_waited_nor_a_suspended_machine_holds_time_back() {
+        // What it is told after ten seconds by its monotonic clock, and what time it is then.
+        for (told, time) in [(100, 10_000), (DAY as u64, DAY as u64)] {
+            let mut clock = ShardClock::default();
+            clock.hear(ms(0), Term(1), unix(0, 0));
+            clock.hear(ms(10_000), Term(1), unix(told, 0));
+            clock.begin(ms(10_000), unix(time, 0), 0, UNIX);
+            assert_eq!(clock.stamp(ms(10_000)), UNIX + time);
+        }
+    }
+
+    #[test]
+    fn it_is_the_last_primary_whose_time_goes_on() {
+        let mut clock = ShardClock::default();
+        clock.hear(ms(0), Term(1), unix(0, DAY));
+        clock.hear(ms(50), Term(2), unix(50, 0));
+        clock.begin(ms(100), unix(100, 2 * DAY), 0, UNIX);
+        assert_eq!(clock.stamp(ms(100)), UNIX + 100);
     }
 
     #[test]
