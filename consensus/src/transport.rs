@@ -785,7 +785,8 @@ const SHARING_LEN_MAX: usize = 4 << 20;
 /// step by step, as it arrives.
 fn take_frame(buf: &mut BytesMut, len_max: usize) -> io::Result<Option<Bytes>> {
     let Some(header) = buf.first_chunk::<HEADER_LEN>() else {
-        make_room(buf, 64 << 10);
+        // A node has few peers.
+        make_room(buf, 64 << 10, || 1);
         return Ok(None);
     };
     let len = u32::from_be_bytes(*header) as usize;

@@ -146,14 +146,18 @@ pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver
     }
 }
 
-async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
+async fn run_link(node: &Arc<NodeShared>, greeted: Greeted) -> anyhow::Result<()> {
     let Greeted { stream, buffer, hello } = greeted;
     let worker = hello.worker;
     let (mut read, write) = stream.move_to_current_runtime()?.into_split();
     let link = welcome(node, hello);
     tracing::debug!(%worker, "link opened");
     let write = Arc::new(write);
-    let writer = tokio::task::spawn_local(write_link(Arc::clone(&link), Arc::clone(&write)));
+    let writer = tokio::task::spawn_local(write_link(
+        Arc::clone(node),
+        Arc::clone(&link),
+        Arc::clone(&write),
+    ));
     let mut reader = Reader::new(node, &link, worker);
     let result = tokio::select! {
         result = reader.run(&mut read, buffer, hello.founding) => result,
@@ -265,7 +269,9 @@ fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
+async fn write_link(node: Arc<NodeShared>, link: Arc<Link>, write: Arc<WriteHalf>) {
+    /// What the writers of all links keep to use again.
+    const SPARE_BYTES: usize = 16 << 20;
     let mut spare = Vec::new();
     let writing = async {
         while let Some(mut parcel) = link.take(spare, &write).await {
@@ -288,7 +294,7 @@ async fn write_link(link: Arc<Link>, write: Arc<WriteHalf>) {
             }
             faults::reach(Point::AfterReply);
             spare = parcel.frames;
-            links::empty(&mut spare, links::KEPT_BYTES_MAX);
+            links::empty(&mut spare, SPARE_BYTES / node.links.count().max(1));
         }
     };
     tokio::select! {
@@ -357,7 +363,7 @@ impl<'a> Reader<'a> {
                 // What is counted for a replica that has closed is never taken.
                 self.refresh();
             }
-            make_room(&mut buffer, READ_BYTES);
+            make_room(&mut buffer, READ_BYTES, || self.node.links.count());
             if read.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
             }

@@ -85,10 +85,13 @@ pub fn delay_acknowledgements(stream: &Stream) {
 ///
 /// Frames are used where they were received, and some (the entries of a log) for long. So one piece
 /// serves several reads: with a new one for each, a frame of some bytes would hold all of it. What a
-/// very long frame has taken is given back once it is used up.
-pub fn make_room(buffer: &mut BytesMut, piece: usize) {
+/// long frame has taken is given back once it is used up, as far as it is beyond the share of one of the
+/// process's `connections` of this kind, and beyond four pieces.
+pub fn make_room(buffer: &mut BytesMut, piece: usize, connections: impl FnOnce() -> usize) {
     const KEPT_BYTES_MAX: usize = 16 << 20;
-    if buffer.is_empty() && buffer.try_reclaim(KEPT_BYTES_MAX) {
+    const KEPT_BY_ALL_BYTES: usize = 32 << 20;
+    let share = || (KEPT_BY_ALL_BYTES / connections().max(1)).min(KEPT_BYTES_MAX);
+    if buffer.is_empty() && buffer.try_reclaim(4 * piece) && buffer.try_reclaim(share()) {
         *buffer = BytesMut::new();
     }
     if buffer.capacity() - buffer.len() < piece / 8 {
@@ -102,10 +105,13 @@ mod tests {
 
     #[test]
     fn the_room_of_a_long_frame_is_given_back() {
-        let mut buffer = BytesMut::zeroed(32 << 20);
-        drop(buffer.split());
-        make_room(&mut buffer, 65_536);
-        assert!(!buffer.try_reclaim(1 << 20), "{}", buffer.capacity());
+        let is_kept = |(mib, connections): (usize, usize)| {
+            let mut buffer = BytesMut::zeroed(mib << 20);
+            drop(buffer.split());
+            make_room(&mut buffer, 65_536, || connections);
+            buffer.try_reclaim(1 << 20)
+        };
+        assert_eq!([(32, 1), (4, 6), (4, 96)].map(is_kept), [false, true, false]);
     }
 
     #[test]
@@ -115,7 +121,7 @@ mod tests {
         let mut pieces = 0;
         for _ in 0..1000 {
             let before = buffer.capacity();
-            make_room(&mut buffer, 65_536);
+            make_room(&mut buffer, 65_536, || 1);
             pieces += usize::from(buffer.capacity() > before);
             buffer.extend_from_slice(&[7; 1000]);
             kept.push(buffer.split().freeze());

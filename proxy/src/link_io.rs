@@ -137,7 +137,7 @@ fn poll_read(
     let mut began = None;
     for _ in 0..READS_PER_TURN {
         if *input == LinkInput::Done {
-            holdfast_platform::tcp::make_room(buffer, READ_BYTES);
+            holdfast_platform::tcp::make_room(buffer, READ_BYTES, || shell.links_of_process());
             let read = pin!(stream.read_buf(buffer));
             match ready!(std::future::Future::poll(read, cx)) {
                 Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),

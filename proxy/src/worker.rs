@@ -464,6 +464,11 @@ impl Shell {
         set_waker(&self.link_wakers, link.index(), waker);
     }
 
+    /// Each worker has one to each node.
+    pub(crate) fn links_of_process(&self) -> usize {
+        (self.other_workers.len() + 1) * self.link_wakers.borrow().len()
+    }
+
     fn wake_link(&self, link: LinkIndex) {
         if let Some(Some(waker)) = self.link_wakers.borrow().get(link.index()) {
             waker.wake_by_ref();
