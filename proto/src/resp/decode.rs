@@ -4,11 +4,14 @@
 //! argument's content: lengths are jumped over.
 
 use super::encode;
-use super::inline::split_args;
+use super::inline::for_each_arg;
 use super::limits::Limits;
 use crate::bugs::{self, Bug};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
+
+/// See [`Decoder::take_blanks`].
+const FREE_INLINE_ARGS: usize = 64;
 
 /// Why a client's bytes are not a request. The connection is closed after the error reply, which is
 /// `-ERR ` and this text.
@@ -134,7 +137,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// How many blank lines and empty arrays were passed over since this was asked last.
+    /// How many blank lines and empty arrays were passed over since this was asked last. Each argument of a long inline
+    /// command costs as much, and counts as one.
     pub fn take_blanks(&mut self) -> usize {
         std::mem::take(&mut self.blanks)
     }
@@ -157,7 +161,10 @@ impl Decoder {
                             self.blanks += 1;
                             continue;
                         }
-                        Inline::Request(request) => return Ok(Decoded::Request(request)),
+                        Inline::Request(request) => {
+                            self.blanks += request.len().saturating_sub(FREE_INLINE_ARGS);
+                            return Ok(Decoded::Request(request));
+                        }
                     },
                 }
                 let Some((count, next)) = multibulk_count(buf, limits)? else {
@@ -424,12 +431,16 @@ fn decode_inline(buf: &mut BytesMut, limits: &Limits) -> Result<Inline, Protocol
     let line = buf.split_to(newline + 1);
     let line = &line[..newline];
     let line = line.strip_suffix(b"\r").unwrap_or(line);
-    let args = split_args(line).ok_or(ProtocolError::UnbalancedQuotes)?;
-    if args.is_empty() {
+    let mut bulks = BytesMut::new();
+    let count = for_each_arg(line, limits.args_max + 1, |arg| encode::bulk(&mut bulks, arg))
+        .ok_or(ProtocolError::UnbalancedQuotes)?;
+    check_count(count as i64, 0, limits)?;
+    if count == 0 {
         return Ok(Inline::Empty);
     }
-    let mut raw = BytesMut::with_capacity(line.len() + 16 * args.len());
-    encode::command(&mut raw, args.iter().map(Vec::as_slice));
+    let mut raw = BytesMut::with_capacity(bulks.len() + 16);
+    encode::array(&mut raw, count);
+    raw.extend_from_slice(&bulks);
     let raw = raw.freeze();
     let args = Args::parse(&raw)?;
     Ok(Inline::Request(RawRequest { raw, args }))

@@ -5,19 +5,29 @@
 /// quotes only `\'` is; a closing quote must be followed by a blank or the end. A NUL ends the line.
 /// `None` when quotes are unbalanced.
 pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let line = &line[..memchr::memchr(0, line).unwrap_or(line.len())];
     let mut args = Vec::new();
-    let mut at = 0;
+    for_each_arg(line, usize::MAX, |arg| args.push(arg.to_vec()))?;
+    Some(args)
+}
+
+/// The same without an allocation for each, and for no more than `count_max` of them; how many there were.
+pub(super) fn for_each_arg(
+    line: &[u8],
+    count_max: usize,
+    mut found: impl FnMut(&[u8]),
+) -> Option<usize> {
+    let line = &line[..memchr::memchr(0, line).unwrap_or(line.len())];
+    let (mut arg, mut count, mut at) = (Vec::new(), 0, 0);
     loop {
         while line.get(at).is_some_and(|&c| is_space(c)) {
             at += 1;
         }
-        if at == line.len() {
-            return Some(args);
+        if at == line.len() || count == count_max {
+            return Some(count);
         }
-        let (arg, next) = split_one(line, at)?;
-        args.push(arg);
-        at = next;
+        at = split_one(line, at, &mut arg)?;
+        found(&arg);
+        count += 1;
     }
 }
 
@@ -28,16 +38,16 @@ enum Quote {
     Double,
 }
 
-/// One argument that starts at `at`, and where the text after it starts.
-fn split_one(line: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
-    let mut arg = Vec::new();
+/// Puts the argument that starts at `at` into `arg`; where the text after it starts.
+fn split_one(line: &[u8], mut at: usize, arg: &mut Vec<u8>) -> Option<usize> {
+    arg.clear();
     let mut quote = Quote::None;
     loop {
         let Some(&c) = line.get(at) else {
-            return (quote == Quote::None).then_some((arg, at));
+            return (quote == Quote::None).then_some(at);
         };
         match (quote, c) {
-            (Quote::None, b' ' | b'\n' | b'\r' | b'\t') => return Some((arg, at)),
+            (Quote::None, b' ' | b'\n' | b'\r' | b'\t') => return Some(at),
             (Quote::None, b'"') => quote = Quote::Double,
             (Quote::None, b'\'') => quote = Quote::Single,
             (Quote::Double, b'\\') if at + 1 < line.len() => {
@@ -52,7 +62,7 @@ fn split_one(line: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
             (Quote::Double, b'"') | (Quote::Single, b'\'') => {
                 return match line.get(at + 1) {
                     Some(&next) if !is_space(next) => None,
-                    _ => Some((arg, at + 1)),
+                    _ => Some(at + 1),
                 };
             }
             _ => arg.push(c),

@@ -79,7 +79,7 @@ impl WorkerCore {
         index: ClientIndex,
         request: &RawRequest,
     ) -> bool {
-        let Some(client) = self.clients.get(index) else { return false };
+        let Some(client) = self.clients.get_mut(index) else { return false };
         let owes = self.allowance.is_owed_by(client);
         let may_cost = || match &client.transaction {
             Some(transaction) => {
@@ -92,6 +92,7 @@ impl WorkerCore {
         let may_cost = || may_cost() || client.account.may_be_slow_to_check(request);
         let waits = (owes || client.authenticated && may_cost()) && !client.account.is_internal();
         if waits {
+            client.has_flooded |= !client.authenticated;
             self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN));
         }
         waits

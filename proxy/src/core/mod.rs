@@ -416,10 +416,12 @@ impl WorkerCore {
         let Some(client) = self.clients.get_mut(index) else { return };
         let generation = client.generation;
         let mut input = std::mem::take(&mut client.input);
+        let len = input.len();
         self.process_requests(index, &mut input);
         let Some(client) = self.clients.of_generation(index, generation) else { return };
         if !client.closing {
-            client.input = input;
+            let processed_bytes = len - input.len();
+            client.keep_input(input, processed_bytes);
         }
         if !client.output.is_empty() || client.closing {
             self.clients.mark(index);
@@ -427,9 +429,16 @@ impl WorkerCore {
     }
 
     fn process_requests(&mut self, index: ClientIndex, input: &mut BytesMut) {
+        const SHARING_BYTES_MAX: usize = 64 * 1024;
         loop {
             match self.clients.next_request(index, input) {
-                Next::Request(request) => self.dispatch_in_turn(index, request),
+                Next::Request(request) => {
+                    if request.raw.len() > SHARING_BYTES_MAX.max(input.len()) {
+                        // Those behind it may be kept for long, and are not counted with its buffer.
+                        *input = BytesMut::from(&input[..]);
+                    }
+                    self.dispatch_in_turn(index, request);
+                }
                 Next::Nothing if self.clients.blanks > 0 => return self.book_blanks(index),
                 Next::Nothing => return,
                 Next::Malformed => self.stats.protocol_errors += 1,

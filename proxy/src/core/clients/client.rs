@@ -14,6 +14,7 @@ use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Track
 use crate::core::index::ShardIndex;
 use crate::core::upstream::Handle;
 use bytes::BytesMut;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{CommandSpec, Edition};
 use holdfast_proto::frame::{Watch, flags};
 use holdfast_proto::resp::{Decoder, RawRequest};
@@ -25,7 +26,7 @@ use std::sync::Arc;
 
 /// A client buffer larger than this is given back when it is empty.
 const KEPT_BUFFER_BYTES: usize = 16 * 1024;
-/// So much that has been written may stay in front of a rest, which alone is counted.
+/// So much that has been written may stay in front of a rest, or three times that rest.
 const WRITTEN_BYTES_MAX: usize = 256 * 1024;
 
 /// Why a client's input is not processed further for now.
@@ -67,6 +68,12 @@ pub(crate) struct Watches {
     pub(crate) slots: Vec<Slot>,
 }
 
+impl Watches {
+    fn held_bytes(&self) -> usize {
+        self.list.capacity() * size_of::<Watch>() + self.slots.capacity() * size_of::<Slot>()
+    }
+}
+
 /// Names and numbers that CLIENT LIST shows; boxed, only few clients set any.
 #[derive(Debug, Default)]
 pub(crate) struct Labels {
@@ -99,6 +106,8 @@ pub(crate) struct Client {
     /// Until when the allowance for local commands would be spent if it were the only client.
     pub(crate) spent_until_us: u64,
     pub(crate) input: BytesMut,
+    /// Of that buffer, since it was last empty or moved.
+    processed_bytes: usize,
     /// How far the unfinished request at the front of `input` is understood, if it is long.
     pub(crate) decoder: Option<Box<Decoder>>,
     pub(crate) output: BytesMut,
@@ -171,7 +180,7 @@ pub(crate) struct Client {
     pub(super) pace: Pace,
     /// Records of TLS that its requests have paid for, less those that have come.
     pub(crate) spare_records: i32,
-    /// It has had to wait for a turn because of input that led to nothing.
+    /// It has had to wait for a turn because of input that led to nothing, or as a stranger.
     pub(crate) has_flooded: bool,
     pub(crate) last_command: Option<&'static CommandSpec>,
     /// Where the answer to the next change of the metadata goes, if it has a place already.
@@ -201,6 +210,7 @@ impl Client {
             local_addr,
             spent_until_us: 0,
             input: BytesMut::new(),
+            processed_bytes: 0,
             decoder: None,
             output: BytesMut::new(),
             written_bytes: 0,
@@ -308,12 +318,21 @@ impl Client {
         self.open_reads.before_write(slot).find(|reply| !self.is_answered(*reply))
     }
 
+    /// Takes back what is left of its input, from whose front so much has been processed. Only the rest is counted.
+    pub(crate) fn keep_input(&mut self, rest: BytesMut, processed_bytes: usize) {
+        self.processed_bytes += processed_bytes;
+        let is_moved =
+            rest.is_empty() || self.processed_bytes > KEPT_BUFFER_BYTES.max(3 * rest.len());
+        if is_moved && !bugs::active(Bug::ProcessedInputKept) {
+            (self.input, self.processed_bytes) = (BytesMut::from(&rest[..]), 0);
+        } else {
+            self.input = rest;
+        }
+    }
+
     /// So much of the output has been written: gives memory back. The capacity of a buffer does not tell of what lies
     /// before its beginning.
     pub(crate) fn shrink_after(&mut self, written_bytes: usize) {
-        if self.input.is_empty() {
-            self.input = BytesMut::new();
-        }
         self.written_bytes += written_bytes;
         if self.output.is_empty() {
             self.written_bytes = 0;
@@ -323,6 +342,11 @@ impl Client {
         } else if self.written_bytes > WRITTEN_BYTES_MAX.max(3 * self.output.len()) {
             (self.output, self.written_bytes) = (BytesMut::from(&self.output[..]), 0);
         }
+        self.shrink_if_answered();
+    }
+
+    /// Gives back what was noted about requests under way.
+    pub(super) fn shrink_if_answered(&mut self) {
         if self.replies.is_empty() {
             self.last_writes = SmallVec::new();
             self.open_reads.clear();
@@ -360,7 +384,7 @@ impl Client {
     }
 
     /// Everything that is kept for the client and grows with what it does.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         let parked = self.parked.as_ref().map_or(0, |request| request.raw.len());
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.len_bytes());
         // Those of one that is cut off are about to go: nobody else is to be cut off for them.
@@ -371,7 +395,10 @@ impl Client {
         self.unread()
             + self.input.len()
             + parked
+            + self.written_bytes.min(WRITTEN_BYTES_MAX)
             + queued
+            + self.tracking.as_ref().filter(|_| !self.cut).map_or(0, |it| it.held_bytes())
+            + self.watches.as_ref().map_or(0, |watches| watches.held_bytes())
             + names
             + unfinished
             + self.withheld.len()
@@ -379,7 +406,7 @@ impl Client {
 
     /// Of a client that is cut off.
     pub(super) fn drop_buffers(&mut self) {
-        self.output = BytesMut::new();
+        (self.output, self.written_bytes) = (BytesMut::new(), 0);
         self.input = BytesMut::new();
         self.replies = VecDeque::new();
         self.trailers = Vec::new();
@@ -387,6 +414,7 @@ impl Client {
         self.withheld = Withheld::default();
         self.parked = None;
         self.transaction = None;
+        self.watches = None;
         if let Some(rest) = &mut self.exec_rest {
             rest.drop_buffers();
         }

@@ -208,7 +208,11 @@ impl Clients {
     }
 
     /// Keeps a request until the client may go on.
-    pub(crate) fn park(&mut self, index: ClientIndex, request: RawRequest, stall: Stall) {
+    pub(crate) fn park(&mut self, index: ClientIndex, mut request: RawRequest, stall: Stall) {
+        // A pause may last for long: a short one does not hold the buffer that it came in with others.
+        if stall == Stall::Paused && request.raw.len() <= 16 * 1024 {
+            request.raw = bytes::Bytes::copy_from_slice(&request.raw);
+        }
         if let Some(client) = self.get_mut(index) {
             client.parked = Some(Box::new(request));
             client.stall = stall;

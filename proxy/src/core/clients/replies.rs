@@ -101,6 +101,10 @@ impl Client {
         }
         if self.replies.is_empty() && self.replies.capacity() > 64 {
             self.replies = VecDeque::new();
+            if muted {
+                // Nothing will be written.
+                self.shrink_if_answered();
+            }
         }
     }
 

@@ -81,6 +81,9 @@ impl Withheld {
 
     pub(crate) fn release_oldest(&mut self) -> Option<Released> {
         let Reply { number, bytes, before, behind, messages_len, .. } = self.replies.pop_front()?;
+        if self.replies.is_empty() {
+            self.replies.shrink_to_fit();
+        }
         let bytes = [before, vec![bytes], behind].concat().concat();
         self.len -= bytes.len();
         Some(Released { number, bytes, messages_len })

@@ -65,6 +65,8 @@ pub(crate) struct Tracking {
     mode: Mode,
     /// Of a broadcasting client; never empty then (no prefix is the empty one).
     prefixes: BTreeSet<Bytes>,
+    /// What they take, also if other clients have the same.
+    prefixes_bytes: usize,
     no_loop: bool,
     /// The client that is told instead; 0: none.
     redirect: u64,
@@ -74,6 +76,12 @@ pub(crate) struct Tracking {
     caching: bool,
     /// CLIENT CACHING, for the present one.
     caching_now: bool,
+}
+
+impl Tracking {
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.prefixes_bytes
+    }
 }
 
 /// Clients: index and generation.
@@ -533,8 +541,7 @@ impl WorkerCore {
         } else {
             options.prefixes
         };
-        let (held, names) =
-            (prefixes.iter().map(|it| room::bytes_of(it)).sum(), added.iter().map(|it| &**it));
+        let (held, names) = (old.map_or(0, Tracking::held_bytes), added.iter().map(|it| &**it));
         if !self.pubsub.has_room(held, Topic::Prefix, names) {
             return Err(room::NO_ROOM.to_owned());
         }
@@ -548,6 +555,7 @@ impl WorkerCore {
         let generation = client.generation;
         client.tracking = Some(Box::new(Tracking {
             mode,
+            prefixes_bytes: prefixes.iter().map(|it| room::bytes_of(it)).sum(),
             prefixes,
             no_loop: options.no_loop,
             redirect: options.redirect,

@@ -37,6 +37,8 @@ const FOR_WORKERS_MAX: usize = 64;
 pub(crate) struct Transaction {
     queue: Vec<Queued>,
     bytes: usize,
+    /// What the queue takes besides: for short commands ten times as much.
+    overhead_bytes: usize,
     /// The shard of the keys, and the slot of the first; `None` as long as no command had one.
     place: Option<(ShardIndex, Slot)>,
     /// Some of the keys are not where a co-location rule puts them.
@@ -103,7 +105,7 @@ pub(crate) struct ExecRest {
 
 impl ExecRest {
     pub(crate) fn held_bytes(&self) -> usize {
-        self.out.len() + self.elements.len()
+        self.out.len() + self.elements.len() + self.parts.len() * size_of::<Part>()
     }
 
     /// Nobody will get the reply. That it is begun is still to be seen ([`WorkerCore::leave_exec`]).
@@ -247,13 +249,14 @@ impl WorkerCore {
         transaction.bytes += queued.len_bytes(&client.account, rules.as_deref());
         transaction.for_workers += usize::from(is_for_workers);
         if transaction.bytes > TRANSACTION_BYTES_MAX || transaction.for_workers > FOR_WORKERS_MAX {
-            transaction.queue.clear();
+            (transaction.queue, transaction.overhead_bytes) = (Vec::new(), 0);
             return self.reject(index, resolved.index, "ERR the transaction is too large");
         }
         transaction.db = queued.selected().or(transaction.db);
         transaction.heavy |= is_heavy_in_transaction(resolved.spec)
             || client.account.makes_heavy(resolved.handler)
             || is_long_write(transaction.queue.len(), transaction.bytes);
+        transaction.overhead_bytes += queued.overhead_bytes();
         transaction.queue.push(queued);
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));
     }
@@ -686,7 +689,7 @@ impl Transaction {
     }
 
     fn abort(&mut self) {
-        self.queue.clear();
+        (self.queue, self.overhead_bytes) = (Vec::new(), 0);
         self.aborted = true;
     }
 
@@ -715,7 +718,7 @@ impl Transaction {
 
     /// Bytes of the queued commands.
     pub(crate) fn len_bytes(&self) -> usize {
-        self.bytes
+        self.bytes + if bugs::active(Bug::QueueUncounted) { 0 } else { self.overhead_bytes }
     }
 
     /// Would EXEC change anything?
@@ -777,9 +780,13 @@ impl Queued {
         match self {
             Self::Shard(request) if is_script(request) => account.script_body(request, rules).len(),
             Self::Node(request, ..) => request.raw.len() + ANSWER_BYTES,
-            Self::Shard(request) => request.raw.len(),
-            _ => self.request().raw.len() + size_of::<Self>(),
+            _ => self.request().raw.len(),
         }
+    }
+
+    /// Its place in the queue, those of its arguments, and what the allocator adds.
+    fn overhead_bytes(&self) -> usize {
+        size_of::<Self>() + self.request().len() * size_of::<(u32, u32)>() + 16
     }
 }
 

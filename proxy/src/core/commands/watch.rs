@@ -79,6 +79,7 @@ impl WorkerCore {
                 }
             }
         }
+        self.clients.weigh(index);
     }
 
     pub(crate) fn handle_unwatch(&mut self, index: ClientIndex) {

@@ -574,3 +574,71 @@ fn a_long_reply_that_was_read_leaves_no_buffer() {
         assert!(output.len() == unread && !output.try_reclaim(100_000), "{unread}");
     }
 }
+
+#[test]
+fn a_long_request_that_is_processed_leaves_no_buffer() {
+    for rest in ["", "*"] {
+        let mut world = World::new(1);
+        let client = world.client();
+        let echo = format!("*2\r\n$4\r\nECHO\r\n${MIB}\r\n{}\r\n{rest}", "x".repeat(MIB));
+        assert_eq!(pour(&mut world, client, echo.as_bytes()), echo.len());
+        let input = &mut world.core.clients.get_mut(client.index).unwrap().input;
+        assert!(*input == rest && !input.try_reclaim(100_000), "{rest}");
+    }
+}
+
+#[test]
+fn a_transaction_of_short_commands_counts_with_what_it_takes() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("MULTI{}", "\nGET a".repeat(1000)));
+    read_all(&mut world, client);
+    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+}
+
+#[test]
+fn so_do_watched_keys() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("WATCH{}", " a".repeat(10_000)));
+    let tag = world.received_one(0).tag();
+    world.answer(0, tag, AnswerStatus::WatchVersions, &[0; 12 * 10_000]);
+    read_all(&mut world, client);
+    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+}
+
+#[test]
+fn and_prefixes_that_others_track_too() {
+    let mut world = World::new(1);
+    let prefixes: String = (1000..2000).map(|number| format!(" PREFIX {number}")).collect();
+    for client in [world.client(), world.client()] {
+        world.send(client, &format!("CLIENT TRACKING ON BCAST{prefixes}"));
+        assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+    }
+}
+
+#[test]
+fn a_request_behind_a_long_one_does_not_hold_its_buffer() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let mut input = BytesMut::from(&*format!("*1\r\n${MIB}\r\n{}\r\n", "x".repeat(MIB)));
+    input.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n");
+    input.extend_from_slice(b"?");
+    let mut beside = input.split_off(input.len() - 1);
+    beside.clear();
+    world.core.process_requests(client.index, &mut input);
+    drop(input);
+    assert!(beside.try_reclaim(MIB), "nobody else has it");
+    assert_eq!(world.received_one(0).text(), "GET a");
+}
+
+#[test]
+fn inline_commands_of_many_words_take_turns_or_end_a_stranger() {
+    let line = format!("{}\n", "a ".repeat(32_000));
+    let mut world = World::with(topology(1, "secret"));
+    let [stranger, user] = [world.client(), world.client()];
+    pour(&mut world, stranger, line.as_bytes());
+    assert!(world.is_closing(stranger));
+    world.send(user, "AUTH secret");
+    assert!(pour(&mut world, user, line.repeat(100).as_bytes()) < 50 * line.len());
+}
