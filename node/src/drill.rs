@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 impl Backups {
-    /// Drills a backup. Returns what is wrong with it; an error is about the store.
+    /// Drills a backup. Returns what is wrong with it; an error is about the store, or about this build.
     pub(crate) async fn verify(&self, node: &NodeShared, backup: &str) -> Result<String, Status> {
         let vault = Vault::new(self.config()?)
             .map_err(|error| Failure::from(anyhow::Error::from(error)))?;
@@ -44,7 +44,9 @@ impl Backups {
         match damage {
             Ok(()) => Ok(String::new()),
             // It comes wrapped in errors of readers, some of which keep only its text.
-            Err(error) if format!("{error:#}").contains(&outage) => {
+            Err(error)
+                if format!("{error:#}").contains(&outage) || crate::restore::is_too_new(&error) =>
+            {
                 Err(Failure::from(error).into())
             }
             Err(error) => Ok(format!("{error:#}")),

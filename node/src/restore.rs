@@ -11,8 +11,8 @@ use holdfast_backup::archive::ShardLog;
 use holdfast_backup::manifest::{self, Manifest, founding_of};
 use holdfast_backup::rebuild::{ShardArchive, Vault};
 use holdfast_backup::seal::SealError;
-use holdfast_engine::replay::Replay;
-use holdfast_engine::{Engine, EngineConfig};
+use holdfast_engine::replay::{Replay, ReplayError};
+use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
@@ -52,7 +52,7 @@ pub(crate) fn run(
 ) -> anyhow::Result<Restored> {
     let (vault, shard) = (Vault::new(config)?, &what.info);
     let all = vault.runtime.block_on(vault.store.all_manifests(cluster_id))?;
-    let damage = damage_of_newest(&all);
+    let (damage, any_damage) = (damage_of_newest(&all), last_damage(&all));
     let mut backups: Vec<_> = all.into_iter().filter_map(|(_, found)| found.ok()).collect();
     manifest::sort(&mut backups);
     let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard.id))?;
@@ -78,7 +78,13 @@ pub(crate) fn run(
     let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
     let archives = ClusterSettings::of(&what.spec).backup_log_interval > 0;
     let is_behind = !shard.slots.is_empty() && is_behind_backup(what.replica.origin, end);
-    if let Some(damage) = damage.filter(|_| is_behind || end.is_none() && !shard.slots.is_empty()) {
+    // Nothing else tells whether the damaged one has more.
+    let is_named = what.replica.origin.is_some_and(|origin| origin.backup_index > 0);
+    let may_be_behind =
+        end.is_none() || !is_named && kept.is_none() && (chain.is_empty() || is_short || !archives);
+    let damage = damage.filter(|_| may_be_behind && !shard.slots.is_empty());
+    // The one that is missed need not be the last by its name: clocks may have been ahead.
+    if let Some(damage) = if is_behind { any_damage } else { damage } {
         bail!(
             "{damage}. Put a copy of that file back; or have it believed as it is, by taking its line `checksum` out; or give the \
              backup up with `holdfast backup delete --force`"
@@ -128,6 +134,11 @@ fn damage_of_newest(all: &[(String, Result<Manifest, BackupError>)]) -> Option<S
     newest.as_ref().err().map(ToString::to_string)
 }
 
+fn last_damage(all: &[(String, Result<Manifest, BackupError>)]) -> Option<String> {
+    let mut errors = all.iter().filter_map(|(_, it)| it.as_ref().err());
+    errors.rfind(|error| !matches!(error, BackupError::Missing(_))).map(ToString::to_string)
+}
+
 /// Whether this index and term lie before the last backup that the sentinels know. Beneath a store that is not mounted
 /// may lie what was archived when it last was not.
 fn is_behind_backup(origin: Option<v1::ReplicaOrigin>, end: Option<(u64, u64)>) -> bool {
@@ -168,10 +179,21 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
         error.downcast_ref(),
         Some(BackupError::Seal { error: SealError::WrongKey { .. }, .. })
     );
-    error.context(if lacks_key {
+    let advice = if lacks_key {
         "it cannot be restored without the right `backup.key`"
+    } else if is_too_new(&error) {
+        "it cannot be restored by this build: upgrade the node"
     } else {
         UNREADABLE
+    };
+    error.context(advice)
+}
+
+/// Whether a later build has written what cannot be read.
+pub(crate) fn is_too_new(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        matches!(cause.downcast_ref(), Some(LoadError::Level(_) | LoadError::SectionsVersion(_)))
+            || matches!(cause.downcast_ref(), Some(ReplayError::Newer { .. }))
     })
 }
 
@@ -213,6 +235,7 @@ mod tests {
         let all = found.map(|found| (String::new(), found));
         let is_damaged = [0, 1, 2, 3].map(|count| damage_of_newest(&all[..count]).is_some());
         assert_eq!(is_damaged, [false, true, true, false]);
+        assert!(last_damage(&all).is_some() && last_damage(&all[1..]).is_none());
     }
 
     #[test]
@@ -223,5 +246,14 @@ mod tests {
         };
         let wrong = SealError::WrongKey { wanted: String::new(), given: String::new() };
         assert!(!advice(wrong).contains("delete") && advice(SealError::Damaged).contains("delete"));
+    }
+
+    #[test]
+    fn nor_is_a_build_that_is_too_old() {
+        let errors: [anyhow::Error; 2] =
+            [LoadError::Level(99).into(), ReplayError::Newer { index: 1, level: 99 }.into()];
+        for error in errors {
+            assert!(with_advice(error.context("a piece")).to_string().contains("upgrade"));
+        }
     }
 }
