@@ -80,8 +80,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         // It is valid since long ago, for machines whose clocks are behind.
-        let end_s = clock::wall_ms() / 1000 + u64::from(days) * 24 * 3600;
-        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(end_s);
+        params.not_after = date_time_ymd(1970, 1, 1) + end_of(clock::wall_ms() / 1000, days);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         let path = Self::config(&self.folder, holder, Mode::Require).cert_file;
@@ -101,6 +100,12 @@ impl Authority {
         }
         files::write_public(&self.folder.join(TRUSTED), self.certificate.as_bytes())
     }
+}
+
+/// When a certificate ends that is issued at `unix_s`. A machine that has no battery starts in 1970, and is set right later.
+fn end_of(unix_s: u64, days: u32) -> Duration {
+    const YEAR_2026_S: u64 = 1_767_225_600;
+    Duration::from_secs(unix_s.max(YEAR_2026_S) + u64::from(days) * 24 * 3600)
 }
 
 /// Who has a certificate in `folder`.
@@ -133,4 +138,15 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_from_a_clock_that_was_never_set_lasts_when_it_is() {
+        let [unset, set] = [0, 1_800_000_000].map(|now| end_of(now, Authority::DAYS).as_secs());
+        assert!(unset > 1_900_000_000 && set == 1_800_000_000 + 5 * 365 * 86_400);
+    }
 }
