@@ -10,6 +10,7 @@ fn the_same_seed_gives_the_same_trace() {
     for (seed, kind) in (3..).zip(PlanKind::ALL).filter(|(_, kind)| *kind != PlanKind::Weeks) {
         let plan = kind.plan(seed);
         let (first, second) = (run_caught(&plan, false), run_caught(&plan, false));
+        assert_eq!(first.violation, None, "{kind:?} {seed}");
         assert_eq!(first.trace, second.trace, "{kind:?} {seed}");
         assert_eq!(first.totals.events, second.totals.events, "{kind:?} {seed}");
         assert!(traces.insert(first.trace), "{kind:?} {seed} has the trace of another run");
@@ -21,11 +22,7 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
         // Those take several times as long.
-        let seeds = match kind {
-            PlanKind::Weeks => 1,
-            PlanKind::Reshard | PlanKind::Rules | PlanKind::Upgrade => 3,
-            _ => 4,
-        };
+        let seeds = if kind == PlanKind::Weeks { 1 } else { 2 };
         let found = search(0, seeds, 1, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert_eq!(found.seeds, seeds);
