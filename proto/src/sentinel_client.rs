@@ -465,6 +465,12 @@ impl SentinelClient {
         self.change(request, |mut stub, r| async move { stub.access(r).await }).await
     }
 
+    /// What most of the cluster's clocks show, ms since the Unix epoch; `own_ms` while no majority agrees.
+    pub async fn time_ms(&self, own_ms: u64) -> Result<u64, ClientError> {
+        let time_us = self.access().await?.time_us;
+        Ok(if time_us == 0 { own_ms } else { time_us / 1000 })
+    }
+
     /// Lets somebody in, or keeps him out.
     pub async fn change_access(
         &self,
