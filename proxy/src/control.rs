@@ -274,9 +274,11 @@ impl ControlLoop {
         };
         let superseded = Arc::clone(&self.superseded);
         tokio::spawn(async move {
+            let asked = holdfast_platform::clock::monotonic();
             match sentinels.proxy_heartbeat(request).await {
                 Ok(reply) if reply.superseded => superseded.notify_one(),
-                Ok(v1::ProxyHeartbeatReply { known, .. }) => {
+                Ok(v1::ProxyHeartbeatReply { known, time_us, .. }) => {
+                    crate::clock::hear(asked, time_us);
                     let _ = told.send(registration::Input::Beaten { proxy_id, known });
                 }
                 Err(error) => tracing::debug!(%error, "heartbeat failed"),

@@ -114,6 +114,12 @@ impl WorkerCore {
         self.book_local_work(index, if is_known { 1000 } else { 10_000 });
     }
 
+    /// So many bytes that the client has not sent were copied for it. Few are part of any command.
+    pub(super) fn book_copy(&mut self, index: ClientIndex, bytes: usize) {
+        const BYTES_PER_STEP: usize = 8;
+        self.book_local_work(index, bytes / BYTES_PER_STEP);
+    }
+
     /// A local command has run.
     pub(super) fn charge_local_work(&mut self, index: ClientIndex) {
         let steps = std::mem::take(&mut self.local_work);

@@ -253,7 +253,7 @@ impl Sentinel for FakeSentinel {
         &self,
         _: Call<v1::ProxyHeartbeatRequest>,
     ) -> Result<Reply<v1::ProxyHeartbeatReply>, Status> {
-        Ok(Reply::new(v1::ProxyHeartbeatReply { known: true, superseded: false }))
+        Ok(Reply::new(v1::ProxyHeartbeatReply { known: true, ..Default::default() }))
     }
 
     refused! {

@@ -281,8 +281,12 @@ impl WorkerCore {
     pub(crate) fn reply_with(&mut self, index: ClientIndex, write: impl FnOnce(&mut BytesMut)) {
         self.stats.commands += 1;
         if let Some(client) = self.clients.get_mut(index) {
+            let is_dropped = client.reply_mode != ReplyMode::On;
             client.reply_now(write);
             self.clients.mark(index);
+            if is_dropped {
+                self.book_local_work(index, STEPS_PER_DROPPED_REPLY);
+            }
         }
     }
 

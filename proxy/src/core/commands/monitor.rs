@@ -136,6 +136,7 @@ fn is_secret(spec: &CommandSpec, request: &RawRequest, at: usize) -> bool {
 
 /// As Redis quotes arguments (`sdscatrepr`).
 fn quote(arg: &[u8], out: &mut BytesMut) {
+    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
     out.put_u8(b'"');
     for &c in arg {
         match c {
@@ -146,7 +147,7 @@ fn quote(arg: &[u8], out: &mut BytesMut) {
             7 => out.put_slice(b"\\a"),
             8 => out.put_slice(b"\\b"),
             b' '..=b'~' => out.put_u8(c),
-            _ => out.put_slice(format!("\\x{c:02x}").as_bytes()),
+            _ => out.put_slice(&[b'\\', b'x', digit(c >> 4), digit(c & 15)]),
         }
     }
     out.put_u8(b'"');

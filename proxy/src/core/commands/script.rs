@@ -222,7 +222,11 @@ impl WorkerCore {
             return Some(request);
         }
         if let Some(body) = self.scripts.bodies.get(&sha) {
-            let request = rewritten(&request, eval, body);
+            let (request, len) = (rewritten(&request, eval, body), body.len());
+            if in_multi {
+                // No shard holds it back: the transaction may be discarded.
+                self.book_copy(index, len);
+            }
             if resolved.spec.is_logged() && !in_multi {
                 self.scripts.note_place(shard, sha);
             }

@@ -84,7 +84,7 @@ impl Tracking {
     }
 }
 
-/// Clients: index and generation.
+/// Clients: index and generation, in order.
 type Readers = SmallVec<[(ClientIndex, u32); 2]>;
 
 /// Of a worker.
@@ -119,10 +119,10 @@ impl TrackingTable {
             self.bytes += len;
         }
         // One of another generation has left.
-        match readers.iter_mut().find(|known| known.0 == reader.0) {
-            Some(known) => *known = reader,
-            None => {
-                readers.push(reader);
+        match readers.binary_search_by_key(&reader.0, |known| known.0) {
+            Ok(at) => readers[at] = reader,
+            Err(at) => {
+                readers.insert(at, reader);
                 self.items += 1;
             }
         }

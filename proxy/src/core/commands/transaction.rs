@@ -243,10 +243,14 @@ impl WorkerCore {
         };
         let is_for_workers =
             matches!(&queued, Queued::Local(_, request) if self.concerns_others(request).is_some());
-        let (queued, rules) = (queued.detached(), self.rules_of_scripts());
+        let rules = is_script(queued.request()).then(|| self.rules_of_scripts()).flatten();
+        let queued = queued.detached();
         let Some(client) = self.clients.get_mut(index) else { return };
         let Some(transaction) = &mut client.transaction else { return };
-        transaction.bytes += queued.len_bytes(&client.account, rules.as_deref());
+        let len = queued.len_bytes(&client.account, rules.as_deref());
+        // With its user's rules.
+        let copied = if is_script(queued.request()) { len - queued.request().raw.len() } else { 0 };
+        transaction.bytes += len;
         transaction.for_workers += usize::from(is_for_workers);
         if transaction.bytes > TRANSACTION_BYTES_MAX || transaction.for_workers > FOR_WORKERS_MAX {
             (transaction.queue, transaction.overhead_bytes) = (Vec::new(), 0);
@@ -258,6 +262,7 @@ impl WorkerCore {
             || is_long_write(transaction.queue.len(), transaction.bytes);
         transaction.overhead_bytes += queued.overhead_bytes();
         transaction.queue.push(queued);
+        self.book_copy(index, copied);
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));
     }
 

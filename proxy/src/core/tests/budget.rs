@@ -642,3 +642,19 @@ fn inline_commands_of_many_words_take_turns_or_end_a_stranger() {
     world.send(user, "AUTH secret");
     assert!(pour(&mut world, user, line.repeat(100).as_bytes()) < 50 * line.len());
 }
+
+#[test]
+fn transactions_that_come_to_nothing_take_turns() {
+    let script = format!("--{}", "x".repeat(MIB));
+    let sha = holdfast_proto::sha1::digest(script.as_bytes());
+    let sha: String = sha.iter().map(|byte| format!("{byte:02x}")).collect();
+    let copies = format!("MULTI\nEVALSHA {sha} 1 k\nDISCARD\n").repeat(500);
+    let unheard = format!("CLIENT REPLY OFF\n{}", "MULTI\nDISCARD\n".repeat(60_000));
+    for input in [copies, unheard] {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, &format!("MULTI\nEVAL {script} 1 k\nDISCARD"));
+        pour(&mut world, client, input.as_bytes());
+        assert!(world.core.ends_with_hang_up(client), "it waits for its turn");
+    }
+}
