@@ -408,7 +408,8 @@ impl Api for Service {
                 tracing::debug!(proxy = id, %error, "failover report not recorded");
             }
         }
-        Ok(Response::new(v1::ProxyHeartbeatReply { known, superseded: false }))
+        let time_us = self.sentinel.sight.time_us();
+        Ok(Response::new(v1::ProxyHeartbeatReply { known, superseded: false, time_us }))
     }
 
     async fn report_primary(
@@ -742,7 +743,8 @@ impl Api for Service {
         let operators = metadata.access().operators().to_vec();
         let credentials = metadata.access().credentials().to_vec();
         let groups = metadata.access().groups.clone();
-        Ok(Response::new(v1::AccessReply { operators, credentials, groups }))
+        let time_us = self.sentinel.sight.time_us();
+        Ok(Response::new(v1::AccessReply { operators, credentials, groups, time_us }))
     }
 
     async fn change_access(

@@ -177,9 +177,15 @@ pub(super) async fn left_behind(
         return Ok(states);
     }
     // Another process does it, or did it until a moment ago, and requests of its are still held.
+    let before: Vec<_> = states.iter().map(|state| state.heard_ms).collect();
     tokio::time::sleep(FENCE).await;
     let states = State::read_all(caller).await?;
-    let is_silent = !states.is_empty() && states.iter().all(|state| state.heard_ms <= asked_ms);
+    // It may have been heard last while the clocks were ahead.
+    let first_ms = before.iter().copied().min().unwrap_or_default();
+    let is_old = |state: &State| {
+        (first_ms..=asked_ms).contains(&state.heard_ms) || before.contains(&state.heard_ms)
+    };
+    let is_silent = !states.is_empty() && states.iter().all(is_old);
     ensure!(is_silent, "another process does this import already");
     Ok(states)
 }

@@ -165,7 +165,7 @@ async fn whole_state(caller: &mut Caller) -> anyhow::Result<State> {
 async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (mut caller, state) = state_of(cluster).await?;
     let State { source, phase, behind_bytes, behind_ms, note, .. } = &state;
-    let silent_ms = caller.time_ms().await?.saturating_sub(state.heard_ms);
+    let silent_ms = caller.time_ms().await?.abs_diff(state.heard_ms);
     let running = silent_ms < SILENCE_MAX_MS;
     if cluster.json {
         let value = serde_json::json!({
@@ -202,7 +202,7 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
         Phase::Finishing | Phase::Finished => eprintln!(
             "holdfast: the cut-over began {} s ago, and what follows is from then. What the source has taken since \
              its pause ended is not here: `holdfast compare` names the difference",
-            caller.time_ms().await?.saturating_sub(state.heard_ms) / 1000
+            caller.time_ms().await?.abs_diff(state.heard_ms) / 1000
         ),
         Phase::Filling => bail!("the snapshot is still being loaded"),
         Phase::Broken => bail!("the import is broken: {}", state.note),
@@ -212,7 +212,7 @@ async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<(
         // In this order: the reason is written before the wish is taken back.
         let is_wanted = state::is_to_finish(&mut caller).await?;
         let state = whole_state(&mut caller).await?;
-        let silent_ms = caller.time_ms().await?.saturating_sub(state.heard_ms);
+        let silent_ms = caller.time_ms().await?.abs_diff(state.heard_ms);
         if state.phase == Phase::Finishing && state.synced && !told && !cluster.json {
             say!("{}\nlet the clients use this cluster now", state.note);
             told = true;

@@ -70,11 +70,12 @@ pub(super) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
     let AuthCommand::Rotate(args) = command;
     let given = args.given()?;
     let password = given.clone().unwrap_or_else(random_hex::<16>);
-    let keep_until_ms = if args.at_once { 0 } else { args.keep_old.after(clock::wall_ms()) };
-    if !args.at_once && keep_until_ms == 0 {
+    if !args.at_once && args.keep_old.after(1) == 0 {
         bail!("the old password has to end some day: give --keep-old a span such as 7d");
     }
     let access = cluster.access()?;
+    let now_ms = access.client().time_ms(clock::wall_ms()).await?;
+    let keep_until_ms = if args.at_once { 0 } else { args.keep_old.after(now_ms) };
     // Before the change: afterwards nothing may keep the new password from the operator.
     let uris = reports::uris(&access.topology().await?, &args.user, Some(&password));
     let show = || match &uris[..] {

@@ -55,7 +55,7 @@ pub(super) async fn run(command: &CredentialsCommand, cluster: &ClusterArgs) -> 
                 name: name.clone(),
                 user: user.clone(),
                 password_sha256: acl::hash(password.as_bytes()),
-                expires_ms: span.after(clock::wall_ms()),
+                expires_ms: span.after(access.client().time_ms(clock::wall_ms()).await?),
                 ..Credential::default()
             };
             access.client().change_access(Step::CreateCredential(credential)).await?;

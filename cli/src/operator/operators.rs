@@ -57,7 +57,7 @@ pub(super) async fn run(command: &OperatorsCommand, cluster: &ClusterArgs) -> an
         }
         OperatorsCommand::Create { name, role, span } => {
             let token = random_hex::<32>();
-            let expires_ms = span.after(clock::wall_ms());
+            let expires_ms = span.after(access.client().time_ms(clock::wall_ms()).await?);
             create(access.client(), name, role, &token, expires_ms).await?;
             if cluster.json {
                 let value = serde_json::json!({ "name": name, "role": role, "token": token });

@@ -18,7 +18,7 @@ use indicatif::HumanCount;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 /// Digits of a cluster's id that name it well enough.
 const CONFIRMED_BY: usize = 6;
@@ -81,7 +81,10 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         say!("restoring {}: from {}; roughly {}", state.name, state.way(), state.duration());
     }
     let begun = Instant::now();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
+    let agreed_ms = cluster.access()?.client().time_ms(0).await;
+    // Shards serve while the sentinels have no leader.
+    let now_ms =
+        agreed_ms.ok().filter(|ms| *ms > 0).unwrap_or_else(holdfast_platform::clock::wall_ms);
     let mark = match state.backup() {
         Some(backup) => source.mark_read(backup, now_ms).await,
         None => None,

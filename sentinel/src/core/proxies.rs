@@ -68,6 +68,7 @@ pub fn answer_if_foreign(
     let answer = || v1::ProxyHeartbeatReply {
         known: true,
         superseded: check_nodes(now, view).is_ok() && most_nodes_live(view),
+        time_us: 0,
     };
     is_foreign(view, beat.founding).then(answer)
 }

@@ -211,7 +211,7 @@ async fn rotate(
     let rotation = PasswordRotation {
         user: user.clone(),
         password: password.clone(),
-        keep_until_ms: end(keep_old_hours)?,
+        keep_until_ms: end(&desk, keep_old_hours).await?,
     };
     acting(&desk, &caller).change_access(Step::Rotate(rotation)).await?;
     let uris = reports::uris(&desk.group.published().topology, &user, Some(&password));
@@ -243,7 +243,7 @@ async fn create_credential(
         name: name.clone(),
         user: user.clone(),
         password_sha256: acl::hash(password.as_bytes()),
-        expires_ms: end(hours)?,
+        expires_ms: end(&desk, hours).await?,
         ..Default::default()
     };
     acting(&desk, &caller).change_access(Step::CreateCredential(credential)).await?;
@@ -314,7 +314,7 @@ async fn create_operator(
         name: asked.name.clone(),
         role: role(&asked.role).ok_or_else(wrong)?.into(),
         token_sha256: acl::hash(token.as_bytes()),
-        expires_ms: end(asked.hours)?,
+        expires_ms: end(&desk, asked.hours).await?,
         ..Default::default()
     };
     acting(&desk, &caller).change_access(Step::CreateOperator(operator)).await?;
@@ -340,12 +340,12 @@ fn secret() -> String {
 }
 
 /// So many hours from now; 0 stays 0.
-fn end(hours: u64) -> Result<u64, Problem> {
+async fn end(desk: &Desk, hours: u64) -> Result<u64, Problem> {
     /// A century. Browsers cannot show every date.
     const HOURS_MAX: u64 = 876_000;
     match hours {
         0 => Ok(0),
-        1..=HOURS_MAX => Ok(clock::wall_ms() + hours * HOUR_MS),
+        1..=HOURS_MAX => Ok(desk.sentinels.time_ms(clock::wall_ms()).await? + hours * HOUR_MS),
         _ => Err(Problem::bad(format!("at most {HOURS_MAX} hours"))),
     }
 }

@@ -67,13 +67,14 @@ pub(super) async fn prune(
         months: settings.backup_keep_months,
     };
     let cluster_id = cluster.file()?.cluster_id;
+    let now_ms = cluster.access()?.client().time_ms(now_ms()).await?;
     let of_log = match log_before {
         Some(_) => {
             retention::prune_log_before(&source.store, &source.find(log_before).await?).await?
         }
         None => 0,
     };
-    let removed = retention::prune(&source.store, &cluster_id, &keep, now_ms()).await?;
+    let removed = retention::prune(&source.store, &cluster_id, &keep, now_ms).await?;
     let (names, bytes) = (removed.backups, removed.bytes + of_log);
     if cluster.json {
         say!("{}", serde_json::json!({ "removed": names, "freed_bytes": bytes }));
