@@ -35,6 +35,8 @@ pub(crate) struct ClusterClock {
     heard: Mutex<(Duration, Duration)>,
     /// From the monotonic clock to the cluster's, µs; 0: nobody has said anything yet.
     distance: AtomicI64,
+    /// When that was last confirmed.
+    agreed_at: Mutex<Duration>,
     /// The same to the earliest clock that each has told of, while no majority was known.
     earliest: Mutex<BTreeMap<Witness, i64>>,
     /// There are sentinels, which will tell of a majority.
@@ -73,9 +75,11 @@ impl ClusterClock {
         self.has_sentinels.store(!topology.sentinels.is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether it is only this machine's so far: no shard's clock is set by that.
+    /// Whether it is only this machine's so far, or what a majority showed before a silence. No shard's clock is set by that:
+    /// its log may know better.
     pub(crate) fn awaits_majority(&self) -> bool {
-        self.has_sentinels.load(Ordering::Relaxed) && !self.knows_majority()
+        let is_current = clock::monotonic() <= *lock(&self.agreed_at) + 2 * SILENCE;
+        self.has_sentinels.load(Ordering::Relaxed) && !(self.knows_majority() && is_current)
     }
 
     /// `time_us`: what most clocks show as a sentinel reckons it; 0 if there is no majority.
@@ -91,6 +95,7 @@ impl ClusterClock {
         said.hear(now, sentinel, time_us);
         if let Some(distance) = said.majority(now, None) {
             self.distance.store(distance, Ordering::Relaxed);
+            *lock(&self.agreed_at) = now;
         }
     }
 
@@ -170,6 +175,21 @@ mod tests {
         at(12, UNIX - HOUR);
         assert_eq!(clock.unix_us(), UNIX + 2_000_000, "it goes on, whatever the machine shows");
         assert_eq!(clock.machine_ahead_ms(), -3_602_000);
+    }
+
+    #[test]
+    fn what_a_majority_showed_before_a_silence_sets_no_shards_clock() {
+        let clock = ClusterClock { has_sentinels: true.into(), ..ClusterClock::default() };
+        at(10, UNIX);
+        clock.hear(1, UNIX + HOUR);
+        assert!(!clock.awaits_majority());
+        at(20, UNIX);
+        assert!(clock.awaits_majority());
+        clock.hear(1, UNIX);
+        assert!(clock.awaits_majority(), "that one may have waited");
+        at(21, UNIX);
+        clock.hear(1, UNIX + HOUR + 11_000_000);
+        assert!(!clock.awaits_majority());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What time it is by the majority of the cluster's clocks, nodes' and sentinels'.
 
 use holdfast_proto::ids::{NodeId, SentinelId};
+use std::cell::Cell;
 use std::time::Duration;
 
 use holdfast_platform::clocks::{self, Clocks};
@@ -22,6 +23,8 @@ pub struct ClusterTime {
     heard: Clocks<Whose>,
     sentinels: usize,
     nodes: usize,
+    /// From the monotonic clock to the time that was last agreed.
+    agreed: Cell<Option<i64>>,
 }
 
 impl ClusterTime {
@@ -40,16 +43,20 @@ impl ClusterTime {
 
     /// The time; `own_us` is what this machine's clock shows. `None` if no majority agrees.
     ///
-    /// One of those that are heard is not enough: the first machine that boots would be one by itself.
+    /// One of those that are heard is not enough: the first machine that boots would be one by itself. Most sentinels are,
+    /// unless they were outvoted before they ceased to hear the nodes.
     pub fn unix_us(&self, now: Duration, own_us: u64) -> Option<u64> {
         let distance = self.heard.majority(now, Some(own_us))?;
         let own = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
         let others = || self.heard.distances(now).filter(|(_, it)| clocks::agree(*it, distance));
         let sentinels = own + others().filter(|(it, _)| matches!(it, Whose::Sentinel(_))).count();
         let of_all = 2 * (own + others().count()) > self.sentinels + self.nodes;
-        let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels;
-        (self.sentinels > 0 && (of_all || of_sentinels))
-            .then(|| (now.as_micros() as i64 + distance) as u64)
+        let is_as_before = self.agreed.get().is_none_or(|before| clocks::agree(before, distance));
+        let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels && is_as_before;
+        (self.sentinels > 0 && (of_all || of_sentinels)).then(|| {
+            self.agreed.set(Some(distance));
+            (now.as_micros() as i64 + distance) as u64
+        })
     }
 
     /// The earliest that any clock shows.
@@ -101,5 +108,17 @@ mod tests {
         time.hear_node(now, NodeId(2), right);
         time.hear_sentinel(now, SentinelId(3), right);
         assert_eq!(time.unix_us(now, wrong), Some(right));
+    }
+
+    #[test]
+    fn sentinels_that_were_outvoted_are_no_majority_behind_a_cut() {
+        let (right, wrong) = (1 << 50, 1 << 51);
+        let mut time = ClusterTime::default();
+        time.expect(3, 5);
+        (1..=5).for_each(|node| time.hear_node(ms(1000), NodeId(node), right));
+        time.hear_sentinel(ms(1000), SentinelId(2), wrong);
+        assert_eq!(time.unix_us(ms(1000), wrong), Some(right));
+        time.hear_sentinel(ms(9000), SentinelId(2), wrong + 8_000_000);
+        assert_eq!(time.unix_us(ms(9000), wrong + 8_000_000), None);
     }
 }
