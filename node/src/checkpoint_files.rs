@@ -326,18 +326,21 @@ pub(crate) fn is_missing(folder: &Path, index: LogIndex) -> bool {
     }
 }
 
-/// The whole one with the latest write, and when that was (ms), unless it is of an entry before `least`. One with a higher index
+/// The whole one with the latest write, unless it is of an entry before `least`. One with a higher index
 /// may be left of a history that was given up.
-pub(crate) fn newest_whole(folder: &Path, least: LogIndex) -> io::Result<Option<(LogIndex, u64)>> {
+pub(crate) fn newest_whole(
+    folder: &Path,
+    least: LogIndex,
+) -> io::Result<Option<(LogIndex, CheckpointSummary)>> {
     let mut by_time = Vec::new();
     for CheckpointFile { index, .. } in list(folder)? {
         let summary = CheckpointSummary::read(File::open(rdb_path(folder, index))?);
-        by_time.extend(summary.map(|summary| (summary.unix_ms, index)));
+        by_time.extend(summary.map(|summary| (summary, index)));
     }
-    by_time.sort_unstable();
-    for (unix_ms, index) in by_time.into_iter().rev().take_while(|(_, index)| *index >= least) {
+    by_time.sort_unstable_by_key(|(summary, index)| (summary.time_ms, *index));
+    for (summary, index) in by_time.into_iter().rev().take_while(|(_, index)| *index >= least) {
         if is_whole(folder, index)? {
-            return Ok(Some((index, unix_ms)));
+            return Ok(Some((index, summary)));
         }
     }
     Ok(None)

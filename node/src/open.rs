@@ -26,7 +26,7 @@ use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::log::{is_only_voter, is_surely_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
-use holdfast_engine::{Engine, EngineConfig, LoadError};
+use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
 use holdfast_proto::bugs::{self, Bug};
@@ -104,7 +104,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
         &self,
         _shard: ShardId,
         _least: LogIndex,
-    ) -> std::io::Result<Option<(LogIndex, u64)>> {
+    ) -> std::io::Result<Option<(LogIndex, CheckpointSummary)>> {
         Ok(None)
     }
 
@@ -356,7 +356,7 @@ impl ReplicaDisk for DataDisk {
         &self,
         shard: ShardId,
         least: LogIndex,
-    ) -> std::io::Result<Option<(LogIndex, u64)>> {
+    ) -> std::io::Result<Option<(LogIndex, CheckpointSummary)>> {
         checkpoint_files::newest_whole(&self.folder(shard), least)
     }
 

@@ -11,6 +11,12 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 
+/// When it was: by the clocks, for people, and in the shard's time, for comparing.
+struct LastWrite {
+    unix_ms: u64,
+    time_ms: u64,
+}
+
 /// What is left of a replica that must not run, if its shard could be founded anew from that. Blocks on the disk.
 pub(crate) fn remains(
     node: &NodeShared,
@@ -26,7 +32,9 @@ pub(crate) fn remains(
         let part = readable_part(log, shard, stored)?;
         // Otherwise the next start gives the present log up.
         if present.is_none() || part.last == stored.last {
-            found = Some((last_entry_ms(log, shard, Some(&part)), part));
+            // Its entries do not tell how far the clock was ahead.
+            let time_ms = last_entry_ms(log, shard, Some(&part));
+            found = Some((LastWrite { unix_ms: time_ms, time_ms }, part));
         }
         Ok(())
     };
@@ -40,7 +48,8 @@ pub(crate) fn remains(
     }
     let mut alone = None;
     if (found.is_some() || !has_log) && !bugs::active(Bug::CheckpointAloneWorthless) {
-        let (log_ms, log_end) = found.as_ref().map_or((0, 0), |(ms, part)| (*ms, part.last.0.0));
+        let (log_ms, log_end) =
+            found.as_ref().map_or((0, 0), |(at, part)| (at.time_ms, part.last.0.0));
         alone = match checkpoint_alone(disk, shard, raft_id, LogIndex(log_end + 1)) {
             Ok(alone) => alone,
             Err(error) if found.is_none() => return Err(error.into()),
@@ -48,10 +57,11 @@ pub(crate) fn remains(
             Err(_) => None,
         };
         // A replica that was founded anew keeps checkpoints of the history that was given up for a while.
-        alone
-            .take_if(|(last_write_ms, _)| what.replica.origin.is_some() && *last_write_ms < log_ms);
+        alone.take_if(|(at, _)| what.replica.origin.is_some() && at.time_ms < log_ms);
     }
-    for (last_entry_ms, stored) in [alone, found].into_iter().flatten() {
+    for (LastWrite { unix_ms: last_entry_ms, time_ms: shard_time_ms }, stored) in
+        [alone, found].into_iter().flatten()
+    {
         let (recorded, (last_index, last_term)) = (stored.checkpoint.index, stored.last);
         let is_usable = last_index > StoredState::GENESIS
             && stored.contradiction().is_none()
@@ -65,7 +75,14 @@ pub(crate) fn remains(
         if is_usable {
             let (raft_id, node, last_term, last_index) =
                 (raft_id.0, node.node.0, last_term.0, last_index.0);
-            return Ok(Some(v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms }));
+            return Ok(Some(v1::ShardCopy {
+                raft_id,
+                node,
+                last_term,
+                last_index,
+                last_entry_ms,
+                shard_time_ms,
+            }));
         }
     }
     Ok(None)
@@ -78,12 +95,12 @@ fn checkpoint_alone(
     shard: ShardId,
     raft_id: RaftId,
     least: LogIndex,
-) -> std::io::Result<Option<(u64, StoredState)>> {
-    Ok(disk.newest_checkpoint(shard, least)?.map(|(index, last_write_ms)| {
+) -> std::io::Result<Option<(LastWrite, StoredState)>> {
+    Ok(disk.newest_checkpoint(shard, least)?.map(|(index, summary)| {
         let mut stored = StoredState::founding(raft_id, &[raft_id]);
         (stored.checkpoint.index, stored.hard_state.commit) = (index, index);
         (stored.truncated.0, stored.last.0) = (index, index);
-        (last_write_ms, stored)
+        (LastWrite { unix_ms: summary.unix_ms, time_ms: summary.time_ms }, stored)
     }))
 }
 

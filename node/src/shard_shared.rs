@@ -495,6 +495,7 @@ impl ShardShared {
             (status.digest_index, status.digest) = (index.0, Bytes::copy_from_slice(&digest));
         }
         let time_ms = self.opened_at_ms.max(self.cluster_time_ms());
+        status.shard_time_ms = time_ms;
         status.last_entry_ms = time_ms.saturating_add_signed(self.clock_ahead_ms());
         status
     }

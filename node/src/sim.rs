@@ -36,7 +36,7 @@ use holdfast_consensus::log::writer::{LogQueue, SharedSideRecord};
 use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, Replica, ReplicaConfig, Role, StoredState,
 };
-use holdfast_engine::{Engine, EngineConfig};
+use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_platform::clock;
 use holdfast_platform::mtls::Mtls;
 use holdfast_proto::frame::whole_frames_len;
@@ -116,20 +116,15 @@ impl ReplicaDisk for Disk {
         &self,
         shard: ShardId,
         least: LogIndex,
-    ) -> std::io::Result<Option<(LogIndex, u64)>> {
+    ) -> std::io::Result<Option<(LogIndex, CheckpointSummary)>> {
         let files = lock(&self.checkpoints.files);
         let whole = files.iter().filter(|((of, index), file)| {
             *of == shard && *index >= least && crc32fast::hash(&file.bytes) == file.crc32
         });
         let dated = whole.filter_map(|((_, index), file)| {
-            Some((
-                holdfast_engine::CheckpointSummary::read(std::io::Cursor::new(&file.bytes))
-                    .ok()?
-                    .unix_ms,
-                *index,
-            ))
+            Some((*index, CheckpointSummary::read(std::io::Cursor::new(&file.bytes)).ok()?))
         });
-        Ok(dated.max().map(|(unix_ms, index)| (index, unix_ms)))
+        Ok(dated.max_by_key(|(index, summary)| (summary.time_ms, *index)))
     }
 
     fn pass_mark_on(&self, _shard: ShardId, former: RaftId, raft_id: RaftId) {

@@ -14,6 +14,8 @@ const TAIL_BYTES: i64 = 96;
 pub struct CheckpointSummary {
     /// What clocks showed at the last entry that is in it.
     pub unix_ms: u64,
+    /// The shard's time then, which no setting of clocks moves.
+    pub time_ms: u64,
     pub keys: u64,
 }
 
@@ -42,6 +44,6 @@ impl CheckpointSummary {
         let after_name = &tail[at.ok_or(LoadError::Incomplete)? + name.len()..];
         let totals = Section::open(Decoder::new(Slice(after_name)).string()?)?.totals()?;
         let unix_ms = head.time_ms.saturating_add_signed(head.clock_ahead_ms);
-        Ok(Self { unix_ms, keys: totals.keys })
+        Ok(Self { unix_ms, time_ms: head.time_ms, keys: totals.keys })
     }
 }

@@ -156,7 +156,11 @@ fn add_damaged(
 fn has_more(one: &v1::ShardCopy, other: &v1::ShardCopy) -> bool {
     if one.is_checkpoint_alone() {
         // All that is in it was committed. If it is older all the same, it is left of a history that was given up.
-        return one.last_index > other.last_index && one.last_entry_ms >= other.last_entry_ms;
+        let is_older = match (one.shard_time_ms, other.shard_time_ms) {
+            (0, _) | (_, 0) => one.last_entry_ms < other.last_entry_ms,
+            (one, other) => one < other,
+        };
+        return one.last_index > other.last_index && !is_older;
     }
     (one.last_term, one.last_index) > (other.last_term, other.last_index)
 }
@@ -309,6 +313,7 @@ fn copy(view: &ClusterView, shard: ShardId, replica: &v1::ReplicaInfo) -> Option
         last_term: status.last_term,
         last_index: status.last_index,
         last_entry_ms: status.last_entry_ms,
+        shard_time_ms: status.shard_time_ms,
     })
 }
 
@@ -413,7 +418,8 @@ mod tests {
             verdict(&mut view, node, Verdict::Up);
             view.nodes.get_mut(&NodeId(node)).unwrap().replicas.clear();
             let raft_id = 10 + node;
-            let remains = v1::ShardCopy { raft_id, node, last_term, last_index, last_entry_ms: 0 };
+            let remains =
+                v1::ShardCopy { raft_id, node, last_term, last_index, ..Default::default() };
             lost.insert(RaftId(raft_id), Remains::Copy(remains));
         }
         (view, lost)
@@ -438,8 +444,14 @@ mod tests {
         let order = |last_index, last_entry_ms| {
             let (mut view, mut lost) = damaged([0, 40]);
             status_mut(&mut view, 3).last_entry_ms = 1000;
-            let alone =
-                v1::ShardCopy { raft_id: 11, node: 1, last_term: 1, last_index, last_entry_ms };
+            let alone = v1::ShardCopy {
+                raft_id: 11,
+                node: 1,
+                last_term: 1,
+                last_index,
+                last_entry_ms,
+                shard_time_ms: 0,
+            };
             lost.insert(RaftId(11), Remains::Copy(alone));
             offered(&view, &lost).unwrap()
         };
@@ -646,5 +658,19 @@ mod tests {
         assert_eq!((found.copies[0].node, &found.put_back[..]), (1, &[3][..]));
         status_mut(&mut view, 1).last_index = 20;
         assert_eq!(look(&view, &[]).copies[0].node, 3);
+    }
+
+    #[test]
+    fn a_checkpoint_is_not_older_because_the_clocks_were_set_back() {
+        let copy = |last_term, last_index, last_entry_ms, shard_time_ms| v1::ShardCopy {
+            last_term,
+            last_index,
+            last_entry_ms,
+            shard_time_ms,
+            ..Default::default()
+        };
+        let (checkpoint, log) = (copy(1, 900, 1000, 9000), copy(4, 500, 8000, 8000));
+        assert!(checkpoint.is_checkpoint_alone() && has_more(&checkpoint, &log));
+        assert!(!has_more(&copy(1, 900, 9000, 7000), &log));
     }
 }

@@ -377,7 +377,7 @@ fn what_others_say_is_kept_at_a_bearable_length() {
 fn a_shard_is_founded_anew_with_one_voter_and_new_ids() {
     let mut state = cluster();
     let from =
-        v1::ShardCopy { raft_id: 2, node: 2, last_term: 4, last_index: 40, last_entry_ms: 0 };
+        v1::ShardCopy { raft_id: 2, node: 2, last_term: 4, last_index: 40, ..Default::default() };
     let refound = |epoch, from| {
         Command::RefoundShard(RefoundShard { shard: 1, expected_epoch: epoch, from, term: 9 })
     };
