@@ -31,7 +31,9 @@ pub struct ReplyBounds {
     /// For records that are sent again.
     kept: usize,
     /// The same where a reply has what was taken out of the data.
-    kept_taken: usize,
+    pub(crate) kept_taken: usize,
+    /// Beyond this, what is kept already is given up: data have come in its place.
+    pub(crate) kept_borne: usize,
     /// Of what one record or read tells others.
     pub(crate) effects: usize,
     /// Of the copies from which one read makes its reply.
@@ -52,8 +54,8 @@ impl ReplyBounds {
             // Records are put off before that, unless their replies may be others on other replicas.
             entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
-            // A checkpoint may hold them once more.
             kept_taken: (left / 2 / shards.max(1)).max(ANSWERED_MIN),
+            kept_borne: (left / shards.max(1)).max(ANSWERED_MIN),
             effects: (left / 4).max(EFFECTS_MIN),
             operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),
         }

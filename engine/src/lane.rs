@@ -20,6 +20,10 @@ pub(crate) const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Replies up to here are kept whatever there is.
 pub(crate) const SHORT_REPLY: usize = 1024;
 
+/// In place of a reply that is not kept.
+pub(crate) const LOST: &[u8] =
+    b"-ERR The command was executed, but its reply was lost with the primary\r\n";
+
 /// A reply kept for the case that its record is sent again. The common ones take no memory of
 /// their own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,12 +170,32 @@ impl Lanes {
     /// the primary dies before the reply has left.
     #[inline]
     pub(crate) fn to_keep(&self, reply: &[u8], bytes_max: usize) -> Kept {
-        const LOST: &[u8] =
-            b"-ERR The command was executed, but its reply was lost with the primary\r\n";
         let fits = reply.len() <= SHORT_REPLY
             || self.kept + reply.len() <= bytes_max
             || bugs::active(Bug::KeptRepliesPileUp);
         Kept::from_bytes(if fits { reply } else { LOST })
+    }
+
+    /// Keeps of long replies only that their commands were executed, until all take no more than `bytes_max`.
+    pub(crate) fn shed(&mut self, bytes_max: usize) {
+        // The longest first: few clients lose theirs then.
+        for len_max in [1 << 20, 32 << 10, SHORT_REPLY] {
+            self.shed_beyond(len_max, bytes_max);
+        }
+    }
+
+    fn shed_beyond(&mut self, len_max: usize, bytes_max: usize) {
+        let replies = self.slots.iter_mut().flatten().flat_map(|lane| {
+            let blocked = lane.blocked.iter_mut().filter_map(|blocked| blocked.reply.as_mut());
+            lane.replies.iter_mut().chain(blocked)
+        });
+        for reply in replies.filter(|it| matches!(it, Kept::Bytes(it) if it.0.len() > len_max)) {
+            if self.kept <= bytes_max {
+                break;
+            }
+            self.kept -= std::mem::replace(reply, Kept::from_bytes(LOST)).memory();
+            self.kept += reply.memory();
+        }
     }
 
     /// Keeps the reply of the record that was just executed.

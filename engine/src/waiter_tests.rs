@@ -463,3 +463,19 @@ fn a_time_out_does_not_wait_behind_any_number_that_are_left_over() {
         assert!(due.any(|(.., seq)| seq == 1));
     }
 }
+
+#[test]
+fn but_not_all_in_a_checkpoint_nor_when_their_node_has_filled_up() {
+    let mut client = with_waiters_left_over();
+    (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
+    client.engine.bound_replies(crate::ReplyBounds::within(300 << 20, 1, true));
+    client.all("LPOP k 34");
+    let kept_mib = [300, 120, 80].map(|left_mib| {
+        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        client.engine.shed_replies();
+        client.engine.clients_memory() >> 20
+    });
+    assert_eq!(kept_mib, [100, 100, 30]);
+    client.restart();
+    assert_eq!(client.engine.clients_memory() >> 20, 14);
+}

@@ -7,7 +7,7 @@ use super::load::LoadError;
 use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
 use crate::config::EncodingLimits;
 use crate::engine::Engine;
-use crate::lane::{BlockedCommand, Kept, Lane, Payload, Replies};
+use crate::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
 use crate::level::LEVEL;
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
@@ -124,11 +124,14 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
 }
 
 pub(super) fn write_lanes(slot: Slot, lanes: &[Lane], out: &mut Vec<u8>) {
+    // What is not handed out yet is held several times, and so is a section while it is loaded.
+    const LONG_REPLIES_BYTES_MAX: usize = 16 << 20;
+    let mut room = LONG_REPLIES_BYTES_MAX.saturating_sub(out.len());
     section(LANES, out, |out| {
         length(slot.get().into(), out);
         length(lanes.len() as u64, out);
         for lane in lanes {
-            write_lane(lane, out);
+            write_lane(lane, &mut room, out);
         }
     });
 }
@@ -181,17 +184,18 @@ fn write_functions(functions: &[Function], out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn write_lane(lane: &Lane, out: &mut Vec<u8>) {
+/// Long replies take their bytes off `room`; of those that do not fit it says only that their commands were executed.
+pub(crate) fn write_lane(lane: &Lane, room: &mut usize, out: &mut Vec<u8>) {
     length(lane.worker.0, out);
     length(lane.next, out);
     length(lane.replies.len() as u64, out);
     for reply in &lane.replies {
-        write_kept(Some(reply), out);
+        write_kept(Some(reply), room, out);
     }
     length(lane.blocked.len() as u64, out);
     for blocked in &lane.blocked {
         length(blocked.seq, out);
-        write_kept(blocked.reply.as_ref(), out);
+        write_kept(blocked.reply.as_ref(), room, out);
     }
 }
 
@@ -201,7 +205,7 @@ const KEPT_INT: u8 = 2;
 const KEPT_BYTES: u8 = 3;
 const KEPT_BLOCKED: u8 = 4;
 
-fn write_kept(kept: Option<&Kept>, out: &mut Vec<u8>) {
+fn write_kept(kept: Option<&Kept>, room: &mut usize, out: &mut Vec<u8>) {
     match kept {
         None => out.push(KEPT_NOTHING),
         Some(Kept::Ok) => out.push(KEPT_OK),
@@ -211,7 +215,10 @@ fn write_kept(kept: Option<&Kept>, out: &mut Vec<u8>) {
         }
         Some(Kept::Bytes(payload)) => {
             out.push(KEPT_BYTES);
-            plain_string(&payload.0, out);
+            let long = if payload.0.len() > SHORT_REPLY { payload.0.len() } else { 0 };
+            let left = room.checked_sub(long);
+            *room = left.unwrap_or(*room);
+            plain_string(if left.is_some() { &payload.0 } else { LOST }, out);
         }
         Some(Kept::Blocked) => out.push(KEPT_BLOCKED),
     }

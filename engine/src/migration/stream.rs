@@ -7,7 +7,7 @@ use crate::checkpoint::sections::{Section, write_lane, write_registered, write_w
 use crate::config::EngineConfig;
 use crate::entry::{Deadline, Entry};
 use crate::evict::Access;
-use crate::lane::Lane;
+use crate::lane::{KEPT_BYTES_MAX, Lane};
 use crate::rdb::encode::{StringWriter, length, plain_string};
 use crate::rdb::value::Stored;
 use crate::rdb::{self, kind};
@@ -102,7 +102,8 @@ impl Writer {
     pub(super) fn lane(&mut self, slot: Slot, lane: &Lane) {
         self.item(LANE, |out, _| {
             length(slot.get().into(), out);
-            write_lane(lane, out);
+            let mut room = KEPT_BYTES_MAX;
+            write_lane(lane, &mut room, out);
         });
     }
 

@@ -123,6 +123,7 @@ impl Executor {
         self.count_replicas();
         self.renew_code_room();
         self.bound_buffers();
+        self.engine.shed_replies();
         self.engine.drop_idle_code();
         self.matching = Allowance::default();
         self.tell_of_dropped_messages();
