@@ -160,10 +160,16 @@ impl TlsFiles {
         let mut config = builder
             .with_single_cert(chain, key)
             .with_context(|| format!("using the certificate {}", self.cert.display()))?;
-        config.ticketer =
-            rustls::crypto::aws_lc_rs::Ticketer::new().context("making ticket keys")?;
-        // One ticket is enough for a client that comes back; each costs a record per handshake.
-        config.send_tls13_tickets = 1;
+        if self.client_ca.is_some() {
+            // A resumed session would outlive its client's certificate, and get the next ticket.
+            config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        } else {
+            config.ticketer =
+                rustls::crypto::aws_lc_rs::Ticketer::new().context("making ticket keys")?;
+            // One ticket is enough for a client that comes back; each costs a record per handshake.
+            config.send_tls13_tickets = 1;
+        }
         config.ignore_client_order = true;
         Ok(config)
     }
@@ -238,6 +244,19 @@ mod tests {
         let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
         write(&files, last_year);
         files
+    }
+
+    #[test]
+    fn no_session_is_resumed_where_clients_show_certificates() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut files = written(folder.path(), "own", 3000);
+        let resumes = |files: &TlsFiles| {
+            let config = files.load().unwrap();
+            config.ticketer.enabled() || config.session_storage.can_cache()
+        };
+        assert!(resumes(&files));
+        files.client_ca = Some(files.cert.clone());
+        assert!(!resumes(&files));
     }
 
     #[test]
