@@ -51,6 +51,12 @@ impl ClusterClock {
         self.hear_witness(Witness::Sentinel(heartbeat.sentinel), heartbeat.earliest_us);
     }
 
+    /// Of whichever sentinel has answered; from now on each tells with its heartbeats.
+    pub(crate) fn hear_registration(&self, reply: &v1::RegisterNodeReply) {
+        self.hear(0, reply.time_us);
+        self.hear_witness(Witness::Sentinel(0), reply.earliest_us);
+    }
+
     /// Whoever is elected has heard another machine by then, also before any sentinel runs.
     pub(crate) fn hear_vote(&self, vote: &v1::RaftMessage) {
         self.hear_witness(Witness::Voter(vote.from), vote.unix_us);
@@ -95,7 +101,10 @@ impl ClusterClock {
         said.hear(now, sentinel, time_us);
         if let Some(distance) = said.majority(now, None) {
             self.distance.store(distance, Ordering::Relaxed);
-            *lock(&self.agreed_at) = now;
+            // What was said seconds ago has a voice too.
+            if clocks::agree(clocks::distance(now, time_us), distance) {
+                *lock(&self.agreed_at) = now;
+            }
         }
     }
 
@@ -190,6 +199,12 @@ mod tests {
         at(21, UNIX);
         clock.hear(1, UNIX + HOUR + 11_000_000);
         assert!(!clock.awaits_majority());
+        // It is set back during a short silence.
+        for ms in [24_000, 24_300, 24_600] {
+            clock::set_virtual(Duration::from_millis(ms), UNIX);
+            clock.hear(1, UNIX + ms * 1000);
+            assert!(clock.awaits_majority(), "{ms}");
+        }
     }
 
     #[test]
@@ -221,6 +236,9 @@ mod tests {
     fn without_a_majority_only_the_earliest_clock_lets_time_pass() {
         let clock = ClusterClock::default();
         at(10, UNIX + HOUR);
+        let earliest_us = UNIX + 5;
+        clock.hear_registration(&v1::RegisterNodeReply { earliest_us, ..Default::default() });
+        assert_eq!(clock.surely_reached_us(), earliest_us);
         clock.hear_heartbeat(&v1::HeartbeatRequest { earliest_us: UNIX, ..Default::default() });
         assert_eq!((clock.surely_reached_us(), clock.unix_us()), (UNIX, UNIX + HOUR));
         clock.hear_vote(&v1::RaftMessage { unix_us: UNIX - 5, ..Default::default() });

@@ -405,14 +405,13 @@ impl Joining<'_> {
                         v1::RegisterNodeReply {
                             id: identity.node_id,
                             topology: Some(known),
-                            time_us: 0,
+                            ..Default::default()
                         }
                     }
                 }
             }
         };
-        // Whoever answered; from now on each sentinel tells with its heartbeats.
-        clock.hear(0, reply.time_us);
+        clock.hear_registration(&reply);
         if identity.node_id != reply.id {
             identity.node_id = reply.id;
             data.record(&identity)?;

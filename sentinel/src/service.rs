@@ -320,8 +320,8 @@ impl Api for Service {
             return Err(Status::internal("registration gave no id"));
         };
         let topology = Some(roles::for_node(self.topology()));
-        let time_us = self.sentinel.sight.time_us();
-        Ok(Response::new(v1::RegisterNodeReply { id, topology, time_us }))
+        let (time_us, earliest_us) = self.sentinel.sight.times_us();
+        Ok(Response::new(v1::RegisterNodeReply { id, topology, time_us, earliest_us }))
     }
 
     async fn remember_folder(

@@ -104,6 +104,11 @@ impl Sight {
         self.lock().now(clock::monotonic(), clock::wall_us())
     }
 
+    /// See [`Heard::times_us`].
+    pub(crate) fn times_us(&self) -> (u64, u64) {
+        self.lock().times_us(clock::monotonic(), clock::wall_us())
+    }
+
     /// See [`Heard::time_us`].
     pub(crate) fn time_us(&self) -> u64 {
         self.lock().time_us(clock::monotonic(), clock::wall_us())

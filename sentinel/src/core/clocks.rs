@@ -23,7 +23,7 @@ pub struct ClusterTime {
     heard: Clocks<Whose>,
     sentinels: usize,
     nodes: usize,
-    /// From the monotonic clock to the time that was last agreed.
+    /// From the monotonic clock to the time that was last confirmed.
     agreed: Cell<Option<i64>>,
 }
 
@@ -44,19 +44,41 @@ impl ClusterTime {
     /// The time; `own_us` is what this machine's clock shows. `None` if no majority agrees.
     ///
     /// One of those that are heard is not enough: the first machine that boots would be one by itself. Most sentinels are,
-    /// unless they were outvoted before they ceased to hear the nodes.
+    /// unless the nodes outvote them, or have done so before they ceased to be heard.
     pub fn unix_us(&self, now: Duration, own_us: u64) -> Option<u64> {
-        let distance = self.heard.majority(now, Some(own_us))?;
-        let own = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
-        let others = || self.heard.distances(now).filter(|(_, it)| clocks::agree(*it, distance));
-        let sentinels = own + others().filter(|(it, _)| matches!(it, Whose::Sentinel(_))).count();
-        let of_all = 2 * (own + others().count()) > self.sentinels + self.nodes;
-        let is_as_before = self.agreed.get().is_none_or(|before| clocks::agree(before, distance));
-        let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels && is_as_before;
-        (self.sentinels > 0 && (of_all || of_sentinels)).then(|| {
+        self.reckon(now, own_us).map(|(unix_us, _)| unix_us)
+    }
+
+    /// The same for nodes, which end keys by it: not before some of them have had their say.
+    pub fn confirmed_us(&self, now: Duration, own_us: u64) -> Option<u64> {
+        self.reckon(now, own_us).and_then(|(unix_us, is_confirmed)| is_confirmed.then_some(unix_us))
+    }
+
+    fn reckon(&self, now: Duration, own_us: u64) -> Option<(u64, bool)> {
+        let distance = self.heard.majority(now, Some(own_us)).filter(|_| self.sentinels > 0)?;
+        let mut sentinels = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
+        let (mut nodes, mut nodes_against) = (0, 0);
+        for (whose, other) in self.heard.distances(now) {
+            match (whose, clocks::agree(other, distance)) {
+                (Whose::Sentinel(_), agrees) => sentinels += usize::from(agrees),
+                (Whose::Node(_), true) => nodes += 1,
+                (Whose::Node(_), false) => nodes_against += 1,
+            }
+        }
+        let of_all = 2 * (sentinels + nodes) > self.sentinels + self.nodes;
+        let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels;
+        let is_confirmed = match self.agreed.get() {
+            _ if of_all => true,
+            _ if !of_sentinels => return None,
+            Some(before) if clocks::agree(before, distance) => true,
+            None if nodes > nodes_against => true,
+            None if nodes == nodes_against => false,
+            _ => return None,
+        };
+        if is_confirmed {
             self.agreed.set(Some(distance));
-            (now.as_micros() as i64 + distance) as u64
-        })
+        }
+        Some(((now.as_micros() as i64 + distance) as u64, is_confirmed))
     }
 
     /// The earliest that any clock shows.
@@ -120,5 +142,21 @@ mod tests {
         assert_eq!(time.unix_us(ms(1000), wrong), Some(right));
         time.hear_sentinel(ms(9000), SentinelId(2), wrong + 8_000_000);
         assert_eq!(time.unix_us(ms(9000), wrong + 8_000_000), None);
+    }
+
+    #[test]
+    fn nor_do_they_tell_nodes_the_time_because_they_have_started_first() {
+        let (now, right, wrong) = (ms(1000), 1 << 50, 1 << 51);
+        for (of_node, told) in [(right, None), (wrong, Some(wrong))] {
+            let mut time = ClusterTime::default();
+            time.expect(3, 5);
+            time.hear_sentinel(now, SentinelId(2), wrong);
+            assert_eq!(
+                (time.unix_us(now, wrong), time.confirmed_us(now, wrong)),
+                (Some(wrong), None)
+            );
+            time.hear_node(now, NodeId(1), of_node);
+            assert_eq!(time.confirmed_us(now, wrong), told);
+        }
     }
 }

@@ -100,7 +100,7 @@ impl Heard {
     }
 
     /// What most of the cluster's clocks show, in µs since the Unix epoch; `own` is this machine's.
-    /// 0 if no majority agrees: as the heartbeats tell it.
+    /// 0 if no majority agrees.
     pub fn time_us(&self, now: Duration, own_us: u64) -> u64 {
         self.time.unix_us(now, own_us).unwrap_or(0)
     }
@@ -115,7 +115,7 @@ impl Heard {
 
     /// `time_us` and `earliest_us` of a heartbeat.
     pub fn times_us(&self, now: Duration, own_us: u64) -> (u64, u64) {
-        match self.time.unix_us(now, own_us) {
+        match self.time.confirmed_us(now, own_us) {
             Some(time_us) => (time_us, 0),
             None => (0, self.time.earliest_us(now, own_us)),
         }
