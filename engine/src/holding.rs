@@ -30,7 +30,7 @@ pub struct ReplyBounds {
     entry: usize,
     /// For records that are sent again.
     kept: usize,
-    /// The same where a reply has what was taken out of the data.
+    /// The same where a reply is short, or has what was taken out of the data.
     pub(crate) kept_taken: usize,
     /// Beyond this, what is kept already is given up: data have come in its place.
     pub(crate) kept_borne: usize,
@@ -46,6 +46,7 @@ impl ReplyBounds {
         let left = if bugs::active(Bug::RepliesBeyondNode) { usize::MAX } else { left };
         // They are held twice, and all shards may replay at once.
         let spare = (left / 4 / shards.max(1)).max(SPARE_MIN);
+        let share = |bytes: usize| (bytes.max(ANSWERED_MIN) / shards.max(1)).max(2 * SPARE_MIN);
         // Some of it is kept.
         let record = (left / 3).max(ANSWERED_MIN);
         Self {
@@ -54,8 +55,8 @@ impl ReplyBounds {
             // Records are put off before that, unless their replies may be others on other replicas.
             entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
-            kept_taken: (left / 2 / shards.max(1)).max(ANSWERED_MIN),
-            kept_borne: (left / shards.max(1)).max(ANSWERED_MIN),
+            kept_taken: share(left / 2),
+            kept_borne: share(left),
             effects: (left / 4).max(EFFECTS_MIN),
             operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),
         }
@@ -66,7 +67,12 @@ impl ReplyBounds {
     #[inline]
     pub(crate) fn kept_with(&self, len: usize, freed: usize) -> usize {
         let has_taken = freed > len / 2 && !bugs::active(Bug::TakenElementsNotKept);
-        if has_taken { self.kept_taken } else { self.kept }
+        match has_taken {
+            // Long ones of others do not take all their room.
+            _ if len <= SHORT_REPLY => self.kept_taken + SPARE_MIN,
+            true => self.kept_taken,
+            false => self.kept,
+        }
     }
 }
 

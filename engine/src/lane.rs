@@ -17,8 +17,10 @@ use std::ops::RangeInclusive;
 /// Kept replies of one shard together. Workers confirm long ones at once, so this is reached only with clients
 /// that have as much under way at a time.
 pub(crate) const KEPT_BYTES_MAX: usize = 64 << 20;
-/// Replies up to here are kept whatever there is.
+/// Replies up to here are always held, and kept much further than longer ones.
 pub(crate) const SHORT_REPLY: usize = 1024;
+/// Up to here they are kept whatever there is: to say that one is lost takes nearly as much.
+const TINY_REPLY: usize = 128;
 
 /// In place of a reply that is not kept.
 pub(crate) const LOST: &[u8] =
@@ -170,7 +172,7 @@ impl Lanes {
     /// the primary dies before the reply has left.
     #[inline]
     pub(crate) fn to_keep(&self, reply: &[u8], bytes_max: usize) -> Kept {
-        let fits = reply.len() <= SHORT_REPLY
+        let fits = reply.len() <= TINY_REPLY
             || self.kept + reply.len() <= bytes_max
             || bugs::active(Bug::KeptRepliesPileUp);
         Kept::from_bytes(if fits { reply } else { LOST })
@@ -179,7 +181,7 @@ impl Lanes {
     /// Keeps of long replies only that their commands were executed, until all take no more than `bytes_max`.
     pub(crate) fn shed(&mut self, bytes_max: usize) {
         // The longest first: few clients lose theirs then.
-        for len_max in [1 << 20, 32 << 10, SHORT_REPLY] {
+        for len_max in [1 << 20, 32 << 10, SHORT_REPLY, TINY_REPLY] {
             self.shed_beyond(len_max, bytes_max);
         }
     }

@@ -479,3 +479,15 @@ fn but_not_all_in_a_checkpoint_nor_when_their_node_has_filled_up() {
     client.restart();
     assert_eq!(client.engine.clients_memory() >> 20, 14);
 }
+
+#[test]
+fn short_replies_are_kept_further_than_long_ones_but_not_without_end() {
+    let mut client = Client::new();
+    client.engine.bound_replies(crate::ReplyBounds::within(0, 8, true));
+    client.run(&format!("RPUSH k {}", "x".repeat(1000)));
+    for seq in 2..16_000 {
+        let header = RecordHeader { first_unacked: 1, ..client.header(RecordOp::Command, seq) };
+        client.send(header, &encode("LMOVE k k LEFT RIGHT"));
+    }
+    assert_eq!(client.engine.clients_memory() >> 20, 12);
+}

@@ -20,12 +20,14 @@ const REPLY_OVERHEAD_BYTES: usize = 16;
 const PERIOD_US: u64 = 100_000;
 /// Of the slots that are due, so many are served at a time.
 const AT_ONCE: usize = 256;
+/// And all in which so much stays: clients can leave that in thousands of slots a second.
+const URGENT_BYTES: usize = 2048;
 
 /// Slots in which the shards may keep long replies that were received.
 #[derive(Default)]
 pub(super) struct LongReplies {
-    /// With the lane's next seq when it was looked at last.
-    slots: BTreeMap<Slot, u64>,
+    /// With the lane's next seq when it was looked at last, and the bytes that stay.
+    slots: BTreeMap<Slot, (u64, usize)>,
     looked_us: u64,
 }
 
@@ -40,7 +42,7 @@ impl Upstream {
         let (kept, total) = self.lanes.note_kept(request.slot, bytes + REPLY_OVERHEAD_BYTES);
         if kept >= if total < CROWDED_BYTES { LONG_BYTES } else { CROWDED_LONG_BYTES } {
             let next_seq = self.lanes.lane(request.slot).next_seq;
-            self.long_replies.slots.insert(request.slot, next_seq);
+            self.long_replies.slots.insert(request.slot, (next_seq, kept));
         }
     }
 
@@ -52,9 +54,10 @@ impl Upstream {
         }
         self.long_replies.looked_us = self.now_us;
         let mut idle = Vec::new();
-        for (slot, seen) in &mut self.long_replies.slots {
+        for (slot, (seen, kept)) in &mut self.long_replies.slots {
             let lane = self.lanes.lane(*slot);
-            if lane.next_seq == *seen && lane.unanswered.is_empty() && idle.len() < AT_ONCE {
+            let is_served = idle.len() < AT_ONCE || *kept >= URGENT_BYTES;
+            if lane.next_seq == *seen && lane.unanswered.is_empty() && is_served {
                 idle.push(*slot);
             }
             *seen = lane.next_seq;
