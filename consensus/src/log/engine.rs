@@ -184,6 +184,7 @@ impl RaftEngineStore {
             batch_compression_threshold: ReadableSize(0),
             ..Config::default()
         };
+        super::files::check_names(dir)?;
         power::lose_unsynced(dir)?;
         if let Ok(damage) = std::fs::read_to_string(dir.join(DAMAGE)) {
             // Once: who has no other log may not need that entry.

@@ -83,6 +83,27 @@ impl LogFiles {
     }
 }
 
+/// The library goes by the beginning and the end of a name: it would append to a copy that somebody has put beside a file.
+/// It panics at a name that is no text.
+pub(super) fn check_names(dir: &Path) -> Result<()> {
+    let misleads = |name: &str| {
+        let (stem, ending) = name.rsplit_once('.').unwrap_or_default();
+        let is_numbered = stem.get(..16).is_some_and(|number| number.parse::<u64>().is_ok());
+        is_numbered && stem.len() > 16 && matches!(ending, "raftlog" | "rewrite")
+    };
+    // What is wrong with the folder itself is told when the log is opened.
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_none_or(misleads) {
+            let path = entry.path();
+            return Err(Error::other(format!(
+                "{} is no file of the log, and could be taken for one: move it out of that folder",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
 pub(super) struct LogHandle {
     file: Arc<OpenFile>,
     read_failed: Arc<AtomicBool>,
@@ -287,6 +308,18 @@ mod tests {
         assert!(error.raw_os_error().is_some(), "{error:?}");
         assert!(log.truncate(0).is_err());
         assert_eq!(log.file_size().unwrap(), 100);
+    }
+
+    #[test]
+    fn a_copy_beside_a_file_is_not_taken_for_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let with = |name: &str| {
+            std::fs::write(folder.path().join(name), "").unwrap();
+            check_names(folder.path()).is_ok()
+        };
+        let harmless = ["0000000000000001.raftlog", "0000000000000001.raftlog.bak", "copy.raftlog"];
+        assert_eq!(harmless.map(with), [true; 3]);
+        assert!(!with("0000000000000001 (1).raftlog"));
     }
 
     #[test]
