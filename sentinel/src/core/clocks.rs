@@ -44,7 +44,8 @@ impl ClusterTime {
     /// The time; `own_us` is what this machine's clock shows. `None` if no majority agrees.
     ///
     /// One of those that are heard is not enough: the first machine that boots would be one by itself. Most sentinels are,
-    /// unless the nodes outvote them, or have done so before they ceased to be heard.
+    /// unless the nodes outvote them, or have done so before they ceased to be heard. What was agreed holds for as long as
+    /// those that are left show it.
     pub fn unix_us(&self, now: Duration, own_us: u64) -> Option<u64> {
         self.reckon(now, own_us).map(|(unix_us, _)| unix_us)
     }
@@ -69,8 +70,10 @@ impl ClusterTime {
         let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels;
         let is_confirmed = match self.agreed.get() {
             _ if of_all => true,
+            Some(before) if clocks::agree(before, distance) => {
+                of_sentinels && nodes > nodes_against
+            }
             _ if !of_sentinels => return None,
-            Some(before) if clocks::agree(before, distance) => true,
             None if nodes > nodes_against => true,
             None if nodes == nodes_against => false,
             _ => return None,
@@ -158,5 +161,26 @@ mod tests {
             time.hear_node(now, NodeId(1), of_node);
             assert_eq!(time.confirmed_us(now, wrong), told);
         }
+    }
+
+    /// The others may have been set right meanwhile.
+    #[test]
+    fn nor_what_was_agreed_before_a_cut() {
+        let (before, mut time) = (1 << 50, ClusterTime::default());
+        time.expect(3, 5);
+        (1..=5).for_each(|node| time.hear_node(ms(1000), NodeId(node), before));
+        assert_eq!(time.confirmed_us(ms(1000), before), Some(before));
+        time.hear_sentinel(ms(9000), SentinelId(2), before + 8_000_000);
+        assert_eq!(time.confirmed_us(ms(9000), before + 8_000_000), None);
+    }
+
+    #[test]
+    fn an_only_sentinel_keeps_the_time_while_spares_are_away() {
+        let (right, mut time) = (1 << 50, ClusterTime::default());
+        time.expect(1, 3);
+        (1..=3).for_each(|node| time.hear_node(ms(1000), NodeId(node), right));
+        assert_eq!(time.unix_us(ms(1000), right), Some(right));
+        time.hear_node(ms(9000), NodeId(1), right + 8_000_000);
+        assert_eq!(time.unix_us(ms(9000), right + 8_000_000), Some(right + 8_000_000));
     }
 }
