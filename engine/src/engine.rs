@@ -256,9 +256,7 @@ impl Engine {
 
     /// Now and then: gives up kept replies that its node has no room for any more. Their proxy may be gone.
     pub fn shed_replies(&mut self) {
-        if self.lanes.kept_bytes() > self.holding.bounds.kept_borne {
-            self.lanes.shed(self.holding.bounds.kept_taken / 2);
-        }
+        self.lanes.shed(self.holding.bounds.kept_borne, self.holding.bounds.kept_taken / 2);
     }
 
     /// The behaviour level of the last applied batch.

@@ -12,7 +12,8 @@ use holdfast_proto::ranges::Ranges;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::iter::Sum;
+use std::ops::{AddAssign, RangeInclusive, SubAssign};
 
 /// Kept replies of one shard together. Workers confirm long ones at once, so this is reached only with clients
 /// that have as much under way at a time.
@@ -68,12 +69,42 @@ impl Kept {
         }
     }
 
-    pub(crate) fn memory(&self) -> usize {
-        let payload = match self {
-            Self::Bytes(payload) => payload.0.len() + size_of::<Payload>() + 16,
-            _ => 0,
+    fn memory(&self) -> KeptBytes {
+        let Self::Bytes(payload) = self else {
+            return KeptBytes { all: size_of::<Self>(), bounded: 0 };
         };
-        size_of::<Self>() + payload
+        let all = size_of::<Self>() + size_of::<Payload>() + 16 + payload.0.len();
+        KeptBytes { all, bounded: if payload.0.len() > TINY_REPLY { all } else { 0 } }
+    }
+}
+
+/// What kept replies take.
+#[derive(Clone, Copy, Debug, Default)]
+struct KeptBytes {
+    all: usize,
+    /// Without tiny ones. Each lane may have some for good, and they must not leave others no room.
+    bounded: usize,
+}
+
+impl AddAssign for KeptBytes {
+    fn add_assign(&mut self, more: Self) {
+        self.all += more.all;
+        self.bounded += more.bounded;
+    }
+}
+
+impl SubAssign for KeptBytes {
+    fn sub_assign(&mut self, less: Self) {
+        self.all -= less.all;
+        self.bounded -= less.bounded;
+    }
+}
+
+impl Sum for KeptBytes {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        let mut sum = Self::default();
+        parts.for_each(|part| sum += part);
+        sum
     }
 }
 
@@ -133,8 +164,7 @@ pub(crate) struct Lanes {
     /// The highest id that has had a lane.
     last_worker: u64,
     count: usize,
-    /// Bytes of kept replies.
-    kept: usize,
+    kept: KeptBytes,
     /// Of the checkpoint under way.
     pub(crate) recorder: Option<Box<LaneRecorder>>,
 }
@@ -173,13 +203,16 @@ impl Lanes {
     #[inline]
     pub(crate) fn to_keep(&self, reply: &[u8], bytes_max: usize) -> Kept {
         let fits = reply.len() <= TINY_REPLY
-            || self.kept + reply.len() <= bytes_max
+            || self.kept.bounded + reply.len() <= bytes_max
             || bugs::active(Bug::KeptRepliesPileUp);
         Kept::from_bytes(if fits { reply } else { LOST })
     }
 
-    /// Keeps of long replies only that their commands were executed, until all take no more than `bytes_max`.
-    pub(crate) fn shed(&mut self, bytes_max: usize) {
+    /// Keeps of long replies only that their commands were executed, if they take over `borne`: until they take `bytes_max`.
+    pub(crate) fn shed(&mut self, borne: usize, bytes_max: usize) {
+        if self.kept.bounded <= borne {
+            return;
+        }
         // The longest first: few clients lose theirs then.
         for len_max in [1 << 20, 32 << 10, SHORT_REPLY, TINY_REPLY] {
             self.shed_beyond(len_max, bytes_max);
@@ -192,7 +225,7 @@ impl Lanes {
             lane.replies.iter_mut().chain(blocked)
         });
         for reply in replies.filter(|it| matches!(it, Kept::Bytes(it) if it.0.len() > len_max)) {
-            if self.kept <= bytes_max {
+            if self.kept.bounded <= bytes_max {
                 break;
             }
             self.kept -= std::mem::replace(reply, Kept::from_bytes(LOST)).memory();
@@ -230,7 +263,7 @@ impl Lanes {
         let Some(at) = lane.blocked.iter().position(|blocked| blocked.seq == seq) else {
             return false;
         };
-        let memory = lane.blocked.remove(at).reply.map_or(0, |reply| reply.memory());
+        let memory = lane.blocked.remove(at).reply.map(|reply| reply.memory()).unwrap_or_default();
         // Nothing counts the room, and each slot has a lane.
         if lane.blocked.capacity() > 4 * lane.blocked.len().max(1) {
             lane.blocked.shrink_to_fit();
@@ -366,12 +399,12 @@ impl Lanes {
     pub(crate) fn memory(&self) -> usize {
         self.slots.len() * size_of::<Vec<Lane>>()
             + self.count * (size_of::<Lane>() + 16)
-            + self.kept
+            + self.kept.all
     }
 
     /// The part of it that is replies.
     pub(crate) fn kept_bytes(&self) -> usize {
-        self.kept
+        self.kept.all
     }
 
     fn lane(&self, slot: Slot, worker: WorkerId) -> Option<&Lane> {
@@ -409,11 +442,11 @@ impl Lanes {
 impl Lane {
     /// Forgets the replies below `first_unacked`; returns their bytes. While less than half of a
     /// long row is confirmed it stays, so that moving the rest costs constant time on average.
-    fn confirm(&mut self, first_unacked: u64) -> usize {
+    fn confirm(&mut self, first_unacked: u64) -> KeptBytes {
         let first = self.next - self.replies.len() as u64;
         let confirmed = first_unacked.saturating_sub(first).min(self.replies.len() as u64) as usize;
         if confirmed * 2 < self.replies.len() || confirmed == 0 {
-            return 0;
+            return KeptBytes::default();
         }
         let freed = self.replies.drain(..confirmed).map(|reply| reply.memory()).sum();
         if self.replies.is_empty() && self.replies.spilled() {
@@ -436,7 +469,7 @@ impl Lane {
         }
     }
 
-    fn kept_memory(&self) -> usize {
+    fn kept_memory(&self) -> KeptBytes {
         let blocked = self.blocked.iter().filter_map(|blocked| blocked.reply.as_ref());
         self.replies.iter().chain(blocked).map(Kept::memory).sum()
     }
@@ -485,6 +518,17 @@ mod tests {
         assert!(reply.0.starts_with(b"-ERR The command was executed"));
         // All are confirmed: there is room for long ones again.
         assert_eq!(lanes.admit(slot, worker, 11, 11), Admission::Execute);
-        assert_eq!(lanes.kept, 0);
+        assert_eq!((lanes.kept.all, lanes.kept.bounded), (0, 0));
+    }
+
+    #[test]
+    fn tiny_replies_that_rest_in_lanes_leave_others_their_room() {
+        let (mut lanes, slot) = (Lanes::default(), Slot::default());
+        for worker in (1..=100).map(WorkerId) {
+            assert_eq!(lanes.admit(slot, worker, 1, 1), Admission::Execute);
+            lanes.keep(slot, worker, lanes.to_keep(&[b'x'; 100], 0));
+        }
+        assert!(lanes.kept_bytes() > 10_000);
+        assert_eq!(lanes.to_keep(&[b'x'; 2000], 4000), Kept::from_bytes(&[b'x'; 2000]));
     }
 }
