@@ -56,7 +56,7 @@ impl ReplyBounds {
             entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
             kept_taken: share(left / 2),
-            kept_borne: share(left) + SPARE_MIN,
+            kept_borne: share(left).saturating_add(SPARE_MIN),
             effects: (left / 4).max(EFFECTS_MIN),
             operands: Scratch::of_bytes((left / 4 * 3).max(OPERANDS_MIN)),
         }
