@@ -577,13 +577,13 @@ fn a_long_reply_that_was_read_leaves_no_buffer() {
 
 #[test]
 fn a_long_request_that_is_processed_leaves_no_buffer() {
-    for rest in ["", "*"] {
+    for (len, rest) in [(MIB, ""), (MIB, "*"), (60 * KIB, "*")] {
         let mut world = World::new(1);
         let client = world.client();
-        let echo = format!("*2\r\n$4\r\nECHO\r\n${MIB}\r\n{}\r\n{rest}", "x".repeat(MIB));
+        let echo = format!("*2\r\n$4\r\nECHO\r\n${len}\r\n{}\r\n{rest}", "x".repeat(len));
         assert_eq!(pour(&mut world, client, echo.as_bytes()), echo.len());
         let input = &mut world.core.clients.get_mut(client.index).unwrap().input;
-        assert!(*input == rest && !input.try_reclaim(100_000), "{rest}");
+        assert!(*input == rest && !input.try_reclaim(20_000), "{len} {rest}");
     }
 }
 
