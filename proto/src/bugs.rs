@@ -613,6 +613,24 @@ bugs! {
         ProcessedInputKept,
         /// An open transaction counts with the bytes of its commands alone.
         QueueUncounted,
+        /// Slots with many tiny replies are confirmed only some hundreds at a time.
+        TinyRepliesWaitTheirTurn,
+        /// A proxy goes on refusing writes for what a primary has said of its disks in an earlier term.
+        FullDisksOfFormerTerm,
+        /// A consumer keeps the memory of the pending entries that others have claimed.
+        LeavesKeepTheirRoom,
+        /// Keys get their first time to live however far beyond its limit the shard is.
+        DeadlinesNotCounted,
+        /// A packed value that a record has unpacked and renamed stays a table.
+        RenamedValuesStayTables,
+        /// All copies of a table that has shrunk are tables, and count as packed.
+        SmallTablesCopiedAsTables,
+        /// Without TLS, Raft messages are taken as TCP has delivered them.
+        PeerFramesUnchecked,
+        /// Most sentinels and a node that were cut off together tell all nodes their time.
+        MinorityTellsTime,
+        /// A value that a record or read has unpacked stays a table if the limits were lowered since it was made.
+        RepackedByLoweredLimits,
     }
 }
 
