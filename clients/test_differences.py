@@ -190,31 +190,27 @@ class Blocking(Servers):
         self.assertEqual(self.same(program), 0)
 
     def test_a_pause(self):
-        def waits(server, command):
-            with server.connect() as client:
-                client.send(command)
-                return client.read_within(0.1) is None
-
         def program(server):
-            admin, seen = server.connect(), []
-            admin("CLIENT PAUSE 400")
+            admin, reader = server.connect(), server.connect()
             began = time.monotonic()
-            with server.connect() as client:
-                client.send("GET a")
-                until(lambda: client.read_within(0.05) is None or True)
-            # Redis holds up CLIENT, too.
-            while time.monotonic() < began + 0.45:
-                time.sleep(0.01)
-            admin("CLIENT PAUSE 1000 WRITE")
+            admin("CLIENT PAUSE 400")
+            reader("GET a")
+            self.assertGreater(time.monotonic() - began, 0.35)
+            # The later end holds.
+            admin("CLIENT PAUSE 60000 WRITE")
             admin("CLIENT PAUSE 1 WRITE")
-            for command in ["SET a 1", "GET a", "PUBLISH c m", "PFCOUNT h", "EVAL_RO return{} 0",
-                            "EVAL return{} 0"]:
-                seen.append((command, waits(server, command)))
-            admin("CLIENT UNPAUSE")
-            return seen
+            writers = []
+            try:
+                for command in ["SET b 1", "PUBLISH c m", "PFCOUNT h", "EVAL return{} 0"]:
+                    writers.append(server.connect())
+                    writers[-1].send(command)
+                    self.assertIsNone(writers[-1].read_within(0.1), command)
+                seen = [reader("GET b"), reader("EVAL_RO return{} 0")]
+            finally:
+                admin("CLIENT UNPAUSE")
+            return seen + [writer.read() for writer in writers]
 
         self.same(program)
-
 
     def test_nothing_expires_during_a_pause(self):
         def program(server):

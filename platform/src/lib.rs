@@ -6,7 +6,7 @@
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes and [`memory`] what it may,
 //! [`runtime`] runs its tasks, [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
-//! in tests.
+//! in tests, which find room side by side with [`ports`].
 
 #![forbid(unsafe_code)]
 
@@ -26,6 +26,7 @@ pub mod metrics;
 pub mod mounts;
 pub mod mtls;
 pub mod names;
+pub mod ports;
 pub mod power;
 pub mod random;
 pub mod room;

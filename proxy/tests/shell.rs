@@ -4,7 +4,8 @@
 
 mod common;
 
-use common::{Shared, config, connect, free_addr, node, serve_sentinel, topology};
+use common::{Shared, config, connect, node, serve_sentinel, topology};
+use holdfast_platform::ports;
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ struct Cluster {
 impl Cluster {
     async fn start(password: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (sentinel, addrs) = (free_addr(), [free_addr(), free_addr()]);
+        let (sentinel, addrs) = (ports::reserve(), [ports::reserve(), ports::reserve()]);
         let data = Shared::default();
         {
             let mut data = data.lock().unwrap();
@@ -154,7 +155,7 @@ async fn a_replaced_certificate_is_used() {
     let mut cluster = Cluster::start("").await;
     let mut old = cluster.secure().await;
     ask(&mut old, "PING\r\n", "+PONG\r\n").await;
-    let (_, authority) = config(cluster._dir.path(), free_addr());
+    let (_, authority) = config(cluster._dir.path(), ports::reserve());
     cluster.authority = authority;
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     let mut new = cluster.secure().await;

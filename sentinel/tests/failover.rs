@@ -4,10 +4,8 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_platform::config_file::ConfigFile as _;
@@ -91,13 +89,8 @@ struct Cluster {
     client: SentinelClient,
 }
 
-/// Below the ports that the kernel gives to outgoing connections: one of those could be taken again
-/// before the process binds it.
 fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let numbers = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
-    let ports = numbers.map(|n| (5_000 + (std::process::id() * 61 + n) % 5_000) as u16);
-    ports.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).take(count).collect()
+    (0..count).map(|_| holdfast_platform::ports::reserve().port()).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

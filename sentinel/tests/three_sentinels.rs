@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -39,15 +38,8 @@ impl Running {
     }
 }
 
-/// Ports that were free a moment ago.
-fn free_ports<const N: usize>() -> [u16; N] {
-    let listeners: [TcpListener; N] =
-        std::array::from_fn(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|l| l.local_addr().unwrap().port())
-}
-
 fn configs(dir: &Path) -> Vec<Config> {
-    let ports = free_ports::<6>();
+    let ports = [(); 6].map(|()| holdfast_platform::ports::reserve().port());
     let member = |at: usize| Member {
         id: at as u64 + 1,
         api_addr: format!("127.0.0.1:{}", ports[2 * at]),

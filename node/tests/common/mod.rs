@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_node::{Bound, Config, Hex, Node, Source};
 use holdfast_platform::config_file::ConfigFile as _;
+use holdfast_platform::ports;
 use holdfast_proto::frame::{
     AnswerStatus, LINK_VERSION, ReadOp, ReadRequest, RecordHeader, RecordOp, Request, Response,
     begin_write,
@@ -18,11 +19,10 @@ use holdfast_proto::v1::node_control_client::NodeControlClient;
 use prost::Message;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
@@ -68,19 +68,6 @@ fn read_topology(folder: &Path) -> v1::Topology {
     v1::Topology::decode(&std::fs::read(folder.join("topology")).unwrap()[..]).unwrap()
 }
 
-/// Below the ports that the kernel gives to outgoing connections: one of those could be taken again
-/// before the node binds it.
-fn free_addr() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let number = std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let addr = SocketAddr::from(([127, 0, 0, 1], (10_000 + number % 9_000) as u16));
-        if TcpListener::bind(addr).is_ok() {
-            return addr;
-        }
-    }
-}
-
 pub(crate) struct Cluster {
     pub(crate) folder: tempfile::TempDir,
     pub(crate) topology: v1::Topology,
@@ -123,11 +110,11 @@ impl Cluster {
                 internal_tls: None,
                 sentinels: vec!["127.0.0.1:1".to_owned()],
                 data_dir: dir.join("data"),
-                link_listen: free_addr(),
-                peer_listen: free_addr(),
-                heartbeat_listen: free_addr(),
-                control_listen: free_addr(),
-                metrics_listen: free_addr(),
+                link_listen: ports::reserve(),
+                peer_listen: ports::reserve(),
+                heartbeat_listen: ports::reserve(),
+                control_listen: ports::reserve(),
+                metrics_listen: ports::reserve(),
                 advertise_host: None,
                 zone: String::new(),
                 // Nodes of both kinds work together.

@@ -4,6 +4,7 @@
 #![allow(dead_code)]
 
 use bytes::{BufMut, BytesMut};
+use holdfast_platform::ports;
 use holdfast_proto::frame::{AnswerStatus, Request, Response, split_record};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
 use holdfast_proto::resp::{encode, parse_array};
@@ -11,9 +12,8 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::{Sentinel, SentinelServer};
 use holdfast_proxy::{Config, Hex};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,16 +24,6 @@ use tonic::{Request as Call, Response as Reply, Status};
 
 pub(crate) const CLUSTER: [u8; 16] = [7; 16];
 pub(crate) const SECRET: [u8; 32] = [8; 32];
-
-/// An address on loopback that nobody uses. Below the ports that the kernel hands out: it could give one of those to
-/// somebody else, or to the next call, before it is bound.
-pub(crate) fn free_addr() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let next = || (std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed)) % 4_000;
-    let addrs =
-        std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], 5_000 + next() as u16)));
-    addrs.take(4_000).find(|addr| StdListener::bind(addr).is_ok()).unwrap()
-}
 
 /// The data of a shard, shared by its nodes as if it were replicated.
 #[derive(Default)]
@@ -296,9 +286,9 @@ pub(crate) fn config(dir: &std::path::Path, sentinel: SocketAddr) -> (Config, Ve
         secret_file: None,
         internal_tls: None,
         sentinels: vec![sentinel.to_string()],
-        listen: Some(free_addr()),
-        plain_listen: Some(free_addr()),
-        admin_listen: free_addr(),
+        listen: Some(ports::reserve()),
+        plain_listen: Some(ports::reserve()),
+        admin_listen: ports::reserve(),
         announce_host: None,
         announce_port: None,
         announce_plain_port: None,
