@@ -15,6 +15,8 @@
 //! Messages are dropped when a queue is full or a connection breaks, and the peer is reported as
 //! unreachable: Raft repeats what matters.
 
+mod frames;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
@@ -23,13 +25,14 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use frames::{has_checksums, put_frame, read_frame, take_frame};
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::mtls::{Mtls, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
-use holdfast_platform::tcp::{delay_acknowledgements, make_room};
+use holdfast_platform::tcp::delay_acknowledgements;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::topology::Founding;
@@ -41,15 +44,11 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-/// Length of a frame's header: the length of its body, big endian.
-const HEADER_LEN: usize = 4;
 /// Largest frame that is accepted. A message holds at most `max_size_per_msg` plus one entry, and an
 /// entry at most one huge command.
 const FRAME_LEN_MAX: usize = 1 << 30;
 /// Largest hello that is accepted: before it, nothing is known about the dialer.
 const HELLO_LEN_MAX: usize = 4 << 10;
-/// Payload put into one frame; a larger single message gets its own.
-const FRAME_FILL: usize = 1 << 20;
 /// Payload encoded for one write.
 const WRITE_FILL: usize = 4 << 20;
 /// Payload that a sender writes itself; with more than that its thread copies it.
@@ -431,7 +430,7 @@ impl Outbox {
 
     /// For the dialer, which takes it next.
     fn push_probe(&self) {
-        put_frame(&mut lock(&self.queue).encoded, &PeerFrame::default());
+        put_frame(&mut lock(&self.queue).encoded, &PeerFrame::default(), false);
     }
 
     fn clear(&self) -> bool {
@@ -458,7 +457,7 @@ impl Queue {
             return;
         }
         self.bytes = 0;
-        encode(self.messages.drain(..), &mut self.encoded);
+        frames::encode(self.messages.drain(..), has_checksums(&stream), &mut self.encoded);
         // The dialer will come upon the same error.
         let written = stream.try_write(&self.encoded).unwrap_or(0);
         if written == self.encoded.len() {
@@ -553,9 +552,10 @@ impl Dialer {
             epoch: self.shared.epoch.fetch_add(1, Ordering::Relaxed) + 1,
             urgent: self.urgent,
             founding: self.shared.founding.load(Ordering::Relaxed),
+            checksums: has_checksums(stream.write_half()),
         };
         let mut out = BytesMut::new();
-        put_frame(&mut out, &hello);
+        put_frame(&mut out, &hello, false);
         stream.send(&out).await?;
         Ok(stream)
     }
@@ -594,7 +594,7 @@ impl Dialer {
                 }
                 continue;
             }
-            encode(messages.drain(..), &mut out);
+            frames::encode(messages.drain(..), has_checksums(&stream), &mut out);
             if let Err(error) = stream.send(&out).await {
                 self.shared.events.unreachable(self.peer.node);
                 return Err(error);
@@ -606,31 +606,6 @@ impl Dialer {
             }
         }
     }
-}
-
-/// Frames of about [`FRAME_FILL`] each.
-fn encode(messages: impl Iterator<Item = GroupMessage>, out: &mut BytesMut) {
-    let mut frame = PeerFrame::default();
-    let mut fill = 0;
-    for message in messages {
-        fill += payload(&message);
-        frame.messages.push(message);
-        if fill >= FRAME_FILL {
-            put_frame(out, &frame);
-            frame.messages.clear();
-            fill = 0;
-        }
-    }
-    if !frame.messages.is_empty() {
-        put_frame(out, &frame);
-    }
-}
-
-fn put_frame(out: &mut BytesMut, message: &impl Message) {
-    let len = message.encoded_len();
-    out.reserve(HEADER_LEN + len);
-    out.put_u32(u32::try_from(len).expect("a frame is bounded by its messages"));
-    message.encode(out).expect("space was reserved");
 }
 
 async fn accept(shared: Arc<Shared>, listener: Acceptor) {
@@ -677,8 +652,7 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     {
         return Err(invalid("a later start of this peer is known"));
     }
-    let founding = Founding(hello.founding);
-    check_founding(shared, founding)?;
+    check_founding(shared, Founding(hello.founding))?;
     let place = (hello.from_node, hello.urgent);
     let start = Start { directory: hello.directory, number: hello.incarnation };
     let name = Name { start, epoch: hello.epoch };
@@ -692,12 +666,11 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
     }
     let _newest = Newest { shared, place, name };
     if hello.urgent {
-        return receive_messages(shared, stream, buf, place, name, founding).await;
+        return receive_messages(shared, stream, buf, &hello, name).await;
     }
     let shared = Arc::clone(shared);
     let received = shared.bulk.clone().spawn(async move {
-        receive_messages(&shared, stream.move_to_current_runtime()?, buf, place, name, founding)
-            .await
+        receive_messages(&shared, stream.move_to_current_runtime()?, buf, &hello, name).await
     });
     received.await.map_err(io::Error::other)?
 }
@@ -723,10 +696,10 @@ async fn receive_messages(
     shared: &Shared,
     mut stream: Stream,
     mut buf: BytesMut,
-    place: (u64, bool),
+    hello: &PeerHello,
     name: Name,
-    founding: Founding,
 ) -> io::Result<()> {
+    let (place, founding) = ((hello.from_node, hello.urgent), Founding(hello.founding));
     let mut batches = 0u32;
     loop {
         batches = batches.wrapping_add(1);
@@ -735,11 +708,11 @@ async fn receive_messages(
         }
         let frame = read_frame(&mut stream, &mut buf, FRAME_LEN_MAX).await?;
         let (mut messages, mut probed) = (Vec::new(), frame.is_empty());
-        decode_messages(frame, &mut messages)?;
+        frames::decode(frame, hello.checksums, &mut messages)?;
         // Whatever else has arrived goes in the same batch.
         while let Some(frame) = take_frame(&mut buf, FRAME_LEN_MAX)? {
             probed |= frame.is_empty();
-            decode_messages(frame, &mut messages)?;
+            frames::decode(frame, hello.checksums, &mut messages)?;
         }
         if lock(&shared.newest).get(&place) != Some(&name) {
             return Err(invalid("superseded by a newer connection"));
@@ -759,51 +732,6 @@ fn check_founding(shared: &Shared, peers: Founding) -> io::Result<()> {
         return Err(invalid("of another founding of the cluster"));
     }
     Ok(())
-}
-
-fn decode_messages(frame: Bytes, out: &mut Vec<(ShardId, RaftMessage)>) -> io::Result<()> {
-    let frame = PeerFrame::decode(frame).map_err(invalid)?;
-    out.extend(frame.messages.into_iter().filter_map(|m| Some((ShardId(m.shard), m.message?))));
-    Ok(())
-}
-
-async fn read_frame(stream: &mut Stream, buf: &mut BytesMut, len_max: usize) -> io::Result<Bytes> {
-    loop {
-        if let Some(frame) = take_frame(buf, len_max)? {
-            return Ok(frame);
-        }
-        if stream.read_buf(buf).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-}
-
-/// A longer frame has its memory to itself.
-const SHARING_LEN_MAX: usize = 4 << 20;
-
-/// A complete frame at the front of `buf`. Reserves memory for the rest of an incomplete one only
-/// step by step, as it arrives.
-fn take_frame(buf: &mut BytesMut, len_max: usize) -> io::Result<Option<Bytes>> {
-    let Some(header) = buf.first_chunk::<HEADER_LEN>() else {
-        // A node has few peers.
-        make_room(buf, 64 << 10, || 1);
-        return Ok(None);
-    };
-    let len = u32::from_be_bytes(*header) as usize;
-    if len > len_max {
-        return Err(invalid("frame too long"));
-    }
-    if buf.len() < HEADER_LEN + len {
-        buf.reserve((HEADER_LEN + len - buf.len()).min(1 << 20));
-        return Ok(None);
-    }
-    buf.advance(HEADER_LEN);
-    let frame = buf.split_to(len).freeze();
-    if len > SHARING_LEN_MAX {
-        // Or a short entry behind it would hold all of its memory for as long as the log keeps that.
-        *buf = BytesMut::from(&buf[..]);
-    }
-    Ok(Some(frame))
 }
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -842,17 +770,5 @@ mod tests {
         );
         let others = [append(2, 2, 7, long), append(1, 3, 7, long), append(1, 2, 7, 1)];
         assert_eq!(others.map(is_queued), [true; 3]);
-    }
-
-    #[test]
-    fn a_short_frame_does_not_hold_the_long_one_before_it() {
-        let mut buf = BytesMut::new();
-        for len in [SHARING_LEN_MAX + 1, 3] {
-            buf.extend_from_slice(&(len as u32).to_be_bytes());
-            buf.resize(buf.len() + len, 7);
-        }
-        let [long, short] = [(); 2].map(|()| take_frame(&mut buf, FRAME_LEN_MAX).unwrap().unwrap());
-        assert!(long.is_unique());
-        assert_eq!(short, [7; 3][..]);
     }
 }

@@ -140,11 +140,15 @@ fn relay(to: SocketAddr) -> (SocketAddr, Arc<Relayed>) {
                 std::thread::spawn(move || {
                     let mut bytes = [0; 4096];
                     while let Ok(len @ 1..) = from.read(&mut bytes) {
+                        if number < shared.damaged_below.load(Ordering::SeqCst) && len > 2000 {
+                            bytes[len / 2] ^= 1;
+                        }
                         if number >= shared.hung_below.load(Ordering::SeqCst) {
                             let _ = to.write_all(&bytes[..len]);
                             shared.answers.fetch_add(usize::from(is_back), Ordering::SeqCst);
                         }
                     }
+                    let _ = to.shutdown(std::net::Shutdown::Both);
                 });
             }
         }
@@ -158,6 +162,21 @@ struct Relayed {
     answers: AtomicUsize,
     /// Connections with lower numbers are read, and nothing is passed on.
     hung_below: AtomicUsize,
+    /// On those, what is long gets a wrong bit.
+    damaged_below: AtomicUsize,
+}
+
+#[test]
+fn what_is_damaged_on_its_way_is_not_delivered() {
+    let ((a, _), (b, seen)) = (start(1), start(2));
+    let (addr, relayed) = relay(b.local_addr());
+    relayed.damaged_below.store(4, Ordering::SeqCst);
+    a.handle().set_peers(&peers(&[(2, addr)]));
+    wait("a later connection carries it", || {
+        a.handle().send(2, ShardId(1), append(1, 10_000));
+        seen.count() > 0
+    });
+    assert!(seen.received.lock().unwrap()[0].2 == append(1, 10_000));
 }
 
 #[test]
@@ -240,6 +259,7 @@ fn hello(epoch: u64) -> PeerHello {
         epoch,
         urgent: true,
         directory: 9,
+        checksums: false,
     }
 }
 

@@ -5,6 +5,7 @@ use crate::cluster::{ClusterArgs, ClusterFile, redirect};
 use crate::fill::MARK;
 use crate::output::say;
 use anyhow::Context;
+use holdfast_platform::mtls::Mode;
 use holdfast_platform::{clock, tls};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
@@ -47,6 +48,10 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         })
         .collect();
     found.extend(examine_places(&topology));
+    found.extend(examine_paths(
+        &topology,
+        file.internal_tls.as_ref().map_or(Mode::Off, |tls| tls.mode),
+    ));
     found.extend(examine_memory(&status, &spec));
     found.extend(examine_min_replicas(&spec));
     found.extend(examine_libraries(&status, &topology));
@@ -103,6 +108,18 @@ fn examine_places(topology: &Topology) -> Vec<Advice> {
         found.push(advice(text, "let all machines keep time by NTP"));
     }
     found
+}
+
+/// Between machines, TLS is also what notices damaged bytes.
+fn examine_paths(topology: &Topology, mode: Mode) -> Option<Advice> {
+    let hosts = topology.nodes.iter().filter_map(|node| node.link_addr.rsplit_once(':'));
+    let hosts: BTreeSet<&str> = hosts.map(|(host, _)| host).collect();
+    (mode == Mode::Off && hosts.len() > 1).then(|| {
+        advice(
+            "there is no TLS inside the cluster: writes can be read on the network, and damaged by it",
+            "docs/security.md: Turn it on in a running cluster",
+        )
+    })
 }
 
 /// A shard that has lost its last writes may have lost a `FUNCTION LOAD` with them.
@@ -277,6 +294,17 @@ async fn certificate_days(
 mod tests {
     use super::*;
     use holdfast_proto::v1::{Backup, NodeInfo, ReplicaInfo, ShardInfo};
+
+    #[test]
+    fn machines_that_talk_without_tls_are_found() {
+        let is_found = |addrs: [&str; 2], mode| {
+            let nodes =
+                addrs.map(|addr| NodeInfo { link_addr: addr.into(), ..NodeInfo::default() });
+            examine_paths(&Topology { nodes: nodes.into(), ..Topology::default() }, mode).is_some()
+        };
+        assert!(is_found(["a:1", "b:1"], Mode::Off));
+        assert!(!is_found(["a:1", "b:1"], Mode::Require) && !is_found(["a:1", "a:2"], Mode::Off));
+    }
 
     #[test]
     fn copies_in_one_zone_are_found() {

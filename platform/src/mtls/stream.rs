@@ -65,6 +65,11 @@ impl Stream {
         Self { read, write: WriteHalf { socket: write, tls, unsent: Mutex::default() }, caller }
     }
 
+    /// What sends.
+    pub fn write_half(&self) -> &WriteHalf {
+        &self.write
+    }
+
     /// Who is at the other end.
     pub fn caller(&self) -> Caller {
         self.caller
@@ -103,6 +108,11 @@ impl From<TcpStream> for Stream {
 }
 
 impl WriteHalf {
+    /// Whether only the checksum of TCP guards what is sent.
+    pub fn is_plain_tcp(&self) -> bool {
+        self.tls.is_none() && self.tcp().is_some()
+    }
+
     /// As [`Stream::tcp`].
     pub fn tcp(&self) -> Option<&TcpStream> {
         match &self.socket {
