@@ -1,5 +1,6 @@
 //! What time it is by the majority of the cluster's clocks, nodes' and sentinels'.
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::cell::Cell;
 use std::time::Duration;
@@ -15,6 +16,16 @@ use super::view::ClusterView;
 enum Whose {
     Node(NodeId),
     Sentinel(SentinelId),
+}
+
+/// Whose clocks show a time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backing {
+    /// Of all that the cluster has.
+    Most,
+    /// Most sentinels, and most of the nodes that are heard.
+    SomeNodes,
+    Less,
 }
 
 /// One sentinel's knowledge. Times are µs since the Unix epoch.
@@ -50,12 +61,25 @@ impl ClusterTime {
         self.reckon(now, own_us).map(|(unix_us, _)| unix_us)
     }
 
-    /// The same for nodes, which end keys by it: not before some of them have had their say.
-    pub fn confirmed_us(&self, now: Duration, own_us: u64) -> Option<u64> {
-        self.reckon(now, own_us).and_then(|(unix_us, is_confirmed)| is_confirmed.then_some(unix_us))
+    /// The same for a node, which ends keys by it. A minority of all clocks may be behind a cut, and have missed a setting of
+    /// the others: it tells only the nodes that belong to it. `to` is not known of one that registers.
+    pub fn confirmed_us(&self, now: Duration, own_us: u64, to: Option<NodeId>) -> Option<u64> {
+        let (unix_us, backing) = self.reckon(now, own_us)?;
+        let shows_it = |(whose, other): (&Whose, i64)| {
+            Some(*whose) == to.map(Whose::Node)
+                && clocks::agree(other, clocks::distance(now, unix_us))
+        };
+        let is_told = match backing {
+            Backing::Most => true,
+            Backing::SomeNodes => {
+                self.heard.distances(now).any(shows_it) || bugs::active(Bug::MinorityTellsTime)
+            }
+            Backing::Less => false,
+        };
+        is_told.then_some(unix_us)
     }
 
-    fn reckon(&self, now: Duration, own_us: u64) -> Option<(u64, bool)> {
+    fn reckon(&self, now: Duration, own_us: u64) -> Option<(u64, Backing)> {
         let distance = self.heard.majority(now, Some(own_us)).filter(|_| self.sentinels > 0)?;
         let mut sentinels = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
         let (mut nodes, mut nodes_against) = (0, 0);
@@ -68,20 +92,22 @@ impl ClusterTime {
         }
         let of_all = 2 * (sentinels + nodes) > self.sentinels + self.nodes;
         let of_sentinels = sentinels > 1 && 2 * sentinels > self.sentinels;
-        let is_confirmed = match self.agreed.get() {
-            _ if of_all => true,
-            Some(before) if clocks::agree(before, distance) => {
-                of_sentinels && nodes > nodes_against
-            }
-            _ if !of_sentinels => return None,
-            None if nodes > nodes_against => true,
-            None if nodes == nodes_against => false,
-            _ => return None,
+        let holds = match self.agreed.get() {
+            Some(before) => clocks::agree(before, distance),
+            None => of_sentinels && nodes >= nodes_against,
         };
-        if is_confirmed {
+        if !of_all && !holds {
+            return None;
+        }
+        let backing = match of_all {
+            true => Backing::Most,
+            false if of_sentinels && nodes > nodes_against => Backing::SomeNodes,
+            false => Backing::Less,
+        };
+        if backing != Backing::Less {
             self.agreed.set(Some(distance));
         }
-        Some(((now.as_micros() as i64 + distance) as u64, is_confirmed))
+        Some(((now.as_micros() as i64 + distance) as u64, backing))
     }
 
     /// The earliest that any clock shows.
@@ -155,11 +181,11 @@ mod tests {
             time.expect(3, 5);
             time.hear_sentinel(now, SentinelId(2), wrong);
             assert_eq!(
-                (time.unix_us(now, wrong), time.confirmed_us(now, wrong)),
+                (time.unix_us(now, wrong), time.confirmed_us(now, wrong, Some(NodeId(1)))),
                 (Some(wrong), None)
             );
             time.hear_node(now, NodeId(1), of_node);
-            assert_eq!(time.confirmed_us(now, wrong), told);
+            assert_eq!(time.confirmed_us(now, wrong, Some(NodeId(1))), told);
         }
     }
 
@@ -169,9 +195,15 @@ mod tests {
         let (before, mut time) = (1 << 50, ClusterTime::default());
         time.expect(3, 5);
         (1..=5).for_each(|node| time.hear_node(ms(1000), NodeId(node), before));
-        assert_eq!(time.confirmed_us(ms(1000), before), Some(before));
+        assert_eq!(time.confirmed_us(ms(1000), before, None), Some(before));
         time.hear_sentinel(ms(9000), SentinelId(2), before + 8_000_000);
-        assert_eq!(time.confirmed_us(ms(9000), before + 8_000_000), None);
+        let told = |time: &ClusterTime, to| {
+            time.confirmed_us(ms(9000), before + 8_000_000, Some(NodeId(to)))
+        };
+        assert_eq!(told(&time, 1), None);
+        // One node is behind the cut with them.
+        time.hear_node(ms(9000), NodeId(5), before + 8_000_000);
+        assert_eq!((told(&time, 1), told(&time, 5)), (None, Some(before + 8_000_000)));
     }
 
     #[test]

@@ -31,7 +31,7 @@ const ASK_FIRST: Duration = Duration::from_millis(50);
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// The way out when no sentinel has data.
-pub const WAY_OUT: &str = "Start all sentinels on empty folders and restart one node; then `holdfast recover sentinels` \
+pub const WAY_OUT: &str = "Stop all sentinels at once, start them on empty folders, and restart one node; then `holdfast recover sentinels` \
     takes all but users and passwords from the nodes";
 
 /// Of a raft id: which sentinel it is.

@@ -179,8 +179,8 @@ pub struct Group<T> {
     due: Vec<Due>,
     admission: Admission,
     introduces: bool,
-    /// Why the leader did not let this member in when it was last asked.
-    refusal: String,
+    /// Why the leader did not let this member in when it was last asked, and which one that was.
+    refusal: Option<(SentinelId, String)>,
     /// Why this member must not go on.
     lost: Option<String>,
     outputs: Outputs,
@@ -216,7 +216,7 @@ impl<T> Group<T> {
             due: Vec::new(),
             admission: Admission::new(now, config.sentinels.clone()),
             introduces: false,
-            refusal: String::new(),
+            refusal: None,
             lost: None,
             outputs: Outputs::default(),
         };
@@ -286,8 +286,10 @@ impl<T> Group<T> {
     pub fn answered(&mut self, other: &v1::SentinelIntroduction) {
         let own = self.replica.status();
         self.lost = self.lost.take().or_else(|| Admission::judge(&own, other));
+        let from = SentinelId(other.sentinel);
+        self.refusal.take_if(|(by, _)| *by == from);
         if !other.refusal.is_empty() {
-            self.refusal.clone_from(&other.refusal);
+            self.refusal = Some((from, other.refusal.clone()));
         }
     }
 
@@ -397,8 +399,10 @@ impl<T> Group<T> {
                 unlisted.join(" and ")
             ),
             (true, None) => "a majority of the sentinels: none leads",
-            (false, _) if self.refusal.is_empty() => "the others to let it in as a new member",
-            (false, _) => &self.refusal,
+            (false, _) => match &self.refusal {
+                Some((_, refusal)) => refusal,
+                None => "the others to let it in as a new member",
+            },
         };
         if voters == self.state.voters && waits_for == self.state.waits_for {
             return false;
