@@ -661,16 +661,18 @@ fn transactions_that_come_to_nothing_take_turns() {
 
 #[test]
 fn what_stays_in_many_lanes_is_confirmed_in_all_at_once() {
-    let mut world = World::new(1);
-    let reply = format!("+{}\r\n", "x".repeat(1000));
-    let client = world.client();
-    for key in 0..600 {
-        world.send(client, &format!("GETEX {key} PERSIST\n").repeat(3));
-        for request in world.received(0) {
-            world.reply(0, &request, &reply);
+    for (len, replies) in [(1000, 3), (100, 10)] {
+        let mut world = World::new(1);
+        let reply = format!("+{}\r\n", "x".repeat(len));
+        let client = world.client();
+        for key in 0..600 {
+            world.send(client, &format!("GETEX {key} PERSIST\n").repeat(replies));
+            for request in world.received(0) {
+                world.reply(0, &request, &reply);
+            }
+            read_all(&mut world, client);
         }
-        read_all(&mut world, client);
+        world.pass(150, &[0, 1, 2]);
+        assert!(world.received(0).len() > 550, "replies of {len} bytes");
     }
-    world.pass(150, &[0, 1, 2]);
-    assert!(world.received(0).len() > 550);
 }

@@ -519,6 +519,43 @@ fn a_blocked_command_is_asked_again_when_its_session_ends() {
 }
 
 #[test]
+fn a_wait_from_a_former_session_leaves_no_hole_in_its_new_lane() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "BLPOP q 0");
+    let sent = world.received_one(0);
+    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
+    world.answer(0, sent.tag(), AnswerStatus::SessionExpired, b"");
+    let now = world.now();
+    world.core.new_session(WorkerId(10), now);
+    world.pass(600, &[0]);
+    world.connect(0);
+    assert_eq!(world.received_one(0).seq(), 1);
+    world.disconnect(0);
+    let now = world.now();
+    world.core.client_gone(client, now);
+    world.connect(1);
+    world.primary_is(1, 1, 2);
+    assert_eq!(world.received(1).iter().map(Received::seq).collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
+fn full_disks_of_a_former_term_refuse_no_writes() {
+    let mut world = World::new(1);
+    let client = world.client();
+    // The sentinels are quicker than the link.
+    let mut topology = (*world.core.topology).clone();
+    topology.version += 1;
+    topology.shards[0].term += 1;
+    let (term, now) = (topology.shards[0].term, world.now());
+    world.core.topology(Arc::new(topology), now);
+    world.push(0, Response::OutOfRoom { shard: ShardId(1), out: true });
+    world.primary_is(0, 1, term);
+    world.send(client, "INCR a");
+    assert_eq!(texts(&world.received(0)), ["INCR a"]);
+}
+
+#[test]
 fn a_blocked_command_survives_a_failover() {
     let mut world = World::new(1);
     let client = world.client();

@@ -249,3 +249,16 @@ fn a_wait_whose_client_has_left_is_not_sent_again_after_a_move() {
     refuse_all(&mut world);
     assert_eq!(texts(&world.received(0))[0], "PING");
 }
+
+#[test]
+fn a_primary_that_has_stepped_down_may_still_answer_a_read_whose_slots_have_parted() {
+    let (mut world, reader, [stays, moves]) = resharding();
+    let writer = world.client();
+    world.send(reader, &format!("MGET {stays} {moves}"));
+    world.send(writer, &format!("INCR {stays}"));
+    let sent = world.received(0);
+    commit(&mut world, &moves);
+    world.refuse(0, &sent[1], 2, 0);
+    world.reply(0, &sent[0], "*2\r\n+a\r\n+b\r\n");
+    assert_eq!(world.told(reader), "*2\r\n+a\r\n+b\r\n");
+}

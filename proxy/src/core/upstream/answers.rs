@@ -7,6 +7,7 @@ use super::{Event, LinkState, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::Action;
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{AnswerRef, AnswerStatus, FrameError, RUNS_LONG, Response};
 use holdfast_proto::ids::{NodeId, Term};
 
@@ -22,6 +23,10 @@ impl Upstream {
             Response::PrimaryIs { shard, term, node } => {
                 if self.links[link].node == *node {
                     self.clear_lost_reads(*shard, *term);
+                    // What it has said of its disks before may be of an earlier term; it says so again if it holds.
+                    if !bugs::active(Bug::FullDisksOfFormerTerm) {
+                        self.router.note_room(self.now_us, *shard, *node, false);
+                    }
                 }
                 self.learn_primary(*shard, *term, *node);
             }
@@ -83,15 +88,16 @@ impl Upstream {
         let index = self.requests.of_tag(tag)?;
         match status {
             AnswerStatus::Reply | AnswerStatus::WatchVersions => {
-                self.note_alive(index, link);
                 let request = self.complete(index);
+                self.note_alive(request.shard, link);
                 self.note_reply(&request, payload.len());
                 self.note_step(&request);
                 return Some(request);
             }
             AnswerStatus::Blocked => {
-                self.note_alive(index, link);
+                let shard = self.requests.get(index).shard;
                 self.note_blocked(index);
+                self.note_alive(shard, link);
             }
             AnswerStatus::NotPrimary => self.handle_not_primary(index, link, payload),
             AnswerStatus::Gap => self.handle_gap(index, payload),
@@ -106,7 +112,7 @@ impl Upstream {
                 self.wait_and_pause(index, BUSY_PAUSE_US);
             }
             AnswerStatus::Moving => {
-                self.note_alive(index, link);
+                self.note_alive(self.requests.get(index).shard, link);
                 if self.requests.of_tag(tag).is_some() {
                     self.drop_if_abandoned_wait(index);
                     self.retry_later(index);
@@ -116,9 +122,8 @@ impl Upstream {
         None
     }
 
-    /// An answer that only a primary gives: closes the outage of its shard.
-    fn note_alive(&mut self, index: RequestIndex, link: LinkIndex) {
-        let shard_index = self.requests.get(index).shard;
+    /// An answer that only a primary gives: closes the outage of its shard. What has waited is sent, or ends.
+    fn note_alive(&mut self, shard_index: ShardIndex, link: LinkIndex) {
         let shard = &mut self.router.shards[shard_index];
         if shard.primary.node.is_none() {
             shard.primary.node = Some(self.links[link].node);

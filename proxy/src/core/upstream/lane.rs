@@ -16,13 +16,20 @@ pub(crate) struct Lane {
     pub(crate) unanswered: List,
 }
 
+/// About what the shard keeps of a lane's answered writes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Kept {
+    pub(crate) bytes: u16,
+    pub(crate) replies: u16,
+}
+
 /// All lanes of the present session.
 pub(crate) struct Lanes {
     /// The session: given by the sentinels, replaced when a shard says that it expired.
     pub(crate) worker: WorkerId,
     lanes: Vec<Lane>,
-    /// About what the shard keeps of each lane's answered writes, bytes, and the sum.
-    kept: Vec<u16>,
+    kept: Vec<Kept>,
+    /// The bytes of all.
     kept_total: usize,
 }
 
@@ -30,7 +37,7 @@ impl Lanes {
     pub(crate) fn new(worker: WorkerId) -> Self {
         let lane = Lane { next_seq: 1, unanswered: List::EMPTY };
         let count = SLOT_COUNT as usize;
-        Self { worker, lanes: vec![lane; count], kept: vec![0; count], kept_total: 0 }
+        Self { worker, lanes: vec![lane; count], kept: vec![Kept::default(); count], kept_total: 0 }
     }
 
     pub(crate) fn lane(&self, slot: Slot) -> &Lane {
@@ -48,17 +55,18 @@ impl Lanes {
         lane.next_seq += 1;
         if lane.unanswered.is_empty() {
             // This write confirms all others.
-            self.kept_total -= usize::from(std::mem::take(&mut self.kept[slot.index()]));
+            self.kept_total -= usize::from(std::mem::take(&mut self.kept[slot.index()]).bytes);
         }
         seq
     }
 
-    /// The shard keeps so many more bytes until they are confirmed. Returns the lane's, and those of all lanes.
-    pub(crate) fn note_kept(&mut self, slot: Slot, bytes: usize) -> (usize, usize) {
+    /// The shard keeps a reply of so many bytes until it is confirmed. Returns what it keeps of the lane, and the bytes of all lanes.
+    pub(crate) fn note_kept(&mut self, slot: Slot, bytes: usize) -> (Kept, usize) {
         let kept = &mut self.kept[slot.index()];
-        let before = *kept;
-        *kept = before.saturating_add(u16::try_from(bytes).unwrap_or(u16::MAX));
-        self.kept_total += usize::from(*kept - before);
-        (usize::from(*kept), self.kept_total)
+        let before = kept.bytes;
+        kept.bytes = before.saturating_add(u16::try_from(bytes).unwrap_or(u16::MAX));
+        kept.replies = kept.replies.saturating_add(1);
+        self.kept_total += usize::from(kept.bytes - before);
+        (*kept, self.kept_total)
     }
 }

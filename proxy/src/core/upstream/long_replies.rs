@@ -6,6 +6,7 @@ use super::request::{Handle, Kind, Owner, Request};
 use super::{Draft, Upstream, WRITE_COMMAND};
 use crate::core::stats::NO_COMMAND;
 use bytes::Bytes;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
@@ -22,12 +23,14 @@ const PERIOD_US: u64 = 100_000;
 const AT_ONCE: usize = 256;
 /// And all in which so much stays: clients can leave that in thousands of slots a second.
 const URGENT_BYTES: usize = 2048;
+/// Or so many replies: the shards keep tiny ones whatever memory they have.
+const URGENT_REPLIES: u16 = 4;
 
 /// Slots in which the shards may keep long replies that were received.
 #[derive(Default)]
 pub(super) struct LongReplies {
-    /// With the lane's next seq when it was looked at last, and the bytes that stay.
-    slots: BTreeMap<Slot, (u64, usize)>,
+    /// With the lane's next seq when it was looked at last, and whether it is urgent.
+    slots: BTreeMap<Slot, (u64, bool)>,
     looked_us: u64,
 }
 
@@ -40,9 +43,12 @@ impl Upstream {
             return;
         }
         let (kept, total) = self.lanes.note_kept(request.slot, bytes + REPLY_OVERHEAD_BYTES);
-        if kept >= if total < CROWDED_BYTES { LONG_BYTES } else { CROWDED_LONG_BYTES } {
+        let bytes = usize::from(kept.bytes);
+        if bytes >= if total < CROWDED_BYTES { LONG_BYTES } else { CROWDED_LONG_BYTES } {
             let next_seq = self.lanes.lane(request.slot).next_seq;
-            self.long_replies.slots.insert(request.slot, (next_seq, kept));
+            let is_urgent = bytes >= URGENT_BYTES
+                || (kept.replies >= URGENT_REPLIES && !bugs::active(Bug::TinyRepliesWaitTheirTurn));
+            self.long_replies.slots.insert(request.slot, (next_seq, is_urgent));
         }
     }
 
@@ -54,9 +60,9 @@ impl Upstream {
         }
         self.long_replies.looked_us = self.now_us;
         let mut idle = Vec::new();
-        for (slot, (seen, kept)) in &mut self.long_replies.slots {
+        for (slot, (seen, is_urgent)) in &mut self.long_replies.slots {
             let lane = self.lanes.lane(*slot);
-            let is_served = idle.len() < AT_ONCE || *kept >= URGENT_BYTES;
+            let is_served = idle.len() < AT_ONCE || *is_urgent;
             if lane.next_seq == *seen && lane.unanswered.is_empty() && is_served {
                 idle.push(*slot);
             }

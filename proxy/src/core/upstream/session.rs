@@ -1,5 +1,6 @@
 //! The worker's session with the shards: its id names the lanes, and can expire.
 
+use super::blocked::blocked_bytes;
 use super::lane::Lanes;
 use super::request::{Kind, NONE, Owner, Progress};
 use super::{Event, LinkState, Upstream};
@@ -116,6 +117,9 @@ impl Upstream {
             request.attempts = 0;
             request.seq = 0;
             request.refused_unexecuted = false;
+            // It has yet to take its place in the new lane.
+            self.router.shards[request.shard].blocked_bytes -= blocked_bytes(request);
+            request.was_blocked = false;
             return;
         }
         // An earlier write of its client may be sent again, and what comes later must wait for that.
