@@ -535,6 +535,53 @@ fn a_packed_operand_is_not_unpacked_again_for_each_command() {
 }
 
 #[test]
+fn a_value_is_packed_again_under_the_name_that_its_record_has_given_it() {
+    let lookups = format!("SMISMEMBER s{}", " none".repeat(20_000));
+    for (moves, back, name) in [
+        (&["RENAME s t", "RENAME t u"][..], "PING", "u"),
+        (&["SWAPDB 0 1"], "SWAPDB 0 1", "s"),
+        (&["SWAPDB 0 0"], "PING", "s"),
+        (&["MOVE s 2", "SWAPDB 1 2"], "SWAPDB 0 1", "s"),
+    ] {
+        let mut client = with_packed_values();
+        let commands = [&[lookups.as_str(), "OBJECT ENCODING s"], moves].concat();
+        assert!(client.exec(&[], &commands).remove(0).2.contains("hashtable"));
+        client.run(back);
+        assert!(is_packed(&mut client, name), "{moves:?}");
+    }
+}
+
+#[test]
+fn a_value_is_packed_again_though_the_limits_were_lowered() {
+    for (key, lookups) in [("h", "HMGET"), ("s", "SMISMEMBER"), ("z", "ZMSCORE")] {
+        let mut client = with_packed_values();
+        client.engine.cfg.limits = EncodingLimits {
+            hash_max_listpack_value: 1,
+            set_max_listpack_entries: 8,
+            zset_max_listpack_entries: 8,
+            ..EncodingLimits::REDIS
+        };
+        client.read(0, &format!("{lookups} {key}{}", " none".repeat(20_000)));
+        assert!(is_packed(&mut client, key), "{key}");
+    }
+}
+
+#[test]
+fn many_copies_of_a_table_that_has_shrunk_take_no_more_than_they_count() {
+    let mut client = with_packed_values();
+    let long = "x".repeat(100);
+    ["SADD", "SREM"].iter().for_each(|verb| drop(client.run(&format!("{verb} s {long}"))));
+    let (before, copies) = (client.engine.memory_used(), 3000);
+    let commands: Vec<_> = (0..copies).map(|at| format!("COPY s {{s}}{at}")).collect();
+    client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
+    let each = (client.engine.memory_used() - before) / copies;
+    assert!(each < 128 * crate::growth::ELEMENT, "{each}");
+    // One by itself is as in Redis.
+    client.run("COPY s t");
+    assert!(!is_packed(&mut client, "t"));
+}
+
+#[test]
 fn a_record_unpacks_only_so_many_operands() {
     let mut client = with_packed_values();
     (0..600).for_each(|at| drop(client.run(&format!("COPY s {at}"))));
@@ -544,6 +591,27 @@ fn a_record_unpacks_only_so_many_operands() {
     let reply =
         client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>()).remove(0).2;
     assert_eq!(reply.matches("hashtable").count(), 512);
+}
+
+#[test]
+fn a_name_that_was_looked_up_in_unpacks_no_other_value() {
+    let mut client = with_packed_values();
+    client.run("COPY s t");
+    let lookups = format!("SMISMEMBER s{}", " none".repeat(20_000));
+    let commands = [&lookups, "RENAME t s", "SISMEMBER s none", "OBJECT ENCODING s"];
+    assert!(client.exec(&[], &commands).remove(0).2.contains("listpack"));
+}
+
+#[test]
+fn a_record_holds_only_so_many_tables_at_a_time() {
+    let mut client = with_packed_values();
+    (0..1100).for_each(|at| drop(client.run(&format!("COPY s {at}"))));
+    let reads = (0..1100).map(|at| format!("SINTERCARD 200 s{}", format!(" {at}").repeat(199)));
+    let commands: Vec<_> =
+        reads.chain((0..1100).map(|at| format!("OBJECT ENCODING {at}"))).collect();
+    let reply =
+        client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>()).remove(0).2;
+    assert!((1..200).contains(&reply.matches("hashtable").count()));
 }
 
 #[test]

@@ -330,13 +330,16 @@ fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
 
 #[test]
 fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
-    const ADDING: [&str; 11] = [
+    const ADDING: [&str; 14] = [
         "XREADGROUP GROUP g known COUNT 1 STREAMS x >",
         "XREADGROUP GROUP g reader STREAMS x 0",
         "XCLAIM x g claimer 0 1-1",
         "XCLAIM x g known 0 1-2 FORCE",
         "XAUTOCLAIM x g sweeper 0 0",
         "XNACK x g FAIL IDS 1 1-3 FORCE",
+        "XNACK x g FAIL IDS 1 1-1",
+        "EXPIRE s 100",
+        "GETEX k EX 100",
         "RENAME k longer",
         "SMOVE s new a",
         "SMOVE s numbers b",
@@ -352,13 +355,21 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
     }
     client.run("SADD numbers 1 2");
     client.run("HSET h f v");
+    client.run("SET dated v EX 100");
     client.grow_to = crate::NO_GROWTH;
     let before = client.engine.memory_used() - client.engine.clients_memory();
     for command in ADDING.into_iter().chain(["BLPOP empty 0"]) {
         assert!(client.run(command).starts_with("-OOM"), "{command}");
     }
     assert_eq!(client.engine.memory_used() - client.engine.clients_memory(), before);
-    for command in ["XREADGROUP GROUP g known STREAMS x 0", "RENAME other o", "BLPOP list 0"] {
+    for command in [
+        "XREADGROUP GROUP g known STREAMS x 0",
+        "RENAME other o",
+        "BLPOP list 0",
+        "EXPIRE dated 5",
+        "GETEX dated EX 5",
+        "EXPIRE o 0",
+    ] {
         assert!(!client.run(command).starts_with('-'), "{command}");
     }
     // Merely full.

@@ -31,6 +31,8 @@ const SHORT_RECORD_MAX: usize = 64 << 10;
 
 /// What an element takes besides its text.
 pub(crate) const ELEMENT: usize = 16;
+/// What a key takes more when it expires.
+const DEADLINE: usize = 2 * ELEMENT;
 /// What an entry takes while it is pending in a group.
 pub(crate) const PENDING: usize = 4 * ELEMENT;
 /// What a consumer takes besides its name.
@@ -286,6 +288,12 @@ pub(crate) fn tolerate(keys: &mut Keys<'_>, bytes: usize) -> Result<(), CommandE
 /// The same for so many elements, which may have their collection stored in a way that takes much more.
 pub(crate) fn tolerate_elements(keys: &mut Keys<'_>, count: usize) -> Result<(), CommandError> {
     if keys.level() < 19 { Ok(()) } else { tolerate(keys, count * ELEMENT) }
+}
+
+/// The same for a key that is about to get a deadline. Short keys take two thirds more with their first one.
+pub(crate) fn tolerate_deadline(keys: &mut Keys<'_>, is_first: bool) -> Result<(), CommandError> {
+    let counts = is_first && keys.level() >= 26 && !bugs::active(Bug::DeadlinesNotCounted);
+    if counts { tolerate(keys, DEADLINE) } else { Ok(()) }
 }
 
 /// What a group grows by when it sees this consumer.

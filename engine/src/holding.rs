@@ -5,7 +5,7 @@
 //! is each one's own affair, and goes by what its node has left: if they are not, an error takes its place.
 
 use crate::growth::Scratch;
-use crate::lane::{KEPT_BYTES_MAX, SHORT_REPLY};
+use crate::lane::{KEPT_BYTES_MAX, KeptRoom, SHORT_REPLY};
 use crate::reply::Reply;
 use holdfast_proto::bugs::{self, Bug};
 
@@ -28,9 +28,9 @@ pub struct ReplyBounds {
     record: usize,
     /// Of all records since the outcomes were cleared.
     entry: usize,
-    /// For records that are sent again.
+    /// Of long ones, for records that are sent again.
     kept: usize,
-    /// The same where a reply is short, or has what was taken out of the data.
+    /// The same with short ones, and those that have what was taken out of the data.
     pub(crate) kept_taken: usize,
     /// Beyond this, what is kept already is given up: data have come in its place.
     pub(crate) kept_borne: usize,
@@ -65,13 +65,13 @@ impl ReplyBounds {
     /// How far kept replies may go with one of this length, whose command has freed so many bytes of the data. What was taken out
     /// is nowhere else, and takes no more memory than before.
     #[inline]
-    pub(crate) fn kept_with(&self, len: usize, freed: usize) -> usize {
+    pub(crate) fn kept_with(&self, len: usize, freed: usize) -> KeptRoom {
         let has_taken = freed > len / 2 && !bugs::active(Bug::TakenElementsNotKept);
-        match has_taken {
-            // Long ones of others do not take all their room.
-            _ if len <= SHORT_REPLY => self.kept_taken + SPARE_MIN,
-            true => self.kept_taken,
-            false => self.kept,
+        let is_short = len <= SHORT_REPLY;
+        KeptRoom {
+            // Long ones of others do not take all the room of short ones.
+            bytes: self.kept_taken + if is_short { SPARE_MIN } else { 0 },
+            long_bytes: if is_short || has_taken { usize::MAX } else { self.kept },
         }
     }
 }

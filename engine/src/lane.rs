@@ -70,11 +70,10 @@ impl Kept {
     }
 
     fn memory(&self) -> KeptBytes {
-        let Self::Bytes(payload) = self else {
-            return KeptBytes { all: size_of::<Self>(), bounded: 0 };
-        };
-        let all = size_of::<Self>() + size_of::<Payload>() + 16 + payload.0.len();
-        KeptBytes { all, bounded: if payload.0.len() > TINY_REPLY { all } else { 0 } }
+        match self {
+            Self::Bytes(payload) => KeptBytes::of_payload(payload.0.len()),
+            _ => KeptBytes { all: size_of::<Self>(), ..KeptBytes::default() },
+        }
     }
 }
 
@@ -84,12 +83,32 @@ struct KeptBytes {
     all: usize,
     /// Without tiny ones. Each lane may have some for good, and they must not leave others no room.
     bounded: usize,
+    /// Without short ones, of which each worker may leave megabytes for good.
+    long: usize,
+}
+
+impl KeptBytes {
+    fn of_payload(len: usize) -> Self {
+        let all = size_of::<Kept>() + size_of::<Payload>() + 16 + len;
+        let beyond = |len_max| if len > len_max { all } else { 0 };
+        Self { all, bounded: beyond(TINY_REPLY), long: beyond(SHORT_REPLY) }
+    }
+}
+
+/// How far kept replies may go with one more.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeptRoom {
+    /// All but tiny ones.
+    pub(crate) bytes: usize,
+    /// The long ones among them.
+    pub(crate) long_bytes: usize,
 }
 
 impl AddAssign for KeptBytes {
     fn add_assign(&mut self, more: Self) {
         self.all += more.all;
         self.bounded += more.bounded;
+        self.long += more.long;
     }
 }
 
@@ -97,6 +116,7 @@ impl SubAssign for KeptBytes {
     fn sub_assign(&mut self, less: Self) {
         self.all -= less.all;
         self.bounded -= less.bounded;
+        self.long -= less.long;
     }
 }
 
@@ -198,12 +218,14 @@ impl Lanes {
         admission
     }
 
-    /// What is kept of a reply. If all would take more than `bytes_max`, only that the command was executed: a client is told so if
+    /// What is kept of a reply. If there is no room for it, only that the command was executed: a client is told so if
     /// the primary dies before the reply has left.
     #[inline]
-    pub(crate) fn to_keep(&self, reply: &[u8], bytes_max: usize) -> Kept {
-        let fits = reply.len() <= TINY_REPLY
-            || self.kept.bounded + reply.len() <= bytes_max
+    pub(crate) fn to_keep(&self, reply: &[u8], room: KeptRoom) -> Kept {
+        let more = KeptBytes::of_payload(reply.len());
+        let fits = more.bounded == 0
+            || (self.kept.bounded + more.bounded <= room.bytes
+                && self.kept.long + more.long <= room.long_bytes)
             || bugs::active(Bug::KeptRepliesPileUp);
         Kept::from_bytes(if fits { reply } else { LOST })
     }
@@ -479,6 +501,10 @@ impl Lane {
 mod tests {
     use super::*;
 
+    fn room_for_long(long_bytes: usize) -> KeptRoom {
+        KeptRoom { bytes: 2 * long_bytes, long_bytes }
+    }
+
     #[test]
     fn a_lane_does_not_keep_the_room_of_a_burst() {
         let (mut lanes, slot, worker) = (Lanes::default(), Slot::default(), WorkerId(1));
@@ -507,7 +533,8 @@ mod tests {
         let (mut lanes, worker, slot) = (Lanes::default(), WorkerId(7), Slot::default());
         let long = |lanes: &mut Lanes, seq| {
             assert_eq!(lanes.admit(slot, worker, seq, 1), Admission::Execute);
-            let kept = lanes.to_keep(&vec![b'x'; KEPT_BYTES_MAX / 4], KEPT_BYTES_MAX);
+            let kept =
+                lanes.to_keep(&vec![b'x'; KEPT_BYTES_MAX / 4], room_for_long(KEPT_BYTES_MAX));
             lanes.keep(slot, worker, kept);
         };
         (1..=10).for_each(|seq| long(&mut lanes, seq));
@@ -518,7 +545,7 @@ mod tests {
         assert!(reply.0.starts_with(b"-ERR The command was executed"));
         // All are confirmed: there is room for long ones again.
         assert_eq!(lanes.admit(slot, worker, 11, 11), Admission::Execute);
-        assert_eq!((lanes.kept.all, lanes.kept.bounded), (0, 0));
+        assert_eq!((lanes.kept.all, lanes.kept.bounded, lanes.kept.long), (0, 0, 0));
     }
 
     #[test]
@@ -526,9 +553,25 @@ mod tests {
         let (mut lanes, slot) = (Lanes::default(), Slot::default());
         for worker in (1..=100).map(WorkerId) {
             assert_eq!(lanes.admit(slot, worker, 1, 1), Admission::Execute);
-            lanes.keep(slot, worker, lanes.to_keep(&[b'x'; 100], 0));
+            lanes.keep(slot, worker, lanes.to_keep(&[b'x'; 100], room_for_long(0)));
         }
         assert!(lanes.kept_bytes() > 10_000);
-        assert_eq!(lanes.to_keep(&[b'x'; 2000], 4000), Kept::from_bytes(&[b'x'; 2000]));
+        let long = [b'x'; 2000];
+        assert_eq!(lanes.to_keep(&long, room_for_long(4000)), Kept::from_bytes(&long));
+    }
+
+    #[test]
+    fn short_replies_that_rest_in_lanes_leave_long_ones_their_room() {
+        let (mut lanes, slot, room) = (Lanes::default(), Slot::default(), room_for_long(50_000));
+        let long = [b'x'; 2000];
+        for worker in (1..=1000).map(WorkerId) {
+            if worker.0 == 100 {
+                assert_eq!(lanes.to_keep(&long, room), Kept::from_bytes(&long));
+            }
+            assert_eq!(lanes.admit(slot, worker, 1, 1), Admission::Execute);
+            lanes.keep(slot, worker, lanes.to_keep(&[b'x'; 500], room));
+        }
+        assert_eq!(lanes.to_keep(&long, room), Kept::from_bytes(LOST));
+        assert!(lanes.kept.bounded <= room.bytes, "or what is admitted has others shed");
     }
 }

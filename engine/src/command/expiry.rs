@@ -120,7 +120,8 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &[&[u8]], unit: ExpiryUnit, name: &str) -
         None => false,
         Some(old) if !condition.allows(old, at) => false,
         Some(_) if at <= now_ms as i64 => ctx.keys.delete(key),
-        Some(_) => {
+        Some(old) => {
+            crate::growth::tolerate_deadline(&mut ctx.keys, old.is_none())?;
             ctx.keys.set_expire_at(key, Some(unit.deadline(at)));
             ctx.keys.notify(EventClasses::GENERIC, "expire", key);
             true

@@ -81,6 +81,8 @@ fn move_to(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> CommandResult {
     }
     let (value, expire_at) = ctx.keys.take(from).ok_or(CommandError::NoSuchKey)?;
     ctx.keys.replace(to, value, expire_at);
+    let db = ctx.keys.db();
+    ctx.keys.space().lookups.follow((db, from), (db, to));
     ctx.keys.notify(EventClasses::GENERIC, "rename_from", from);
     ctx.keys.notify(EventClasses::GENERIC, "rename_to", to);
     Ok(())
@@ -133,7 +135,7 @@ fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError>
         let bytes = growth::of_copy(value, level, ctx.limits);
         ctx.keys.space().growth.add(bytes)?;
     }
-    Ok(ctx.keys.peek_live(key).expect(SEEN).value().to_value())
+    Ok(ctx.keys.copy_of(key, ctx.limits).expect(SEEN))
 }
 
 fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
@@ -151,6 +153,7 @@ fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if let Some((value, expire_at)) = moved {
         ctx.keys.set_db(to_db);
         ctx.keys.insert(key, value, expire_at);
+        ctx.keys.space().lookups.follow((from_db, key), (to_db, key));
         ctx.keys.set_db(from_db);
         ctx.keys.notify(EventClasses::GENERIC, "move_from", key);
         ctx.keys.set_db(to_db);

@@ -258,7 +258,7 @@ impl Registered {
             ctx.keys.space().growth.settle(level);
             result
         };
-        ctx.keys.space().lookups.end_command();
+        ctx.keys.space().end_command(ctx.limits);
         if let Err(error) = result {
             ctx.blocked = None;
             ctx.reply.reset();

@@ -209,7 +209,8 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Err(no_group(args[1], args[2]));
     }
     let release = Release::parse(&args[3..])?;
-    if release.force {
+    // An entry that is given back takes about twice the memory.
+    if release.force || level >= 26 {
         growth::tolerate(&mut ctx.keys, release.ids.len() * PENDING)?;
     }
     let (log, groups) = ctx.keys.stream_mut(args[1])?.expect("just seen").parts();

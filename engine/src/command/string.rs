@@ -274,9 +274,14 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         Some(Some((unit, time))) => Some((unit, time.deadline("getex", &ctx.keys)?)),
         _ => None,
     };
+    let is_over = deadline.is_some_and(|(unit, at)| unit.is_absolute() && at.ms() <= now_ms);
+    if deadline.is_some() && !is_over {
+        let is_first = ctx.keys.expire_at(args[1]).flatten().is_none();
+        crate::growth::tolerate_deadline(&mut ctx.keys, is_first)?;
+    }
     reply_value(ctx, args[1])?;
     match (option, deadline) {
-        (_, Some((unit, at))) if unit.is_absolute() && at.ms() <= now_ms => {
+        _ if is_over => {
             ctx.keys.delete(args[1]);
         }
         (_, Some((_, at))) => {

@@ -1,15 +1,16 @@
 //! Packed values in which one record looks up very many elements.
 //!
 //! Each look-up goes through such a value from its front, which is fine for the few that commands have. A million of them, in one
-//! command or one transaction, would be taken for a record that never ends. So the value is a table until the record ends (for good, if that gives it another
-//! name). That is each replica's own affair, like all encodings, and a read may do it. Scripts pay for their look-ups instead.
+//! command or one transaction, would be taken for a record that never ends. So the value is a table until the record ends, under whatever name it has
+//! by then. That is each replica's own affair, like all encodings, and a read may do it. Scripts pay for their look-ups instead.
 
 use super::{Keys, Keyspace};
 use crate::config::EncodingLimits;
-use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, ValueRef};
+use crate::entry::Entry;
+use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Value, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A record or read makes so many without anything being noted: some tens of milliseconds at worst.
 const FREE: usize = 16 * 1024;
@@ -19,6 +20,8 @@ const PER_VALUE: usize = 4 * PACKED_MAX;
 const LEN_MIN: usize = 16;
 /// Behind so many values an operand is unpacked only when it was named 128 times. With five, a record could make a table of every value.
 const UNPACKED_MAX: usize = 512;
+/// So many are tables at a time: some tens of megabytes. Then all are packed, and have to be looked up in as often again.
+const HELD_MAX: usize = 2 * UNPACKED_MAX;
 
 /// What the present record or read has looked up.
 #[derive(Default)]
@@ -26,17 +29,72 @@ pub(crate) struct Lookups {
     count: usize,
     /// By the hash of the key.
     by_value: BTreeMap<u64, usize>,
-    /// Databases and keys of the values that were made tables.
-    unpacked: BTreeSet<(u16, Box<[u8]>)>,
+    /// The keys of the values that were made tables, by their database.
+    unpacked: BTreeMap<u16, BTreeMap<Box<[u8]>, Extent>>,
+    /// How many were, and how many of those still are.
+    unpackings: usize,
+    held: usize,
+    /// Elements of small tables that were copied.
+    copied: usize,
     /// The present command has so many arguments that a value which it adds to is a table from the start.
     pub(super) is_wide: bool,
 }
 
+/// How much a value had while it was packed. The limits may have been lowered since it was made.
+#[derive(Clone, Copy)]
+struct Extent {
+    len: usize,
+    element_len: usize,
+}
+
+impl Extent {
+    /// `None` for a table, and what never becomes one.
+    fn of(value: ValueRef<'_>) -> Option<Self> {
+        let element_len = match value {
+            ValueRef::Hash(hash) if !hash.is_table() => {
+                hash.iter().map(|(field, value)| field.text_len().max(value.text_len())).max()
+            }
+            ValueRef::Set(set) if !set.is_table() => set.iter().map(|it| it.text_len()).max(),
+            ValueRef::ZSet(zset) if zset.as_packed().is_some() => {
+                zset.iter().map(|(member, _)| member.text_len()).max()
+            }
+            _ => return None,
+        };
+        Some(Self { len: value.aggregate_len()?, element_len: element_len.unwrap_or(0) })
+    }
+
+    fn widen(self, limits: &EncodingLimits) -> EncodingLimits {
+        let mut wide = limits.clone();
+        if bugs::active(Bug::RepackedByLoweredLimits) {
+            return wide;
+        }
+        for (entries, value) in [
+            (&mut wide.hash_max_listpack_entries, &mut wide.hash_max_listpack_value),
+            (&mut wide.set_max_listpack_entries, &mut wide.set_max_listpack_value),
+            (&mut wide.zset_max_listpack_entries, &mut wide.zset_max_listpack_value),
+        ] {
+            (*entries, *value) = (self.len.max(*entries), self.element_len.max(*value));
+        }
+        wide.set_max_intset_entries = wide.set_max_intset_entries.max(self.len);
+        wide
+    }
+}
+
 impl Lookups {
-    /// The command has ended.
-    #[inline]
-    pub(crate) fn end_command(&mut self) {
-        self.is_wide = false;
+    /// A value has got another name, or database.
+    pub(crate) fn follow(&mut self, from: (u16, &[u8]), to: (u16, &[u8])) {
+        if let Some(extent) = self.unpacked.get_mut(&from.0).and_then(|keys| keys.remove(from.1))
+            && !bugs::active(Bug::RenamedValuesStayTables)
+        {
+            self.unpacked.entry(to.0).or_default().insert(to.1.into(), extent);
+        }
+    }
+
+    /// Two databases have traded their contents.
+    pub(super) fn swap(&mut self, a: u16, b: u16) {
+        let (of_a, of_b) = (self.unpacked.remove(&a), self.unpacked.remove(&b));
+        self.unpacked.extend(of_a.map(|keys| (b, keys)));
+        self.unpacked.extend(of_b.map(|keys| (a, keys)));
     }
 }
 
@@ -55,9 +113,28 @@ impl Keys<'_> {
 
     /// The same for an operand of an intersection or difference, which is copied into a table if the look-ups are many.
     pub(crate) fn expect_lookups_in_operand(&mut self, key: &[u8], count: usize) {
-        let is_eager =
-            count > PACKED_LOOKUPS_MAX && self.space.lookups.unpacked.len() < UNPACKED_MAX;
+        let is_eager = count > PACKED_LOOKUPS_MAX && self.space.lookups.unpackings < UNPACKED_MAX;
         self.expect_lookups(key, if is_eager { PACKED_MAX } else { count.min(PACKED_LOOKUPS_MAX) });
+    }
+
+    /// A copy of the key's value. What could be packed counts as if it were, so only a record's first copies of it stay tables.
+    pub(crate) fn copy_of(&mut self, key: &[u8], limits: &EncodingLimits) -> Option<Value> {
+        let has_copied_many = self.space.lookups.copied > FREE;
+        let entry = self.peek_live(key)?;
+        let value = entry.value();
+        let is_table = match value {
+            ValueRef::Hash(hash) => hash.is_table(),
+            ValueRef::Set(set) => set.is_table(),
+            ValueRef::ZSet(zset) => zset.as_packed().is_none(),
+            _ => false,
+        };
+        let len = len_if_small(entry, limits).filter(|_| is_table);
+        if len.is_some() && has_copied_many && !bugs::active(Bug::SmallTablesCopiedAsTables) {
+            return Some(value.made_anew(limits));
+        }
+        let copy = value.to_value();
+        self.space.lookups.copied += len.unwrap_or(0);
+        Some(copy)
     }
 
     #[cold]
@@ -81,7 +158,9 @@ impl Keys<'_> {
         }
         let of_value = self.space.lookups.by_value.entry(hash).or_default();
         *of_value += count;
-        if *of_value > PER_VALUE {
+        if *of_value > PER_VALUE && self.space.lookups.held < HELD_MAX {
+            // Or each value that is given this name would be unpacked by its first look-up.
+            *of_value = 0;
             self.unpack(key);
         }
     }
@@ -89,9 +168,12 @@ impl Keys<'_> {
     /// The content stays, and no checkpoint is in the middle of a packed value: it need not be preserved.
     pub(super) fn unpack(&mut self, key: &[u8]) {
         let (slot, hash) = self.place(key);
-        if self.space.entry_mut(self.db, slot, hash, key).is_some_and(|it| it.value_mut().unpack())
-        {
-            self.space.lookups.unpacked.insert((self.db, key.into()));
+        let Some(entry) = self.space.entry_mut(self.db, slot, hash, key) else { return };
+        if let Some(extent) = Extent::of(entry.value()) {
+            entry.value_mut().unpack();
+            self.space.lookups.unpacked.entry(self.db).or_default().insert(key.into(), extent);
+            self.space.lookups.unpackings += 1;
+            self.space.lookups.held += 1;
             self.account(key);
         }
     }
@@ -101,11 +183,27 @@ impl Keyspace {
     /// A record or read has ended. Tables take six times the memory: a client that may only read could fill the shard with them.
     #[inline]
     pub(crate) fn end_lookups(&mut self, limits: &EncodingLimits) {
+        self.lookups.copied = 0;
         if std::mem::take(&mut self.lookups.count) > FREE {
-            self.lookups.by_value.clear();
-            for (db, key) in std::mem::take(&mut self.lookups.unpacked) {
-                self.pack(db, &key, limits);
-            }
+            self.pack_all(limits);
+            self.lookups = Lookups::default();
+        }
+    }
+
+    /// A command has ended.
+    #[inline]
+    pub(crate) fn end_command(&mut self, limits: &EncodingLimits) {
+        self.lookups.is_wide = false;
+        if self.lookups.held >= HELD_MAX {
+            self.pack_all(limits);
+        }
+    }
+
+    #[cold]
+    fn pack_all(&mut self, limits: &EncodingLimits) {
+        self.lookups.held = 0;
+        for (db, keys) in std::mem::take(&mut self.lookups.unpacked) {
+            keys.iter().for_each(|(key, extent)| self.pack(db, key, &extent.widen(limits)));
         }
     }
 
@@ -115,16 +213,21 @@ impl Keyspace {
         let Some(keys) = data.slots.get_mut(slot).and_then(Option::as_deref_mut) else { return };
         let Some(entry) = keys.entries.get_mut_hashed(hash, key) else { return };
         // The name may have another value by now, or this one far longer elements.
-        let element_max = limits
-            .hash_max_listpack_value
-            .max(limits.set_max_listpack_value)
-            .max(limits.zset_max_listpack_value);
-        let is_small = entry.accounted() <= PACKED_MAX * (2 * element_max + 256);
-        if is_small && entry.value().aggregate_len().is_some_and(|len| len <= PACKED_MAX) {
+        if len_if_small(entry, limits).is_some() {
             data.dated.remove(entry);
             entry.value_mut().pack(limits);
             // This accounts its memory too.
             self.index_fields(db, slot, hash, key);
         }
     }
+}
+
+/// The length of a collection that may fit into its packed form.
+fn len_if_small(entry: &Entry, limits: &EncodingLimits) -> Option<usize> {
+    let element_max = limits
+        .hash_max_listpack_value
+        .max(limits.set_max_listpack_value)
+        .max(limits.zset_max_listpack_value);
+    let is_small = entry.accounted() <= PACKED_MAX * (2 * element_max + 256);
+    entry.value().aggregate_len().filter(|len| is_small && *len <= PACKED_MAX)
 }

@@ -582,6 +582,7 @@ impl Keyspace {
             checkpoint.settle(&self.dbs);
         }
         self.dbs.swap(a.into(), b.into());
+        self.lookups.swap(a, b);
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.swapped(a, b);
         }

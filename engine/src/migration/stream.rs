@@ -51,13 +51,15 @@ pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     strings: StringWriter,
     level: u16,
+    /// For the long replies of all lanes: the target holds them twice, and cannot give them up before the end.
+    kept_room: usize,
 }
 
 impl Writer {
     pub(super) fn new(clock_ahead_ms: i64, level: u16) -> Self {
         let mut strings = StringWriter::plain();
         strings.clock_ahead_ms = clock_ahead_ms;
-        Self { bytes: Vec::new(), strings, level }
+        Self { bytes: Vec::new(), strings, level, kept_room: KEPT_BYTES_MAX }
     }
 
     fn item(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>, &mut StringWriter)) {
@@ -100,11 +102,12 @@ impl Writer {
     }
 
     pub(super) fn lane(&mut self, slot: Slot, lane: &Lane) {
+        let mut room = self.kept_room;
         self.item(LANE, |out, _| {
             length(slot.get().into(), out);
-            let mut room = KEPT_BYTES_MAX;
             write_lane(lane, &mut room, out);
         });
+        self.kept_room = room;
     }
 
     pub(super) fn waiter(&mut self, waiter: &Waiter) {
@@ -205,4 +208,20 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
 fn shifted(mut waiter: Waiter, by_ms: i64) -> Waiter {
     waiter.request.shift(by_ms);
     waiter
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lane::Kept;
+    use holdfast_proto::ids::WorkerId;
+
+    #[test]
+    fn the_long_replies_of_all_lanes_of_a_move_share_one_bound() {
+        let replies = [Kept::from_bytes(&vec![b'x'; KEPT_BYTES_MAX / 4])].into();
+        let lane = Lane { worker: WorkerId(1), next: 2, replies, blocked: Vec::new() };
+        let mut writer = Writer::new(0, 25);
+        (0..6).for_each(|slot| writer.lane(Slot::new(slot).unwrap(), &lane));
+        assert_eq!(writer.bytes.len() >> 20, KEPT_BYTES_MAX >> 20);
+    }
 }

@@ -107,15 +107,14 @@ pub(crate) enum ValueMut<'a> {
 }
 
 impl ValueMut<'_> {
-    /// Makes a hash, set or sorted set a table, however small it is; `false` if it was one.
-    pub(crate) fn unpack(&mut self) -> bool {
+    /// Makes a hash, set or sorted set a table, however small it is.
+    pub(crate) fn unpack(&mut self) {
         match self {
             Self::Hash(hash) if !hash.is_table() => hash.convert(),
             Self::Set(set) if !set.is_table() => set.become_table(),
             Self::ZSet(zset) if zset.as_packed().is_some() => zset.unpack(),
-            _ => return false,
+            _ => {}
         }
-        true
     }
 
     /// Gives a hash, set or sorted set the encoding that follows from its content.

@@ -4,6 +4,8 @@
 //! predicate to every search (as in `slice::partition_point`). A skip list as in Redis would cost
 //! about 48 bytes per element more than its key, this costs about 6.
 
+use holdfast_proto::bugs::{self, Bug};
+
 /// Keys per leaf and children per inner node. A leaf of 16-byte keys is 1 KiB: an insertion moves
 /// half of that at most, and a search touches five or six cache lines of it.
 const FANOUT: usize = 64;
@@ -103,8 +105,9 @@ impl<K: Copy> Ordered<K> {
     /// Removes and returns the key with this rank.
     pub(crate) fn remove_at(&mut self, rank: usize) -> K {
         assert!(rank < self.len);
-        let mut added = 0;
+        let mut added = -(self.root.own_memory() as isize);
         let key = self.root.remove(rank, &mut added);
+        added += self.root.own_memory() as isize;
         self.len -= 1;
         while let Node::Inner(children) = &mut self.root {
             if children.len() > 1 {
@@ -241,11 +244,20 @@ impl<K: Copy> Node<K> {
     /// Removes the key of `rank`; `added` changes by the memory of nodes other than this one.
     fn remove(&mut self, mut rank: usize, added: &mut isize) -> K {
         match self {
-            Self::Leaf(keys) => keys.remove(rank),
+            Self::Leaf(keys) => {
+                let key = keys.remove(rank);
+                // The same pending entries can be claimed by one consumer after the other, also while memory is short.
+                if keys.len() <= keys.capacity() / 4 && !bugs::active(Bug::LeavesKeepTheirRoom) {
+                    keys.shrink_to(2 * keys.len());
+                }
+                key
+            }
             Self::Inner(children) => {
                 let index = child_of(children, &mut rank, false);
                 let child = &mut children[index];
+                *added -= child.node.own_memory() as isize;
                 let key = child.node.remove(rank, added);
+                *added += child.node.own_memory() as isize;
                 child.count -= 1;
                 if child.count == 0 {
                     *added -= child.node.own_memory() as isize;
@@ -385,6 +397,16 @@ mod tests {
                 prop_assert_eq!(&some[..], &model[rank..until.min(rank + 100)]);
             }
         }
+    }
+
+    #[test]
+    fn what_is_removed_takes_no_memory() {
+        let mut ordered = Ordered::from_sorted(0..FANOUT as u32);
+        let full = ordered.memory();
+        (1..FANOUT).for_each(|_| _ = ordered.remove_at(0));
+        assert!(ordered.memory() <= full / 8, "{} of {full}", ordered.memory());
+        ordered.remove_at(0);
+        assert_eq!(ordered.memory(), 0);
     }
 
     #[test]
