@@ -106,6 +106,8 @@ pub struct Balancer {
     /// The last term in which each shard was seen to serve, and which the last transfer was to move where.
     terms: BTreeMap<ShardId, u64>,
     moved: Option<(ShardId, NodeId)>,
+    /// When each shard's primary was last to be moved away from trouble, while it still has that term.
+    tried: BTreeMap<ShardId, Duration>,
 }
 
 impl Balancer {
@@ -144,22 +146,31 @@ impl Balancer {
         let waited_for = |t: &Transfer| {
             matches!(t.reason, Reason::Maintenance | Reason::Leaving | Reason::Unreached)
         };
-        let next = away_from_trouble(view)
-            .find(|transfer| rested || waited_for(transfer))
-            .or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
-        (self.last_move, self.moved) = (Some(now), Some((next.shard, next.to_node)));
+        // One that is refused again and again goes last, and costs the others no rest.
+        let tried = |transfer: &Transfer| self.tried.get(&transfer.shard).copied();
+        let is_due = |t: &Transfer| rested && tried(t).is_none_or(|at| now >= at + MOVE_INTERVAL);
+        let urgent =
+            away_from_trouble(view).filter(|t| waited_for(t) || is_due(t)).min_by_key(tried);
+        let is_repeated =
+            urgent.as_ref().is_some_and(|t| self.tried.insert(t.shard, now).is_some());
+        let next =
+            urgent.or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
+        self.last_move = if is_repeated { self.last_move } else { Some(now) };
+        self.moved = Some((next.shard, next.to_node));
         Some(next)
     }
 
     /// Whether a primary has changed by itself. It may have broken off a record, with more of the kind to come.
     fn note_terms(&mut self, now: Duration, view: &ClusterView) -> bool {
         self.terms.retain(|shard, _| view.shard(*shard).is_some());
+        self.tried.retain(|shard, _| view.shard(*shard).is_some());
         let mut has_changed = false;
         for shard in view.topology.shards.iter().map(v1::ShardInfo::id) {
             let Some(Primary { term, node }) = view.serving(shard) else { continue };
             if self.terms.insert(shard, term).is_some_and(|former| former < term) {
+                let asked = self.tried.remove(&shard).max(self.last_move);
                 // One that was refused says nothing about a later change.
-                let is_recent = self.last_move.is_some_and(|at| now <= at + MOVE_INTERVAL);
+                let is_recent = asked.is_some_and(|at| now <= at + MOVE_INTERVAL);
                 has_changed |= self.moved.take_if(|it| *it == (shard, node) && is_recent).is_none();
             }
         }
@@ -656,6 +667,17 @@ mod tests {
         }
         assert_eq!(balancer.next(ms(99_000), &view, false), None);
         assert_eq!(balancer.next(ms(199_000), &view, false), None);
+    }
+
+    #[test]
+    fn a_hand_over_that_is_always_refused_keeps_no_other_from_being_tried() {
+        let mut view = unbalanced();
+        topology_mut(&mut view).nodes[0].duty = v1::NodeDuty::Restarts.into();
+        let mut balancer = Balancer::default();
+        let tried =
+            [0, 1, 2, 3, 4].map(|n| balancer.next(ms(2000 * n), &view, false).unwrap().shard.0);
+        assert_eq!(tried, [1, 2, 3, 1, 2]);
+        assert_eq!(balancer.last_move, Some(ms(4000)));
     }
 
     #[test]

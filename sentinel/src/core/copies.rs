@@ -47,6 +47,7 @@ pub struct Copies {
     alarmed: bool,
     /// What is being done about each shard, or waited for.
     progress: BTreeMap<ShardId, String>,
+    pub(super) learning: sites::Learning,
 }
 
 /// Why a shard's copies are not as they should be.
@@ -100,7 +101,7 @@ impl Copies {
             vote_after: Duration::from_secs(settings.replace_vote_after),
             outage: outage(view, &self.away),
             settled: self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE),
-            traffic: Traffic::of(view),
+            traffic: self.learning.traffic(now, view),
             relieved: Vec::new(),
         };
         self.progress.clear();
@@ -291,7 +292,10 @@ impl Round<'_> {
             (self.settled && !is_changing(shard))
                 .then_some(Need::Spread { raft_id: RaftId(raft_id) })
         };
-        let lost = places(shard).find_map(replace);
+        // No voter is replaced while a learner has a place.
+        let mut learners = places(shard).filter(|r| r.role() == ReplicaRole::Learner);
+        let in_the_way = learners.find_map(|learner| replace(learner).or_else(|| drain(learner)));
+        let lost = in_the_way.or_else(|| places(shard).find_map(replace));
         lost.or_else(|| places(shard).find_map(drain)).or_else(more).or_else(spread)
     }
 

@@ -346,6 +346,56 @@ fn a_heir_that_dies_before_it_votes_is_replaced() {
     assert!(cluster.view.topology.shards[0].replicas.iter().all(|r| r.node != 5));
 }
 
+#[test]
+fn a_voter_that_has_died_too_does_not_keep_it_from_being_replaced() {
+    let mut cluster = cluster(3);
+    cluster.duty(3, NodeDuty::Drained);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    let reserve = |cluster: &Cluster| cluster.view.topology.shards[0].replicas.last().unwrap().node;
+    let heir = reserve(&cluster);
+    cluster.catches_up(heir);
+    let (_, moved) = cluster.until(2).unwrap();
+    cluster.apply(moved).unwrap();
+    cluster.down(heir);
+    cluster.down(2);
+    let (_, begun) = cluster.until(600).expect("another reserve");
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(reserve(&cluster));
+    let (_, moved) = cluster.until(1200).expect("it takes a place");
+    cluster.apply(moved).unwrap();
+    assert!(cluster.view.topology.shards[0].replicas.iter().all(|r| r.node != heir));
+}
+
+#[test]
+fn a_learner_that_never_catches_up_leaves_with_its_node() {
+    let mut cluster = cluster(2);
+    topology_mut(&mut cluster.view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
+    cluster.members(&[11, 12], &[13]);
+    cluster.catches_up(3);
+    let stuck = status_mut(&mut cluster.view, 3);
+    (stuck.applied_index, stuck.membership) = (0, None);
+    [2, 3].into_iter().for_each(|node| cluster.duty(node, NodeDuty::Drained));
+    let (_, begun) = cluster.until(5).expect("a reserve");
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(cluster.view.topology.shards[0].replicas[3].node);
+    let (_, moved) = cluster.until(10).expect("it takes a place");
+    assert!(matches!(moved, Command::TakePlace(TakePlace { old_raft_id: 13, .. })), "{moved:?}");
+}
+
+#[test]
+fn a_copy_that_never_ends_is_not_waited_for_for_good() {
+    let mut cluster = cluster(2);
+    topology_mut(&mut cluster.view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
+    cluster.catches_up(3);
+    status_mut(&mut cluster.view, 3).applied_index = 0;
+    let mut learning = sites::Learning::default();
+    let is_free = [1, 600, 601].map(|second| {
+        learning.traffic(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
+    });
+    assert_eq!(is_free, [false, false, true]);
+}
+
 /// The group would count a replica that its node deletes.
 #[test]
 fn a_heir_that_is_getting_its_vote_is_not_dropped() {

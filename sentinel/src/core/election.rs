@@ -156,6 +156,11 @@ impl Election {
         }
     }
 
+    /// When the primary was found missing.
+    pub fn detected(&self) -> Duration {
+        self.detected
+    }
+
     pub fn cause(&self) -> Cause {
         self.cause
     }

@@ -391,7 +391,7 @@ impl Leader {
         {
             self.propose(now, Command::RefoundShard(restore), out);
         }
-        for (shard, lost, node) in replicas_of_gone(view) {
+        for (shard, lost, node) in replicas_of_gone(view, self.copies.learning.traffic(now, view)) {
             let reason = format!("node {} is gone", lost.node);
             self.replace(now, view, shard, RaftId(lost.raft_id), node, reason, out);
         }
@@ -410,7 +410,7 @@ impl Leader {
         if let Some(command) = self.levels.next(now, config.level_patience, view) {
             self.propose(now, command, out);
         }
-        let busy = self.policy.busy() > 0 || !self.hand_overs.is_empty();
+        let busy = self.policy.has_fresh_failover(now) || !self.hand_overs.is_empty();
         let rescue = self.hand_overs.is_empty().then(|| self.balancer.rescue(now, view)).flatten();
         if let Some(transfer) = rescue.or_else(|| self.balancer.next(now, view, busy)) {
             let Transfer { shard, from_node: from, to_node: to, reason, .. } = transfer;
@@ -819,15 +819,19 @@ fn place_shards(topology: &v1::Topology, founding_nodes: usize) -> Option<Comman
 /// is there already, it takes the place ([`Copies`]).
 fn replicas_of_gone(
     view: &ClusterView,
+    mut traffic: Traffic,
 ) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo, NodeId)> {
-    let mut traffic = Traffic::of(view);
     view.topology.shards.iter().filter_map(move |shard| {
         let lost = places(shard).find(|r| view.is_gone(r.node()))?;
         let has_reserve = shard.replicas.iter().any(|r| r.role() == v1::ReplicaRole::Reserve);
         let node =
             sites::choose(view, shard, Some(RaftId(lost.raft_id))).ok().filter(|_| !has_reserve)?;
-        let primary = view.serving(shard.id()).map_or(0, |primary| primary.node.0);
-        traffic.begin(NodeId(primary), node).then_some((shard, lost, node))
+        // No copy is begun for the others, so they take nobody's turn.
+        let source =
+            view.serving(shard.id()).filter(|_| is_served_without(view, shard, lost.raft_id()));
+        source
+            .is_none_or(|primary| traffic.begin(primary.node, node))
+            .then_some((shard, lost, node))
     })
 }
 

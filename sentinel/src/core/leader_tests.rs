@@ -181,6 +181,27 @@ fn no_voter_is_given_up_while_another_cannot_follow() {
 }
 
 #[test]
+fn nor_does_that_shard_keep_others_of_its_primary_from_getting_their_copies() {
+    let mut view = settled();
+    let topology = topology_mut(&mut view);
+    topology.nodes[1].heartbeat_addr.clear();
+    topology.nodes.push(v1::NodeInfo {
+        id: 4,
+        heartbeat_addr: "node:4".into(),
+        ..Default::default()
+    });
+    topology.shards.push(v1::ShardInfo { id: 2, ..topology.shards[0].clone() });
+    for node in view.nodes.values_mut() {
+        node.replicas.push(v1::ReplicaStatus { shard: 2, ..node.replicas[0].clone() });
+    }
+    view.heartbeat(ms(1000), v1::HeartbeatReply { node: 4, ..Default::default() });
+    verdict(&mut view, 4, Verdict::Up);
+    let third = status_mut(&mut view, 3);
+    (third.clogged, third.last_index) = (true, third.last_index - 1);
+    assert_eq!(replaced(&step(&mut Leader::new(ms(1000)), 1000, &view)), [(12, 4)]);
+}
+
+#[test]
 fn a_recovery_waits_for_a_copy_that_may_open() {
     let recovers_at_s = |may_open| {
         let (mut view, mut leader) = (settled(), Leader::new(ms(1000)));

@@ -74,8 +74,16 @@ pub struct Policy {
 
 impl Policy {
     /// Shards with a failover under way.
-    pub fn busy(&self) -> usize {
+    #[cfg(test)]
+    fn busy(&self) -> usize {
         self.elections.len()
+    }
+
+    /// Whether a failover is under way that may end any moment. One whose shard has lost its majority since goes on until
+    /// that is back, and other shards cannot wait for it.
+    pub fn has_fresh_failover(&self, now: Duration) -> bool {
+        const FRESH: Duration = Duration::from_secs(10);
+        self.elections.values().any(|election| now < election.detected() + FRESH)
     }
 
     pub fn is_busy(&self, shard: ShardId) -> bool {
@@ -506,6 +514,20 @@ mod tests {
         view.primary_reported(ShardId(SHARD), primary);
         let effects = step(&mut policy, 2100, &view, Input::Wake);
         assert_eq!(effects, [Effect::RecordPrimary { shard: ShardId(SHARD), primary }]);
+    }
+
+    #[test]
+    fn a_failover_that_cannot_end_holds_up_others_only_for_a_while() {
+        let mut view = three_nodes();
+        dead(&mut view, 1, true);
+        let mut policy = Policy::default();
+        step(&mut policy, 1030, &view, Input::Wake);
+        dead(&mut view, 2, true);
+        for second in 2..30 {
+            step(&mut policy, 1000 * second, &view, Input::Wake);
+            assert_eq!(policy.has_fresh_failover(ms(1000 * second)), second <= 11, "{second}");
+        }
+        assert_eq!(policy.busy(), 1);
     }
 
     #[test]

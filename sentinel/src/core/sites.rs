@@ -4,9 +4,10 @@
 //! The best place is chosen as if nobody were busy; if that node is, it is waited for. The second best would
 //! mean to move twice.
 
-use holdfast_proto::ids::{NodeId, RaftId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
@@ -19,6 +20,8 @@ use super::view::ClusterView;
 /// Copies that are made at the same time from one node, and on one node: clients are to notice nothing.
 const FROM_ONE_MAX: usize = 1;
 const ON_ONE_MAX: usize = 2;
+/// A copy that takes longer has the next one begun beside it.
+const WAITED_FOR_MAX: Duration = Duration::from_secs(600);
 /// Of a machine's memory, in percent, that copies may take. What a cluster is given by default is less.
 const MEMORY_PERCENT: u64 = 80;
 /// A node keeps two checkpoints, each about as large as the data.
@@ -31,9 +34,17 @@ pub struct Traffic {
     on: BTreeMap<NodeId, usize>,
 }
 
-impl Traffic {
-    pub fn of(view: &ClusterView) -> Self {
-        let mut traffic = Self::default();
+/// Since when each copy is being made, as far as this leader has seen.
+#[derive(Debug, Default)]
+pub struct Learning(BTreeMap<(ShardId, RaftId), Duration>);
+
+impl Learning {
+    /// The copies that others wait for. Not those that may never end, and would be in the way of their own replacement too.
+    pub fn traffic(&mut self, now: Duration, view: &ClusterView) -> Traffic {
+        let (before, mut traffic) = (std::mem::take(&mut self.0), Traffic::default());
+        let is_drained = |id| {
+            view.topology.nodes.iter().any(|it| it.id() == id && it.duty() == NodeDuty::Drained)
+        };
         for shard in &view.topology.shards {
             let Some(primary) = view.serving(shard.id()) else { continue };
             let learns = |r: &&v1::ReplicaInfo| {
@@ -42,12 +53,19 @@ impl Traffic {
                     && !view.has_caught_up(shard, r)
             };
             for replica in shard.replicas.iter().filter(learns) {
-                traffic.count(primary.node, replica.node());
+                let name = (shard.id(), replica.raft_id());
+                let since = before.get(&name).copied().unwrap_or(now);
+                self.0.insert(name, since);
+                if now < since + WAITED_FOR_MAX && !is_drained(replica.node()) {
+                    traffic.count(primary.node, replica.node());
+                }
             }
         }
         traffic
     }
+}
 
+impl Traffic {
     fn count(&mut self, from: NodeId, on: NodeId) {
         *self.from.entry(from).or_default() += 1;
         *self.on.entry(on).or_default() += 1;

@@ -92,7 +92,12 @@ impl Mover {
                 self.copy(now, view, job?, open, out)
             }
             _ if self.resume_at.is_some() => None,
-            Some(decided) => self.settle_move(now, view, decided, out),
+            Some(decided) => {
+                let step = self.settle_move(now, view, decided, out);
+                // One of its shards may be down for long.
+                self.settle_recovered(view, out);
+                step
+            }
             None if self.settle_recovered(view, out) => self.begin(now, view, job?, out),
             None => None,
         }

@@ -341,6 +341,22 @@ fn a_shard_that_is_recovered_during_a_move_drops_what_it_has_given_away_before()
 }
 
 #[test]
+fn a_recovered_shard_learns_its_slots_while_a_move_of_others_cannot_end() {
+    let mut view = cluster(3);
+    view.nodes.values_mut().for_each(|node| node.replicas.retain(|replica| replica.shard == 3));
+    let topology = topology_mut(&mut view);
+    let transfer =
+        Some(v1::SlotTransfer { from: 1, to: 2, first: 7, last: 9, ..Default::default() });
+    let phase = v1::MovePhase::Aborted.into();
+    (topology.slot_move, topology.last_move_id) =
+        (Some(v1::SlotMove { id: 5, transfer, phase }), 5);
+    topology.shards[2].recovery = Some(v1::ShardRecovery { number: 1, ..Default::default() });
+    let mut out = Vec::new();
+    super::Mover::default().next(Duration::ZERO, &view, &mut out);
+    assert!(matches!(&out[..], [Effect::Order(order)] if order.shard.0 == 3), "{out:?}");
+}
+
+#[test]
 fn a_rebalance_by_load_moves_few_slots_and_only_where_it_helps() {
     let view = cluster(2);
     let questions = Weights::questions(&view, true).unwrap();
