@@ -290,6 +290,10 @@ impl WorkerCore {
         spread: Spread,
         request: &RawRequest,
     ) -> Result<(Merge, Vec<Part>), &'static str> {
+        // Sent whole while there was one shard, which would have said so.
+        if spread == Spread::Pairs && request.len().is_multiple_of(2) {
+            return Err("ERR wrong number of arguments for 'mset' command");
+        }
         let step = if spread == Spread::Pairs { 2 } else { 1 };
         let mut groups: Vec<(ShardIndex, Slot, Vec<u32>)> = Vec::new();
         for position in (1..request.len()).step_by(step) {

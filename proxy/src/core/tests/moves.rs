@@ -262,3 +262,17 @@ fn a_primary_that_has_stepped_down_may_still_answer_a_read_whose_slots_have_part
     world.reply(0, &sent[0], "*2\r\n+a\r\n+b\r\n");
     assert_eq!(world.told(reader), "*2\r\n+a\r\n+b\r\n");
 }
+
+#[test]
+fn pairs_without_their_last_value_are_not_split() {
+    let mut map = v1::Topology { resharding: Some(Default::default()), ..topology(2, "") };
+    map.shards[0].slots = vec![v1::SlotRange { first: 0, last: 16383 }];
+    map.shards[1].slots.clear();
+    let mut world = World::with(map);
+    let (client, [stays, moves]) = (world.client(), keys_of_shard(1, 2));
+    world.send(client, &format!("MSET {stays} 1 {moves}"));
+    commit(&mut world, &moves);
+    refuse_all(&mut world);
+    confirm_void(&mut world);
+    assert!(world.told(client).starts_with("-ERR wrong number"));
+}
