@@ -504,6 +504,12 @@ impl ShardShared {
         self.leader.load(Ordering::Acquire)
     }
 
+    /// Takes writes off [`Self::queued_bytes`]. They may have been counted for the replica that was here before; links only add meanwhile.
+    pub(crate) fn unqueue(&self, bytes: usize) {
+        let queued = self.queued_bytes.load(Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(bytes.min(queued), Ordering::Relaxed);
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
         self.serving.load(Ordering::Acquire)
     }

@@ -207,9 +207,7 @@ impl Group {
 
     /// Writes of a link. A leader that does not serve yet keeps them: it will in a moment.
     pub(crate) fn take_writes(&mut self, shell: &mut Shell, chunk: WriteChunk) {
-        // It may have been counted for the replica that was here before. Links only add meanwhile.
-        let queued = &self.handle.shared.queued_bytes;
-        queued.fetch_sub(chunk.data.len().min(queued.load(Ordering::Relaxed)), Ordering::Relaxed);
+        self.handle.shared.unqueue(chunk.data.len());
         if self.leads {
             self.pending.push(chunk);
         } else {
