@@ -106,8 +106,8 @@ pub struct Balancer {
     /// The last term in which each shard was seen to serve, and which the last transfer was to move where.
     terms: BTreeMap<ShardId, u64>,
     moved: Option<(ShardId, NodeId)>,
-    /// When each shard's primary was last to be moved away from trouble, while it still has that term.
-    tried: BTreeMap<ShardId, Duration>,
+    /// When each shard's primary was last to be moved away from a node on which it is still in trouble.
+    tried: BTreeMap<(ShardId, NodeId), Duration>,
 }
 
 impl Balancer {
@@ -146,16 +146,19 @@ impl Balancer {
         let waited_for = |t: &Transfer| {
             matches!(t.reason, Reason::Maintenance | Reason::Leaving | Reason::Unreached)
         };
-        // One that is refused again and again goes last, and costs the others no rest.
-        let tried = |transfer: &Transfer| self.tried.get(&transfer.shard).copied();
-        let is_due = |t: &Transfer| rested && tried(t).is_none_or(|at| now >= at + MOVE_INTERVAL);
-        let urgent =
-            away_from_trouble(view).filter(|t| waited_for(t) || is_due(t)).min_by_key(tried);
+        let troubles: Vec<Transfer> = away_from_trouble(view).collect();
+        let name = |transfer: &Transfer| (transfer.shard, transfer.from_node);
+        self.tried.retain(|tried, _| troubles.iter().any(|transfer| name(transfer) == *tried));
+        // One that is refused again and again goes last; and if it needs no rest itself, it costs the others none.
+        let due = troubles.into_iter().filter(|transfer| rested || waited_for(transfer));
+        let urgent = due.min_by_key(|transfer| self.tried.get(&name(transfer)).copied());
         let is_repeated =
-            urgent.as_ref().is_some_and(|t| self.tried.insert(t.shard, now).is_some());
+            urgent.as_ref().is_some_and(|it| self.tried.insert(name(it), now).is_some());
         let next =
             urgent.or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
-        self.last_move = if is_repeated { self.last_move } else { Some(now) };
+        if !(is_repeated && waited_for(&next)) {
+            self.last_move = Some(now);
+        }
         self.moved = Some((next.shard, next.to_node));
         Some(next)
     }
@@ -163,14 +166,12 @@ impl Balancer {
     /// Whether a primary has changed by itself. It may have broken off a record, with more of the kind to come.
     fn note_terms(&mut self, now: Duration, view: &ClusterView) -> bool {
         self.terms.retain(|shard, _| view.shard(*shard).is_some());
-        self.tried.retain(|shard, _| view.shard(*shard).is_some());
         let mut has_changed = false;
         for shard in view.topology.shards.iter().map(v1::ShardInfo::id) {
             let Some(Primary { term, node }) = view.serving(shard) else { continue };
             if self.terms.insert(shard, term).is_some_and(|former| former < term) {
-                let asked = self.tried.remove(&shard).max(self.last_move);
                 // One that was refused says nothing about a later change.
-                let is_recent = asked.is_some_and(|at| now <= at + MOVE_INTERVAL);
+                let is_recent = self.last_move.is_some_and(|at| now <= at + MOVE_INTERVAL);
                 has_changed |= self.moved.take_if(|it| *it == (shard, node) && is_recent).is_none();
             }
         }

@@ -20,7 +20,8 @@ use super::view::ClusterView;
 /// Copies that are made at the same time from one node, and on one node: clients are to notice nothing.
 const FROM_ONE_MAX: usize = 1;
 const ON_ONE_MAX: usize = 2;
-/// A copy that takes longer has the next one begun beside it.
+/// A copy that takes longer has the next one begun beside it. Two are waited for twice as long, three four times: they may
+/// only be slow because they share a link.
 const WAITED_FOR_MAX: Duration = Duration::from_secs(600);
 /// Of a machine's memory, in percent, that copies may take. What a cluster is given by default is less.
 const MEMORY_PERCENT: u64 = 80;
@@ -41,7 +42,7 @@ pub struct Learning(BTreeMap<(ShardId, RaftId), Duration>);
 impl Learning {
     /// The copies that others wait for. Not those that may never end, and would be in the way of their own replacement too.
     pub fn traffic(&mut self, now: Duration, view: &ClusterView) -> Traffic {
-        let (before, mut traffic) = (std::mem::take(&mut self.0), Traffic::default());
+        let (before, mut copies) = (std::mem::take(&mut self.0), Vec::new());
         let is_drained = |id| {
             view.topology.nodes.iter().any(|it| it.id() == id && it.duty() == NodeDuty::Drained)
         };
@@ -56,9 +57,16 @@ impl Learning {
                 let name = (shard.id(), replica.raft_id());
                 let since = before.get(&name).copied().unwrap_or(now);
                 self.0.insert(name, since);
-                if now < since + WAITED_FOR_MAX && !is_drained(replica.node()) {
-                    traffic.count(primary.node, replica.node());
+                if !is_drained(replica.node()) {
+                    copies.push((primary.node, replica.node(), since));
                 }
+            }
+        }
+        let mut traffic = Traffic::default();
+        for &(from, on, since) in &copies {
+            let others = copies.iter().filter(|copy| copy.0 == from).count() - 1;
+            if now < since + WAITED_FOR_MAX * (1 << others.min(10)) {
+                traffic.count(from, on);
             }
         }
         traffic
