@@ -104,9 +104,9 @@ impl Sight {
         self.lock().now(clock::monotonic(), clock::wall_us())
     }
 
-    /// See [`Heard::times_us`]: for a node that registers.
+    /// See [`Heard::times_us`].
     pub(crate) fn times_us(&self) -> (u64, u64) {
-        self.lock().times_us(clock::monotonic(), clock::wall_us(), None)
+        self.lock().times_us(clock::monotonic(), clock::wall_us())
     }
 
     /// See [`Heard::time_us`].
@@ -232,7 +232,7 @@ async fn converse(
                 request.founding = sight.founding.load(Ordering::Relaxed);
                 request.topology_version = sight.version.load(Ordering::Relaxed);
                 (request.time_us, request.earliest_us) =
-                    sight.lock().times_us(clock::monotonic(), clock::wall_us(), Some(node));
+                    sight.lock().times_us(clock::monotonic(), clock::wall_us());
                 encode(&request, &mut output);
                 // A stopped process reads nothing, but 3 s of requests fit into its socket.
                 stream.send(&output).await?;

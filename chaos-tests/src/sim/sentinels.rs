@@ -358,14 +358,13 @@ impl World {
             );
             let skips = late < HEARTBEAT_INTERVAL && p.heard.skip_beat(now.monotonic, unix_us);
             let nodes = if skips { Vec::new() } else { nodes };
-            let told = |node| (node, p.heard.times_us(now.monotonic, unix_us, Some(NodeId(node))));
-            (late, p.ticks, nodes.into_iter().map(told).collect::<Vec<_>>())
+            (late, p.ticks, nodes, p.heard.times_us(now.monotonic, unix_us))
         });
-        let Some((late, sequence, nodes)) = nodes else { return };
+        let Some((late, sequence, nodes, times_us)) = nodes else { return };
         let inc = self.sentinels[at].incarnation;
         let wait = self.sentinels[at].clock.truly(HEARTBEAT_INTERVAL);
         self.after(wait, Event::SentinelTick { sentinel: at, inc });
-        for (node, times_us) in nodes {
+        for node in nodes {
             let node = node as usize - 1;
             let (own, to) = (Proc::Sentinel(at), Proc::Node(node));
             if self.is_running(to) {

@@ -18,23 +18,13 @@ enum Whose {
     Sentinel(SentinelId),
 }
 
-/// Whose clocks show a time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Backing {
-    /// Of all that the cluster has.
-    Most,
-    /// Most sentinels, and most of the nodes that are heard.
-    SomeNodes,
-    Less,
-}
-
 /// One sentinel's knowledge. Times are µs since the Unix epoch.
 #[derive(Debug, Default)]
 pub struct ClusterTime {
     heard: Clocks<Whose>,
     sentinels: usize,
     nodes: usize,
-    /// From the monotonic clock to the time that was last confirmed.
+    /// From the monotonic clock to the time that nodes and sentinels have last agreed on.
     agreed: Cell<Option<i64>>,
 }
 
@@ -61,25 +51,15 @@ impl ClusterTime {
         self.reckon(now, own_us).map(|(unix_us, _)| unix_us)
     }
 
-    /// The same for a node, which ends keys by it. A minority of all clocks may be behind a cut, and have missed a setting of
-    /// the others: it tells only the nodes that belong to it. `to` is not known of one that registers.
-    pub fn confirmed_us(&self, now: Duration, own_us: u64, to: Option<NodeId>) -> Option<u64> {
-        let (unix_us, backing) = self.reckon(now, own_us)?;
-        let shows_it = |(whose, other): (&Whose, i64)| {
-            Some(*whose) == to.map(Whose::Node)
-                && clocks::agree(other, clocks::distance(now, unix_us))
-        };
-        let is_told = match backing {
-            Backing::Most => true,
-            Backing::SomeNodes => {
-                self.heard.distances(now).any(shows_it) || bugs::active(Bug::MinorityTellsTime)
-            }
-            Backing::Less => false,
-        };
-        is_told.then_some(unix_us)
+    /// The same for nodes, which end keys by it: only what most of all clocks show. A minority may be behind a cut, and have
+    /// missed a setting of the others.
+    pub fn confirmed_us(&self, now: Duration, own_us: u64) -> Option<u64> {
+        let (unix_us, of_all) = self.reckon(now, own_us)?;
+        (of_all || bugs::active(Bug::MinorityTellsTime)).then_some(unix_us)
     }
 
-    fn reckon(&self, now: Duration, own_us: u64) -> Option<(u64, Backing)> {
+    /// With whether most of all clocks show it.
+    fn reckon(&self, now: Duration, own_us: u64) -> Option<(u64, bool)> {
         let distance = self.heard.majority(now, Some(own_us)).filter(|_| self.sentinels > 0)?;
         let mut sentinels = usize::from(clocks::agree(clocks::distance(now, own_us), distance));
         let (mut nodes, mut nodes_against) = (0, 0);
@@ -99,15 +79,10 @@ impl ClusterTime {
         if !of_all && !holds {
             return None;
         }
-        let backing = match of_all {
-            true => Backing::Most,
-            false if of_sentinels && nodes > nodes_against => Backing::SomeNodes,
-            false => Backing::Less,
-        };
-        if backing != Backing::Less {
+        if of_all || (of_sentinels && nodes > nodes_against) {
             self.agreed.set(Some(distance));
         }
-        Some(((now.as_micros() as i64 + distance) as u64, backing))
+        Some(((now.as_micros() as i64 + distance) as u64, of_all))
     }
 
     /// The earliest that any clock shows.
@@ -176,16 +151,16 @@ mod tests {
     #[test]
     fn nor_do_they_tell_nodes_the_time_because_they_have_started_first() {
         let (now, right, wrong) = (ms(1000), 1 << 50, 1 << 51);
-        for (of_node, told) in [(right, None), (wrong, Some(wrong))] {
+        for of_node in [right, wrong] {
             let mut time = ClusterTime::default();
             time.expect(3, 5);
             time.hear_sentinel(now, SentinelId(2), wrong);
             assert_eq!(
-                (time.unix_us(now, wrong), time.confirmed_us(now, wrong, Some(NodeId(1)))),
+                (time.unix_us(now, wrong), time.confirmed_us(now, wrong)),
                 (Some(wrong), None)
             );
             time.hear_node(now, NodeId(1), of_node);
-            assert_eq!(time.confirmed_us(now, wrong, Some(NodeId(1))), told);
+            assert_eq!(time.confirmed_us(now, wrong), None);
         }
     }
 
@@ -195,15 +170,12 @@ mod tests {
         let (before, mut time) = (1 << 50, ClusterTime::default());
         time.expect(3, 5);
         (1..=5).for_each(|node| time.hear_node(ms(1000), NodeId(node), before));
-        assert_eq!(time.confirmed_us(ms(1000), before, None), Some(before));
+        assert_eq!(time.confirmed_us(ms(1000), before), Some(before));
         time.hear_sentinel(ms(9000), SentinelId(2), before + 8_000_000);
-        let told = |time: &ClusterTime, to| {
-            time.confirmed_us(ms(9000), before + 8_000_000, Some(NodeId(to)))
-        };
-        assert_eq!(told(&time, 1), None);
-        // One node is behind the cut with them.
+        assert_eq!(time.confirmed_us(ms(9000), before + 8_000_000), None);
+        // One node is behind the cut with them. It may lead when that has healed.
         time.hear_node(ms(9000), NodeId(5), before + 8_000_000);
-        assert_eq!((told(&time, 1), told(&time, 5)), (None, Some(before + 8_000_000)));
+        assert_eq!(time.confirmed_us(ms(9000), before + 8_000_000), None);
     }
 
     #[test]

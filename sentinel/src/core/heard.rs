@@ -113,9 +113,9 @@ impl Heard {
         Now { monotonic, unix_ms: agreed.unwrap_or(own_us) / 1000 }
     }
 
-    /// `time_us` and `earliest_us` of a heartbeat to a node, or for one that registers.
-    pub fn times_us(&self, now: Duration, own_us: u64, to: Option<NodeId>) -> (u64, u64) {
-        match self.time.confirmed_us(now, own_us, to) {
+    /// `time_us` and `earliest_us` of a heartbeat.
+    pub fn times_us(&self, now: Duration, own_us: u64) -> (u64, u64) {
+        match self.time.confirmed_us(now, own_us) {
             Some(time_us) => (time_us, 0),
             None => (0, self.time.earliest_us(now, own_us)),
         }
