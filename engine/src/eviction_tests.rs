@@ -330,7 +330,7 @@ fn a_result_counts_less_what_it_replaces_and_a_transaction_may_overdraw() {
 
 #[test]
 fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
-    const ADDING: [&str; 14] = [
+    const ADDING: [&str; 16] = [
         "XREADGROUP GROUP g known COUNT 1 STREAMS x >",
         "XREADGROUP GROUP g reader STREAMS x 0",
         "XCLAIM x g claimer 0 1-1",
@@ -341,6 +341,8 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
         "EXPIRE s 100",
         "GETEX k EX 100",
         "RENAME k longer",
+        "RENAME a b",
+        "MOVE s 1",
         "SMOVE s new a",
         "SMOVE s numbers b",
         "HEXPIRE h 100 FIELDS 1 f",
@@ -350,12 +352,13 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
     for command in ["XADD x 1-1 a b", "XADD x 1-2 a b", "XADD x 1-3 a b", "XGROUP CREATE x g 0"] {
         client.run(command);
     }
-    for command in [ADDING[0], "SET k v", "SET other v", "SADD s a b", "RPUSH list job"] {
+    for command in [ADDING[0], "SET k v", "SET {o}ther v", "SADD s a b", "RPUSH list job"] {
         client.run(command);
     }
     client.run("SADD numbers 1 2");
     client.run("HSET h f v");
     client.run("SET dated v EX 100");
+    client.run("SET a v");
     client.grow_to = crate::NO_GROWTH;
     let before = client.engine.memory_used() - client.engine.clients_memory();
     for command in ADDING.into_iter().chain(["BLPOP empty 0"]) {
@@ -364,7 +367,7 @@ fn what_is_let_through_a_full_shard_ends_far_beyond_the_limit() {
     assert_eq!(client.engine.memory_used() - client.engine.clients_memory(), before);
     for command in [
         "XREADGROUP GROUP g known STREAMS x 0",
-        "RENAME other o",
+        "RENAME {o}ther o",
         "BLPOP list 0",
         "EXPIRE dated 5",
         "GETEX dated EX 5",

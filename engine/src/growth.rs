@@ -296,6 +296,12 @@ pub(crate) fn tolerate_deadline(keys: &mut Keys<'_>, is_first: bool) -> Result<(
     if counts { tolerate(keys, DEADLINE) } else { Ok(()) }
 }
 
+/// What a key counts if it leaves for the table of another slot or database. Its place may stay empty: a crowd of keys that goes
+/// through one table after the other leaves each with five times the room that it needs.
+pub(crate) fn of_leaving(keys: &Keys<'_>, leaves: bool) -> usize {
+    if leaves && keys.level() >= 26 { 2 * ELEMENT } else { 0 }
+}
+
 /// What a group grows by when it sees this consumer.
 pub(crate) fn of_consumer(group: &Group, name: &[u8]) -> usize {
     if group.find_consumer(name).is_some() { 0 } else { name.len() + CONSUMER }

@@ -63,7 +63,7 @@
 //! | 24 | so are `BITOP`, and in records `SORT`, searches of places and reads that combine sets; while memory is short, a new script of `EVAL` pushes older ones out |
 //! | 24 | beyond what the waiters of one record get together, each gets one new entry in all, not one of each of its streams |
 //! | 25 | an entry serves waiters until their replies have 32 MiB; the others are left over for the next ones; moves of slots say which values are packed |
-//! | 26 | the first deadline of a key, and entries that `XNACK` gives back, count too, and end far beyond `maxmemory` (`growth`) |
+//! | 26 | the first deadline of a key, keys that go to another slot or database, and entries that `XNACK` gives back, count too, and end far beyond `maxmemory` (`growth`) |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -7,6 +7,7 @@ use crate::growth;
 use crate::value::Value;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
+use holdfast_proto::slot::Slot;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("copy", copy),
@@ -76,8 +77,10 @@ fn move_to(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> CommandResult {
     if from == to {
         return if ctx.keys.exists(from) { Ok(()) } else { Err(CommandError::NoSuchKey) };
     }
-    if to.len() > from.len() && ctx.keys.peek_live(from).is_some() {
-        growth::tolerate(&mut ctx.keys, to.len() - from.len())?;
+    let leaves_table = Slot::of_key(from) != Slot::of_key(to);
+    let more = to.len().saturating_sub(from.len()) + growth::of_leaving(&ctx.keys, leaves_table);
+    if more > 0 && ctx.keys.peek_live(from).is_some() {
+        growth::tolerate(&mut ctx.keys, more)?;
     }
     let (value, expire_at) = ctx.keys.take(from).ok_or(CommandError::NoSuchKey)?;
     ctx.keys.replace(to, value, expire_at);
@@ -148,6 +151,10 @@ fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.set_db(to_db);
     let taken = ctx.keys.exists(key);
     ctx.keys.set_db(from_db);
+    let more = growth::of_leaving(&ctx.keys, !taken);
+    if more > 0 && ctx.keys.peek_live(key).is_some() {
+        growth::tolerate(&mut ctx.keys, more)?;
+    }
     let moved = if taken { None } else { ctx.keys.take(key) };
     ctx.reply.flag(moved.is_some());
     if let Some((value, expire_at)) = moved {
