@@ -18,6 +18,8 @@ pub(crate) const CAUSE_AHEAD_MAX_MS: u64 = 40;
 
 /// Five heartbeats.
 const SILENCE: Duration = Duration::from_millis(500);
+/// Who has said nothing for longer does not count as heard.
+const HEARD_FOR: Duration = Duration::from_secs(5);
 
 /// Who tells of another machine's clock.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -37,8 +39,10 @@ pub(crate) struct ClusterClock {
     distance: AtomicI64,
     /// When that was last confirmed.
     agreed_at: Mutex<Duration>,
-    /// The same to the earliest clock that each has told of, while no majority was known.
-    earliest: Mutex<BTreeMap<Witness, i64>>,
+    /// The same to the earliest clock that each has told of, while no majority was known; and when.
+    earliest: Mutex<BTreeMap<Witness, (i64, Duration)>>,
+    /// When each sentinel's last heartbeat came, with a time or without.
+    heartbeats: Mutex<BTreeMap<u64, Duration>>,
     /// There are sentinels, which will tell of a majority.
     has_sentinels: AtomicBool,
     /// See [`Self::cause_ms`].
@@ -49,6 +53,12 @@ impl ClusterClock {
     pub(crate) fn hear_heartbeat(&self, heartbeat: &v1::HeartbeatRequest) {
         self.hear(heartbeat.sentinel, heartbeat.time_us);
         self.hear_witness(Witness::Sentinel(heartbeat.sentinel), heartbeat.earliest_us);
+        let now = clock::monotonic();
+        lock(&self.heartbeats).insert(heartbeat.sentinel, now);
+        if heartbeat.earliest_us != 0 {
+            // No majority may be there for long, and a clock that was behind is set right meanwhile.
+            lock(&self.earliest).retain(|_, (_, at)| now <= *at + HEARD_FOR);
+        }
     }
 
     /// Of whichever sentinel has answered; from now on each tells with its heartbeats.
@@ -64,13 +74,17 @@ impl ClusterClock {
 
     fn hear_witness(&self, witness: Witness, unix_us: u64) {
         if unix_us != 0 && !self.knows_majority() {
-            lock(&self.earliest).insert(witness, clocks::distance(clock::monotonic(), unix_us));
+            let now = clock::monotonic();
+            lock(&self.earliest).insert(witness, (clocks::distance(now, unix_us), now));
         }
     }
 
-    /// How many sentinels have told the time in the last seconds.
+    /// How many sentinels were heard in the last seconds.
     pub(crate) fn sentinels_heard(&self) -> usize {
-        lock(&self.said).distances(clock::monotonic()).count()
+        let now = clock::monotonic();
+        let beating = lock(&self.heartbeats).values().filter(|at| now <= **at + HEARD_FOR).count();
+        // Also the one that has answered the registration.
+        beating.max(lock(&self.said).distances(now).count())
     }
 
     fn knows_majority(&self) -> bool {
@@ -133,7 +147,9 @@ impl ClusterClock {
         if self.knows_majority() {
             return self.unix_us();
         }
-        let shown = |distance: &i64| (clock::monotonic().as_micros() as i64 + distance) as u64;
+        let shown = |(distance, _): &(i64, Duration)| {
+            (clock::monotonic().as_micros() as i64 + distance) as u64
+        };
         lock(&self.earliest).values().map(shown).fold(clock::wall_us(), u64::min)
     }
 
@@ -230,6 +246,24 @@ mod tests {
             clock.hear(sentinel, time_us);
         }
         assert_eq!(clock.unix_us(), UNIX);
+    }
+
+    #[test]
+    fn sentinels_that_tell_no_time_are_heard_and_outdate_what_others_have_said() {
+        let clock = ClusterClock::default();
+        at(10, UNIX);
+        clock.hear_vote(&v1::RaftMessage { unix_us: UNIX - HOUR, ..Default::default() });
+        let earliest_us = UNIX + 20_000_000;
+        at(30, earliest_us);
+        assert_eq!(clock.surely_reached_us(), earliest_us - HOUR);
+        for sentinel in 1..=3 {
+            clock.hear_heartbeat(&v1::HeartbeatRequest {
+                sentinel,
+                earliest_us,
+                ..Default::default()
+            });
+        }
+        assert_eq!((clock.sentinels_heard(), clock.surely_reached_us()), (3, earliest_us));
     }
 
     #[test]
