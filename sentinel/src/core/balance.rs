@@ -106,7 +106,7 @@ pub struct Balancer {
     /// The last term in which each shard was seen to serve, and which the last transfer was to move where.
     terms: BTreeMap<ShardId, u64>,
     moved: Option<(ShardId, NodeId)>,
-    /// When each shard's primary was last to be moved away from a node on which it is still in trouble.
+    /// When each shard's primary was last to be moved away from trouble on the node where it still is.
     tried: BTreeMap<(ShardId, NodeId), Duration>,
 }
 
@@ -146,11 +146,12 @@ impl Balancer {
         let waited_for = |t: &Transfer| {
             matches!(t.reason, Reason::Maintenance | Reason::Leaving | Reason::Unreached)
         };
-        let troubles: Vec<Transfer> = away_from_trouble(view).collect();
         let name = |transfer: &Transfer| (transfer.shard, transfer.from_node);
-        self.tried.retain(|tried, _| troubles.iter().any(|transfer| name(transfer) == *tried));
+        self.tried.retain(|&(shard, from), _| {
+            view.shard(shard).is_some() && view.serving(shard).is_none_or(|it| it.node == from)
+        });
         // One that is refused again and again goes last; and if it needs no rest itself, it costs the others none.
-        let due = troubles.into_iter().filter(|transfer| rested || waited_for(transfer));
+        let due = away_from_trouble(view).filter(|transfer| rested || waited_for(transfer));
         let urgent = due.min_by_key(|transfer| self.tried.get(&name(transfer)).copied());
         let is_repeated =
             urgent.as_ref().is_some_and(|it| self.tried.insert(name(it), now).is_some());
