@@ -106,8 +106,10 @@ impl Effects {
     }
 
     pub(crate) fn called(&mut self, db: u16, args: &[&[u8]]) {
-        if self.watched.calls {
-            self.add(args.iter().map(|arg| arg.len() + 8).sum(), || {
+        let len = || args.iter().map(|arg| arg.len() + 8).sum();
+        // One string may be any number of its arguments, and it is copied twice more on its way.
+        if self.watched.calls && len() <= (BYTES_MAX - self.spared) / 2 {
+            self.add(len(), || {
                 let mut command = Vec::new();
                 encode::command(&mut command, args.iter().copied());
                 Effect::Called { db, command: command.into() }

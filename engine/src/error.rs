@@ -17,6 +17,15 @@ pub(crate) enum CommandError {
     /// The whole text, code included.
     Text(&'static str),
     Owned(String),
+    /// See [`CommandError::quoting`].
+    Bytes(Vec<u8>),
+}
+
+impl CommandError {
+    /// For a text with arguments of any length in it. As a `String` they may take four times their bytes, with each copy.
+    pub(crate) fn quoting(parts: &[&[u8]]) -> Self {
+        Self::Bytes(parts.concat())
+    }
 }
 
 impl fmt::Display for CommandError {
@@ -33,6 +42,7 @@ impl fmt::Display for CommandError {
             }
             Self::Text(text) => text,
             Self::Owned(text) => text,
+            Self::Bytes(bytes) => return f.write_str(&holdfast_proto::text::of(bytes)),
         })
     }
 }

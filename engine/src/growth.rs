@@ -254,6 +254,21 @@ impl Scratch {
         }
     }
 
+    /// The same for scans and random picks.
+    pub(crate) fn of_picks(keys: &mut Keys<'_>) -> Self {
+        let is_free = keys.clock().apply && keys.level() < 27 || bugs::active(Bug::PicksCopyAll);
+        if is_free { Self::ANY } else { Self::of_command(keys) }
+    }
+
+    /// Before so many are picked at random of `len` elements: for a large part all are copied.
+    pub(crate) fn bear_picks<'a>(
+        self,
+        (count, len): (usize, usize),
+        elements: impl Iterator<Item = Item<'a>>,
+    ) -> Result<(), CommandError> {
+        if count < len / 4 { Ok(()) } else { self.bear(elements) }
+    }
+
     pub(crate) fn bear_bytes(self, bytes: usize) -> Result<(), CommandError> {
         Self(self.0.saturating_sub(bytes)).check()
     }

@@ -202,6 +202,69 @@ fn a_long_value_is_not_held_twice_for_a_look_or_for_nothing() {
 }
 
 #[test]
+fn an_error_takes_little_more_than_what_it_quotes() {
+    let mut client = Client::new();
+    client.run("XADD s 1 f v");
+    client.run("XGROUP CREATE s g 0");
+    // As text each of its bytes takes four, like one that is no UTF-8.
+    let long = "\u{10F7FF}".repeat(1 << 18);
+    for command in [
+        "EXPIRE s 1 #",
+        "PFDEBUG # s",
+        "XREADGROUP GROUP # c STREAMS s >",
+        "XGROUP SETID s # 0",
+        "XAUTOCLAIM # g c 0 0",
+        "XCLAIM s g c 0 1 #",
+        "FUNCTION LOAD # code",
+    ] {
+        let long_command = command.replace('#', &long);
+        let before = HELD.get();
+        PEAK.set(before);
+        assert!(client.run(&long_command).starts_with('-'), "{command}");
+        let times = (PEAK.get() - before) as usize / long.len();
+        assert!(times < 7, "{command}: {times} times");
+    }
+}
+
+#[test]
+fn nor_do_errors_of_scripts() {
+    let mut client = Client::new();
+    let (long, words) = ("\u{10F7FF}".repeat(1 << 20), "\ta".repeat(2 << 20));
+    let option = "cjson.encode_keep_buffer(('\\255'):rep(2^22))".to_owned();
+    for code in [format!("#!lua{words}\n"), format!("return(1)'{long}'"), option] {
+        let (command, before) = (format!("EVAL {code} 0"), HELD.get());
+        PEAK.set(before);
+        // In a transaction a script is not put on trial.
+        let reply = client.exec(&[], &[&command]).remove(0).2;
+        assert!(reply.starts_with("*1\r\n-ERR") && reply.len() < 100_000, "{reply:.100}");
+        assert!(PEAK.get() - before < 40 << 20, "{reply:.100}: {}", PEAK.get() - before);
+    }
+}
+
+#[test]
+fn what_functions_make_for_a_script_ends_at_its_bound() {
+    let mut client = Client::new();
+    client.run("ZADD z 1 a");
+    for (code, peak_mib) in [
+        (r"cjson.encode(('\1'):rep(3e7))", 200),
+        ("cmsgpack.pack({('y'):rep(6e7),('x'):rep(6e7)})", 250),
+        ("local\ts=('x'):rep(1e8)s:gsub('^'..('x'):rep(1e6),('%0'):rep(130))", 350),
+        ("redis.setresp(3)redis.call('zrandmember','z',-2500000,'withscores')", 450),
+        (
+            r#"local--[[]]f='t["'..('\255'):rep(3e6)..'"]'loadstring('local\tt={}'..f..'=function(d)if(d==0)then\tbit.tobit()end\t'..f..'(d-1)end\t'..f..'(30)')()"#,
+            100,
+        ),
+    ] {
+        let (command, before) = (format!("EVAL {code} 1 z"), HELD.get());
+        PEAK.set(before);
+        let reply = client.exec(&[], &[&command]).remove(0).2;
+        let peak = (PEAK.get() - before) >> 20;
+        println!("{peak} MiB: {reply:.150}");
+        assert!(reply.starts_with("*1\r\n-ERR") && peak < peak_mib, "{code}");
+    }
+}
+
+#[test]
 fn nor_is_a_result_built_that_has_no_room() {
     let mut client = Client::new();
     let long = "x".repeat(1 << 20);
@@ -244,6 +307,23 @@ fn nor_is_a_result_built_that_has_no_room() {
     for (room_mib, is_refused) in [(90, true), (110, false)] {
         client.grow_to = client.engine.growth() + (room_mib << 20);
         assert_eq!(client.run("BITOP NOT bits bits").starts_with("-OOM"), is_refused);
+    }
+}
+
+#[test]
+fn scans_and_random_picks_copy_no_more_than_there_is_room_for() {
+    let mut client = Client::new();
+    let long = "x".repeat(1 << 20);
+    let fill = format!("60*SADD s# ${long}; 60*HSET h# ${long} 1; 60*SET ${long} 1");
+    run_for_key(&mut client, 0, &fill);
+    for (left_mib, is_short) in [(40, true), (1000, false)] {
+        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        let mut read = |command| client.read(0, &expanded(command, 0)).1;
+        for command in ["SRANDMEMBER s# 60", "HRANDFIELD h# 30"] {
+            assert_eq!(read(command).starts_with("-OOM"), is_short, "{command}");
+        }
+        assert!(read("SRANDMEMBER s# 2").starts_with("*2"));
+        assert_eq!(read("SCAN 0 COUNT 1000000").starts_with("*2\r\n$1\r\n0\r\n"), !is_short);
     }
 }
 

@@ -64,18 +64,22 @@
 //! | 24 | beyond what the waiters of one record get together, each gets one new entry in all, not one of each of its streams |
 //! | 25 | an entry serves waiters until their replies have 32 MiB; the others are left over for the next ones; moves of slots say which values are packed |
 //! | 26 | the first deadline of a key, keys that go to another slot or database, and entries that `XNACK` gives back, count too, and end far beyond `maxmemory` (`growth`) |
+//! | 27 | errors about a setting of `cjson`, or a name that a library misses while it loads, do not quote over 16 KiB, nor tracebacks a long name |
+//! | 27 | `cjson.encode`, `cmsgpack.pack`, `gsub`, a script's result and the values of a command's reply end at their bounds, not behind them; moving a result's bytes is paid for |
+//! | 27 | `SCAN`, `SRANDMEMBER` and `HRANDFIELD` copy no more than there is room for; a command's error has 64 KiB |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
 //! and for what lay in free registers. Clearing those is charged only after eight million returns to one huge function, or more
 //! to a large one (`METERCLEARED`): such a script gets further with builds from before that. Likewise for all levels:
 //! a script may return ten thousand values, and an error of ours in the last places of the stack has no traceback.
+//! Errors in the code, first line or options of a script or library quote no more than 16 KiB of a word; no script sees those.
 
 use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 26;
+pub const LEVEL: u16 = 27;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

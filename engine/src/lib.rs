@@ -67,6 +67,6 @@ pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use overdue::Overdue;
-pub use record_kinds::{may_run_script, may_take_much, reads_by_script};
+pub use record_kinds::{may_run_script, may_take_much, reads_by_script, weight};
 pub use script::{BusyScript, CodeRoom, InterpreterBounds, Kill, Lender, Lent, Trial};
 pub use swelling::SwellingBound;

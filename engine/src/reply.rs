@@ -116,6 +116,10 @@ impl<'a> Reply<'a> {
         encode::error(self.out, text);
     }
 
+    pub(crate) fn error_bytes(&mut self, text: &[u8]) {
+        encode::error_bytes(self.out, text);
+    }
+
     pub(crate) fn int(&mut self, value: i64) {
         encode::integer(self.out, value);
     }

@@ -631,6 +631,18 @@ bugs! {
         MinorityTellsTime,
         /// A value that a record or read has unpacked stays a table if the limits were lowered since it was made.
         RepackedByLoweredLimits,
+        /// A worker makes text of arguments of any length, and quotes them.
+        LongWordsQuoted,
+        /// Any number of messages are matched with all patterns before a shard does anything else.
+        MessagesKeepTheTurn,
+        /// A node gives up its log at its next start for an entry that could once not be read, though none needs it.
+        OldDamageCondemns,
+        /// After a loss of power the last copy is waited for from when the first one is back.
+        PatienceBeginsWithFirst,
+        /// A broadcasting client gets an old value behind its invalidation, and no other one.
+        BroadcastOvertakesReply,
+        /// SCAN, SRANDMEMBER and HRANDFIELD copy as many elements as they are asked for.
+        PicksCopyAll,
     }
 }
 

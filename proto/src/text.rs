@@ -10,6 +10,7 @@ use std::borrow::Cow;
 const STAND_IN: u32 = 0x10_F700;
 /// All of them begin with this byte in UTF-8.
 const FIRST_BYTE: u8 = 0xF4;
+const QUOTED_BYTES_MAX: usize = 16 << 10;
 
 /// The text for these bytes.
 pub fn of(bytes: &[u8]) -> Cow<'_, str> {
@@ -30,6 +31,11 @@ pub fn of(bytes: &[u8]) -> Cow<'_, str> {
         text.extend(chunk.invalid().iter().copied().map(stand_in));
     }
     Cow::Owned(text)
+}
+
+/// The same for what an error quotes: only the beginning of a long word, whose text may take four times its bytes.
+pub fn quoted(bytes: &[u8]) -> Cow<'_, str> {
+    of(&bytes[..bytes.len().min(QUOTED_BYTES_MAX)])
 }
 
 /// The bytes that a text was made of.

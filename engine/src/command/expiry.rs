@@ -6,7 +6,6 @@ use crate::error::CommandError;
 use crate::keyspace::Keys;
 use crate::num::int_arg;
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::text;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("expire", expire),
@@ -153,8 +152,7 @@ impl Condition {
             } else if is_option(arg, "LT") {
                 condition.if_less = true;
             } else {
-                let option = text::of(arg);
-                return Err(CommandError::Owned(format!("ERR Unsupported option {option}")));
+                return Err(CommandError::quoting(&[b"ERR Unsupported option ", arg]));
             }
         }
         let Self { if_none, if_any, if_greater, if_less } = condition;

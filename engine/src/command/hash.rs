@@ -4,6 +4,7 @@ use super::collection::{Picks, are_many_draws, picks_args, repeated, scan_bucket
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::keyspace::LiveHash;
 use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
 use crate::overhead::Before;
@@ -273,6 +274,7 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if let Some((Picks::Repeated(count), true)) = picks {
         ctx.keys.expect_lookups(args[1], count);
     }
+    let scratch = Scratch::of_picks(&mut ctx.keys);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
     let Some((picks, with_values)) = picks else {
@@ -282,6 +284,8 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         return Ok(());
     };
+    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
+    scratch.bear_picks((count, len), hash.pairs().map(|(field, _)| field))?;
     let nested = with_values && ctx.reply.is_resp3();
     let width = if with_values && !nested { 2 } else { 1 };
     let write = |reply: &mut Reply<'_>, field: &[u8]| {

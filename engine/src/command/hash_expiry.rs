@@ -126,7 +126,7 @@ const FIELDS_TWICE: CommandError =
 const FIELDS_MISSING: CommandError = CommandError::Text("ERR missing FIELDS argument");
 
 fn unknown_argument(arg: &[u8]) -> CommandError {
-    CommandError::Owned(format!("ERR unknown argument: {}", text::of(arg)))
+    CommandError::quoting(&[b"ERR unknown argument: ", arg])
 }
 
 /// What HGETEX and HSETEX do with deadlines.

@@ -9,7 +9,6 @@ use crate::error::CommandError;
 use crate::hyperloglog::{self as hll, Corrupted, Union};
 use crate::overhead;
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::text;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd),
@@ -178,8 +177,7 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         ctx.reply.flag(was_sparse);
     } else {
-        let sub = text::of(sub);
-        return Err(CommandError::Owned(format!("ERR Unknown PFDEBUG subcommand '{sub}'")));
+        return Err(CommandError::quoting(&[b"ERR Unknown PFDEBUG subcommand '", sub, b"'"]));
     }
     Ok(())
 }

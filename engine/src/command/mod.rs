@@ -262,7 +262,14 @@ impl Registered {
         if let Err(error) = result {
             ctx.blocked = None;
             ctx.reply.reset();
-            ctx.reply.error(&error.to_string());
+            match error {
+                CommandError::Bytes(text) => {
+                    // A script's error is copied four times.
+                    let len_max = if ctx.keys.level() >= 27 { 64 << 10 } else { usize::MAX };
+                    ctx.reply.error_bytes(&text[..text.len().min(len_max)]);
+                }
+                error => ctx.reply.error(&error.to_string()),
+            }
         } else if ctx.reply.is_too_long() {
             // A script must not try it again and again.
             ctx.keys.charge(REPLY_BYTES_MAX);

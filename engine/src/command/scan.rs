@@ -3,9 +3,11 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::keyspace::Keys;
 use crate::num::int_arg;
 use crate::table::Keyed;
+use crate::value::packed::Item;
 use holdfast_proto::glob;
 use holdfast_proto::slot::SLOT_COUNT;
 use std::cell::Cell;
@@ -146,11 +148,15 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
-    let mut found = Vec::new();
+    let (mut found, mut scratch) = (Vec::new(), Scratch::of_picks(&mut ctx.keys));
     // Empty buckets count too, so that a sparse table cannot hold up others.
     for _ in 0..options.count.saturating_mul(10) {
+        let before = found.len();
         cursor = scan_bucket(&mut ctx.keys, cursor, &mut found);
-        if cursor == 0 || found.len() >= options.count {
+        // The count is a hint. Each name is held here and in the reply.
+        let new = found[before..].iter().flat_map(|key| [key; 2]);
+        let fits = new.map(|key| Item::Bytes(key)).all(|key| scratch.take(key));
+        if cursor == 0 || found.len() >= options.count || !fits {
             break;
         }
     }

@@ -217,6 +217,7 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let by_content = ctx.keys.clock().shows_content_only();
+    let scratch = Scratch::of_picks(&mut ctx.keys);
     let Some(set) = ctx.keys.set(args[1])? else {
         match picks {
             Some(_) => ctx.reply.array(0),
@@ -228,6 +229,8 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.bulk(&set.random(&mut ctx.rng));
         return Ok(());
     };
+    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
+    scratch.bear_picks((count, set.len()), set.iter())?;
     let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content);
     ctx.keys.charge(picked);
     Ok(())

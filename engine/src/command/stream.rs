@@ -12,7 +12,6 @@ use crate::value::stream::log::{NewId, Trim, TrimUntil};
 use crate::value::stream::node::Entry;
 use crate::value::stream::{References, Stream, StreamId};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::text;
 use std::borrow::Cow;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -73,10 +72,9 @@ impl Reply<'_> {
     }
 }
 
-/// Text of a client's as an error line may hold it.
-pub(super) fn quoted(text: &[u8]) -> String {
-    let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-    text::of(text).replace(['\r', '\n'], " ")
+/// What an error quotes of an argument: Redis's format ends at a NUL.
+pub(super) fn quoted(text: &[u8]) -> &[u8] {
+    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
 // ---- arguments -----------------------------------------------------------------------------------

@@ -153,7 +153,7 @@ struct Release {
 
 impl Release {
     fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
-        use CommandError::{Owned, Text};
+        use CommandError::Text;
         let modes =
             [("SILENT", Failure::Silent), ("FAIL", Failure::Fail), ("FATAL", Failure::Fatal)];
         let mode = modes.into_iter().find(|(name, _)| is_option(args[0], name));
@@ -178,10 +178,11 @@ impl Release {
                     (retry_count, rest) = (Some(count), after);
                 }
                 [option, ..] => {
-                    return Err(Owned(format!(
-                        "ERR Unrecognized XNACK option '{}'",
-                        quoted(option)
-                    )));
+                    return Err(CommandError::quoting(&[
+                        b"ERR Unrecognized XNACK option '",
+                        quoted(option),
+                        b"'",
+                    ]));
                 }
             }
         }

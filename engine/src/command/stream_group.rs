@@ -22,30 +22,39 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    CommandError::Owned(format!(
-        "NOGROUP No such key '{}' or consumer group '{}'",
-        quoted(key),
-        quoted(group)
-    ))
+    no_group_in(key, group, b"")
+}
+
+/// `place`: how the text ends.
+pub(super) fn no_group_in(key: &[u8], group: &[u8], place: &[u8]) -> CommandError {
+    let (key, group) = (quoted(key), quoted(group));
+    CommandError::quoting(&[
+        b"NOGROUP No such key '",
+        key,
+        b"' or consumer group '",
+        group,
+        b"'",
+        place,
+    ])
 }
 
 /// The error for a stream that is there without the group.
 pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> CommandError {
-    CommandError::Owned(format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        quoted(group),
-        quoted(key)
-    ))
+    let (key, group) = (quoted(key), quoted(group));
+    CommandError::quoting(&[
+        b"NOGROUP No such consumer group '",
+        group,
+        b"' for key name '",
+        key,
+        b"'",
+    ])
 }
 
 /// The error for options or a number of arguments that a subcommand does not have.
 pub(super) fn subcommand_syntax(args: &[&[u8]]) -> CommandError {
-    let sub = &args[1][..args[1].len().min(128)];
-    let name = quoted(args[0]).to_uppercase();
-    CommandError::Owned(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {name} HELP.",
-        quoted(sub)
-    ))
+    let (name, sub) = (args[0].to_ascii_uppercase(), quoted(&args[1][..args[1].len().min(128)]));
+    let what = b"ERR unknown subcommand or wrong number of arguments for '";
+    CommandError::quoting(&[what, sub, b"'. Try ", &name, b" HELP."])
 }
 
 // ---- XGROUP --------------------------------------------------------------------------------------
@@ -432,10 +441,11 @@ fn claim_options(
                 options.next();
             }
             _ => {
-                return Err(CommandError::Owned(format!(
-                    "ERR Unrecognized XCLAIM option '{}'",
-                    quoted(option)
-                )));
+                return Err(CommandError::quoting(&[
+                    b"ERR Unrecognized XCLAIM option '",
+                    quoted(option),
+                    b"'",
+                ]));
             }
         }
     }

@@ -1,7 +1,8 @@
 //! XREAD and XREADGROUP, which may wait for entries.
 
 use super::collection::at_least;
-use super::stream::{id_arg, quoted};
+use super::stream::id_arg;
+use super::stream_group::no_group_in;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
@@ -368,11 +369,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
         let Some(group) = stream.and_then(|stream| stream.group(group_name)) else {
-            return Err(CommandError::Owned(format!(
-                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                quoted(key),
-                quoted(group_name)
-            )));
+            return Err(no_group_in(key, group_name, b" in XREADGROUP with GROUP option"));
         };
         consumers_bytes += growth::of_consumer(group, consumer_name);
         wanted.push(match *id {

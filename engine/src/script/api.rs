@@ -251,11 +251,17 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
     redis.set("register_function", lua.create_function(register)?)?;
     add_common(lua, shared, &redis)?;
     // As in Redis, a name that is not there is an error.
-    let missing = lua.create_function(|lua, (_, name): (Value, Value)| -> mlua::Result<()> {
-        let name = lua.coerce_string(name)?.map_or_else(String::new, |name| name.to_string_lossy());
-        let text = format!("Script attempted to access nonexistent global variable '{name}'");
-        Err(error_at_caller(lua, text))
-    })?;
+    let host = shared.clone();
+    let missing =
+        lua.create_function(move |lua, (_, name): (Value, Value)| -> mlua::Result<()> {
+            let len_max = if host.meter.level() >= 27 { 16 << 10 } else { usize::MAX };
+            let name = lua.coerce_string(name)?.map_or_else(String::new, |name| {
+                let name = name.as_bytes();
+                String::from_utf8_lossy(&name[..name.len().min(len_max)]).into_owned()
+            });
+            let text = format!("Script attempted to access nonexistent global variable '{name}'");
+            Err(error_at_caller(lua, text))
+        })?;
     let meta = lua.create_table()?;
     meta.set("__index", missing)?;
     meter::protect(lua, &meta)?;
@@ -435,7 +441,7 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
             let end = memchr::memchr(b'\r', &reply).unwrap_or(reply.len());
             failed(reply[1..end].to_vec())
         }
-        (Ok(()), _) => convert::to_lua(lua, &reply),
+        (Ok(()), _) => convert::to_lua(lua, &shared.meter, &reply),
     };
     shared.host().reply = reply;
     value

@@ -145,6 +145,8 @@ fn run(
             };
             writer.value(value, 0);
             if writer.overflow {
+                // It has an error already.
+                let _ = shared.charge_from(27, out.len() as u64 / 8);
                 out.clear();
                 convert::error(&mut out, b"ERR the result of the script is too large");
             }
@@ -223,7 +225,7 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             let mut replace = false;
             for option in options {
                 if !is_option(option, "REPLACE") {
-                    let option = text::of(option);
+                    let option = text::quoted(option);
                     return Err(error(format!("Unknown option given: {option}")));
                 }
                 replace = true;
@@ -292,7 +294,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             pattern = Some(given);
             options = rest;
         } else {
-            let option = text::of(option);
+            let option = text::quoted(option);
             return Err(error(format!("Unknown argument {option}")));
         }
     }

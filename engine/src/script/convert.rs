@@ -12,13 +12,16 @@ const DEPTH_MAX: usize = 120;
 const RESULT_MAX: usize = 64 * 1024 * 1024;
 /// A table of a result is asked for seven fields.
 const TABLE_COST: u64 = 100;
+/// Of a result, each time that they are moved.
+const BYTES_PER_INSTRUCTION: u64 = 32;
 
 /// The Lua value of one reply in RESP, which comes from a command of ours and is well formed.
-pub(super) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
-    Parser { rest: reply }.value(lua)
+pub(super) fn to_lua(lua: &Lua, meter: &Meter, reply: &[u8]) -> mlua::Result<Value> {
+    Parser { meter, rest: reply }.value(lua)
 }
 
 struct Parser<'a> {
+    meter: &'a Meter,
     rest: &'a [u8],
 }
 
@@ -44,6 +47,8 @@ impl<'a> Parser<'a> {
     fn value(&mut self, lua: &Lua) -> mlua::Result<Value> {
         let Some((kind, rest)) = self.rest.split_first() else { return Ok(Value::Nil) };
         self.rest = rest;
+        // It fails when too much has been made: values may take fifteen times the reply.
+        self.meter.charge_from(27, 0)?;
         Ok(match kind {
             b':' => Value::Number(self.number() as f64),
             b'$' => match usize::try_from(self.number()) {
@@ -136,6 +141,10 @@ impl Writer<'_> {
         let cost = if value.is_table() { TABLE_COST } else { FETCH_COST };
         self.overflow |= self.meter.charge_from(7, cost).is_err();
         self.overflow |= self.out.len() > RESULT_MAX || self.meter.stopped().is_some();
+        // One string may be longer than that, but not beside so much else.
+        let text = value.as_string().filter(|_| self.meter.level() >= 27);
+        self.overflow |=
+            text.is_some_and(|it| self.out.len() + it.as_bytes().len() > 2 * RESULT_MAX);
         if self.overflow {
             return;
         }
@@ -213,6 +222,16 @@ impl Writer<'_> {
         }
         let end = self.out.len();
         encode::array(self.out, count);
+        self.put_in_front(start, end);
+    }
+
+    /// Moves the header from `end` on before the elements from `start` on.
+    fn put_in_front(&mut self, start: usize, end: usize) {
+        if self.overflow {
+            return;
+        }
+        self.overflow =
+            self.meter.charge_from(27, (end - start) as u64 / BYTES_PER_INSTRUCTION).is_err();
         let header = self.out.len() - end;
         self.out[start..].rotate_right(header);
     }
@@ -238,8 +257,7 @@ impl Writer<'_> {
         } else {
             encode::set(self.out, count, self.resp3);
         }
-        let header = self.out.len() - end;
-        self.out[start..].rotate_right(header);
+        self.put_in_front(start, end);
     }
 }
 

@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const DEPTH_CAP: i64 = 1000;
 /// Output, bytes: shared tables can make a small value large.
 const OUTPUT_MAX: usize = 64 * 1024 * 1024;
+/// A longer one is not quoted in an error, whose copies would take ten times as much.
+const OPTION_MAX: usize = 16 * 1024;
 
 /// What a script may set.
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +66,15 @@ pub(super) fn library(lua: &Lua, shared: &Shared, config: &SharedConfig) -> mlua
     let decode = move |lua: &Lua, args: MultiValue| decode(lua, &charged, *lock(&settings), &args);
     library.set("decode", lua.create_function(decode)?)?;
     for (name, change) in SETTINGS {
-        let settings = config.clone();
-        let set = move |lua: &Lua, args: MultiValue| change(lua, &mut lock(&settings), &args);
+        let (shared, settings) = (shared.clone(), config.clone());
+        let set = move |lua: &Lua, args: MultiValue| {
+            let is_long =
+                |arg: &Value| arg.as_string().is_some_and(|it| it.as_bytes().len() > OPTION_MAX);
+            match args.iter().position(is_long).filter(|_| shared.meter.level() >= 27) {
+                Some(at) => Err(bad_argument(lua, at + 1, name, "invalid option")),
+                None => change(lua, &mut lock(&settings), &args),
+            }
+        };
         library.set(*name, lua.create_function(set)?)?;
     }
     let shared = shared.clone();
@@ -225,11 +234,9 @@ impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> mlua::Result<()> {
         self.shared.meter.charge(1)?;
         self.shared.charge_from(7, FETCH_COST)?;
-        if self.out.len() > OUTPUT_MAX {
-            return Err(error_at_caller(self.lua, "Cannot serialise, the result is too large"));
-        }
+        self.check_len()?;
         match value {
-            Value::String(text) => self.string(&text.as_bytes()),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64, "number")?,
             Value::Number(number) => self.number(*number, "number")?,
             Value::Boolean(true) => self.out.extend_from_slice(b"true"),
@@ -238,6 +245,13 @@ impl Encoder<'_> {
             Value::LightUserData(data) if data.0.is_null() => self.out.extend_from_slice(b"null"),
             Value::Table(table) => self.table(table, depth + 1)?,
             other => return Err(self.cannot(type_name(other), "type not supported")),
+        }
+        Ok(())
+    }
+
+    fn check_len(&self) -> mlua::Result<()> {
+        if self.out.len() > OUTPUT_MAX {
+            return Err(error_at_caller(self.lua, "Cannot serialise, the result is too large"));
         }
         Ok(())
     }
@@ -267,9 +281,21 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn string(&mut self, text: &[u8]) {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.out.push(b'"');
+        // Each byte may take six.
+        for piece in text.chunks(64 << 10) {
+            if self.shared.meter.level() >= 27 {
+                self.check_len()?;
+            }
+            self.escape(piece);
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+
+    fn escape(&mut self, text: &[u8]) {
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
         for &byte in text {
             let short = match byte {
                 b'"' | b'\\' | b'/' => byte,
@@ -291,7 +317,6 @@ impl Encoder<'_> {
             };
             self.out.extend_from_slice(&[b'\\', short]);
         }
-        self.out.push(b'"');
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> mlua::Result<()> {
@@ -359,7 +384,7 @@ impl Encoder<'_> {
                 self.out.push(b',');
             }
             match &key {
-                Value::String(text) => self.string(&text.as_bytes()),
+                Value::String(text) => self.string(&text.as_bytes())?,
                 Value::Integer(number) => self.numeric_key(*number as f64)?,
                 Value::Number(number) => self.numeric_key(*number)?,
                 key => {

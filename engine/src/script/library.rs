@@ -191,5 +191,5 @@ pub(crate) fn lengths_in_dump(payload: &[u8]) -> impl Iterator<Item = usize> {
 }
 
 fn text(bytes: &[u8]) -> String {
-    text::of(bytes).into_owned()
+    text::quoted(bytes).into_owned()
 }

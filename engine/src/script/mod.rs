@@ -269,7 +269,7 @@ impl Scripting {
     ) -> Result<(Vec<u8>, Vec<Function>), String> {
         let (name, body) = shebang::of_library(code)?;
         if !replace && self.libraries.get(&name).is_some() {
-            let name = text::of(&name);
+            let name = text::quoted(&name);
             return Err(format!("Library '{name}' already exists"));
         }
         let mut vm = self.take_vm();

@@ -1,6 +1,6 @@
 //! The first line of a script or library: `#!lua name=… flags=a,b`.
 
-use holdfast_proto::resp::split_args;
+use holdfast_proto::resp::for_each_arg;
 use holdfast_proto::text;
 
 /// What a script says about itself (`SCRIPT_FLAG_*` in Redis's `script.h`).
@@ -47,22 +47,22 @@ pub(crate) fn of_script(body: &[u8]) -> Result<(Option<Flags>, &[u8]), String> {
         return Ok((None, body));
     }
     let end = memchr::memchr(b'\n', body).ok_or("Invalid script shebang")?;
-    let parts = split_args(&body[..end]).ok_or("Invalid engine in script shebang")?;
-    let (engine, parts) = parts.split_first().ok_or("Invalid engine in script shebang")?;
-    if engine != b"#!lua" {
-        return Err(format!("Unexpected engine in script shebang: {}", text(engine)));
-    }
     let mut flags = Flags::default();
-    for part in parts {
-        let Some(list) = part.strip_prefix(b"flags=") else {
-            return Err(format!("Unknown lua shebang option: {}", text(part)));
+    for_each_word(&body[..end], "Invalid engine in script shebang", |is_first, word| {
+        if is_first {
+            let unexpected = || format!("Unexpected engine in script shebang: {}", text(word));
+            return if word == b"#!lua" { Ok(()) } else { Err(unexpected()) };
+        }
+        let Some(list) = word.strip_prefix(b"flags=") else {
+            return Err(format!("Unknown lua shebang option: {}", text(word)));
         };
         for name in list.split(|byte| *byte == b',').filter(|name| !name.is_empty()) {
             let flag = Flags::named(name)
                 .ok_or_else(|| format!("Unexpected flag in script shebang: {}", text(name)))?;
             flags = flags.with(flag);
         }
-    }
+        Ok(())
+    })?;
     Ok((Some(flags), &body[end..]))
 }
 
@@ -72,28 +72,46 @@ pub(crate) fn of_library(body: &[u8]) -> Result<(Vec<u8>, &[u8]), String> {
         return Err("Missing library metadata".to_owned());
     }
     let end = memchr::memchr(b'\n', body).ok_or("Invalid library metadata")?;
-    // The words may be quoted.
-    let parts = split_args(&body[..end]).ok_or("Invalid library metadata")?;
-    let (engine, parts) = parts.split_first().ok_or("Invalid library metadata")?;
-    let engine = engine.get(2..).unwrap_or_default();
-    let mut name = None;
-    for part in parts {
-        let Some(given) = strip_prefix_any_case(part, b"name=") else {
-            return Err(format!("Invalid metadata value given: {}", text(part)));
+    let (mut engine, mut name) = (Vec::new(), None);
+    for_each_word(&body[..end], "Invalid library metadata", |is_first, word| {
+        if is_first {
+            engine = word.get(2..).unwrap_or_default().to_vec();
+            return Ok(());
+        }
+        let Some(given) = strip_prefix_any_case(word, b"name=") else {
+            return Err(format!("Invalid metadata value given: {}", text(word)));
         };
-        if name.replace(given).is_some() {
+        if name.replace(given.to_vec()).is_some() {
             return Err("Invalid metadata value, name argument was given multiple times".to_owned());
         }
-    }
+        Ok(())
+    })?;
     let name = name.ok_or("Library name was not given")?;
     let word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     if name.is_empty() || !name.iter().all(word) {
         return Err("Library names can only contain letters, numbers, or underscores(_) and must be at least one character long".to_owned());
     }
     if !engine.eq_ignore_ascii_case(b"lua") {
-        return Err(format!("Engine '{}' not found", text(engine)));
+        return Err(format!("Engine '{}' not found", text(&engine)));
     }
-    Ok((name.to_vec(), &body[end..]))
+    Ok((name, &body[end..]))
+}
+
+/// Shows the words of a line, which may be quoted, until one is refused; not all at once, since there may be millions.
+/// A line that cannot be split is `invalid`, whatever its words are.
+fn for_each_word(
+    line: &[u8],
+    invalid: &str,
+    mut visit: impl FnMut(bool, &[u8]) -> Result<(), String>,
+) -> Result<(), String> {
+    let (mut is_first, mut result) = (true, Ok(()));
+    let count = for_each_arg(line, usize::MAX, |word| {
+        if result.is_ok() {
+            result = visit(std::mem::take(&mut is_first), word);
+        }
+    });
+    count.filter(|count| *count > 0).ok_or(invalid)?;
+    result
 }
 
 fn strip_prefix_any_case<'a>(text: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
@@ -102,5 +120,5 @@ fn strip_prefix_any_case<'a>(text: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> 
 }
 
 fn text(bytes: &[u8]) -> String {
-    text::of(bytes).into_owned()
+    text::quoted(bytes).into_owned()
 }

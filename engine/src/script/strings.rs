@@ -204,7 +204,7 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
     let mut out = Vec::with_capacity(text.len());
     let mut copied = 0;
     let count = gsub(lua, shared, args, |matcher, start, end| {
-        out.extend_from_slice(&text[copied..start]);
+        append_kept(shared, &mut out, &text[copied..start]);
         copied = end;
         shared.charge_from(7, replacement.len() as u64)?;
         shared.meter.charge(replacement.len() as u64 / BYTES_PER_INSTRUCTION)?;
@@ -240,7 +240,10 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
     // Also if it fails. Memory that is new to the process is slow.
     shared.charge_from(7, out.len() as u64 / 8)?;
     let count = count?;
-    out.extend_from_slice(&text[copied..]);
+    append_kept(shared, &mut out, &text[copied..]);
+    if out.len() > result_max(shared) && shared.meter.level() >= 27 {
+        return Err(error_at_caller(lua, "resulting string too large"));
+    }
     shared.meter.charge(out.len() as u64 / BYTES_PER_INSTRUCTION)?;
     let mut results = one(Value::String(lua.create_string(out)?));
     results.push_back(Value::Number(count as f64));
@@ -250,8 +253,17 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
 /// Nothing is added to a result that is too long already: one replacement can name a long match a million times.
 fn append(shared: &Shared, out: &mut Vec<u8>, text: &[u8]) {
     if out.len() <= result_max(shared) {
-        out.extend_from_slice(text);
+        append_kept(shared, out, text);
     }
+}
+
+/// No more than shows that the result is too long.
+fn append_kept(shared: &Shared, out: &mut Vec<u8>, text: &[u8]) {
+    let room = match shared.meter.level() {
+        27.. => result_max(shared).saturating_add(1).saturating_sub(out.len()),
+        _ => usize::MAX,
+    };
+    out.extend_from_slice(&text[..text.len().min(room)]);
 }
 
 /// For string.gsub with a table or function: the string cut into what is kept and what matched, by

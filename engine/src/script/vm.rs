@@ -326,7 +326,7 @@ impl Vm {
             Ok(None) => failure.map_or_else(Vec::new, |failure| failure.text),
             Err(error) => Failure::of(&raised_of(&error)).text,
         };
-        Err(format!("Error registering functions: {}", text::of(&problem)))
+        Err(format!("Error registering functions: {}", text::quoted(&problem)))
     }
 
     /// Runs the code of a library; `None` if it failed.

@@ -33,7 +33,11 @@ pub fn ok(out: &mut impl BufMut) {
 /// `-text`, where the text begins with its code (`ERR `, `WRONGTYPE ` …). Line breaks, which user
 /// input may have brought into a message, become blanks.
 pub fn error(out: &mut impl BufMut, text: &str) {
-    let text = &*text::bytes(text);
+    error_bytes(out, &text::bytes(text));
+}
+
+/// As [`error`], for what quotes a client's bytes.
+pub fn error_bytes(out: &mut impl BufMut, text: &[u8]) {
     out.put_u8(b'-');
     if memchr::memchr2(b'\r', b'\n', text).is_none() {
         out.put_slice(text);

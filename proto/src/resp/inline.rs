@@ -3,19 +3,8 @@
 /// Splits a line into arguments by the rules of Redis's `sdssplitargs`: blanks separate; inside
 /// double quotes `\n \r \t \b \a \xHH` and `\` before any other character are escapes; inside single
 /// quotes only `\'` is; a closing quote must be followed by a blank or the end. A NUL ends the line.
-/// `None` when quotes are unbalanced.
-pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut args = Vec::new();
-    for_each_arg(line, usize::MAX, |arg| args.push(arg.to_vec()))?;
-    Some(args)
-}
-
-/// The same without an allocation for each, and for no more than `count_max` of them; how many there were.
-pub(super) fn for_each_arg(
-    line: &[u8],
-    count_max: usize,
-    mut found: impl FnMut(&[u8]),
-) -> Option<usize> {
+/// Stops after `count_max` of them. How many there were; `None` when quotes are unbalanced.
+pub fn for_each_arg(line: &[u8], count_max: usize, mut found: impl FnMut(&[u8])) -> Option<usize> {
     let line = &line[..memchr::memchr(0, line).unwrap_or(line.len())];
     let (mut arg, mut count, mut at) = (Vec::new(), 0, 0);
     loop {
@@ -100,7 +89,10 @@ fn is_space(c: u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::split_args;
+    fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let mut args = Vec::new();
+        super::for_each_arg(line, usize::MAX, |arg| args.push(arg.to_vec())).map(|_| args)
+    }
 
     fn split(line: &str) -> Option<Vec<String>> {
         let bytes = |arg: Vec<u8>| arg.into_iter().map(char::from).collect();

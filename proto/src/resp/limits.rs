@@ -8,8 +8,7 @@ use crate::frame::{FRAME_LEN_MAX, RECORD_HEADER_LEN};
 pub struct Limits {
     /// Longest argument, bytes (`proto-max-bulk-len`).
     pub bulk_len_max: usize,
-    /// Most arguments of one request. Memory grows only with arguments that have arrived, so a
-    /// large value here costs nothing by itself.
+    /// Most arguments of one request. A proxy takes no more than it has memory for.
     pub args_max: usize,
     /// Longest inline request, and longest line that announces a length, bytes.
     pub inline_len_max: usize,

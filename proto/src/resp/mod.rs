@@ -14,6 +14,6 @@ pub mod reply;
 pub use decode::{
     Args, Decoded, Decoder, ProtocolError, RawRequest, decode_request, head_len, parse_array,
 };
-pub use inline::split_args;
+pub use inline::for_each_arg;
 pub use limits::Limits;
 pub use reply::{ReplyError, ReplyScanner, Value};
