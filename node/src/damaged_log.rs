@@ -4,10 +4,8 @@
 use crate::lock::lock;
 use crate::node::stored_replicas;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
-use holdfast_consensus::log::readable_part;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
-use holdfast_consensus::state::CheckpointMeta;
-use holdfast_consensus::{LogError, LogReader, LogStore, LogWrite, StoredState};
+use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
 use holdfast_platform::room::Room;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
@@ -16,8 +14,8 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-/// Opens the log in `folder`, or an empty one in place of a damaged one. A node with an only copy gives it up only for
-/// an entry that a replica needs; about other damage an operator decides.
+/// Opens the log in `folder`, or an empty one in place of a damaged one. It is not given up for an entry that no
+/// replica needs. On a node with an only copy an operator decides about other damage than an entry's.
 pub(crate) fn open_store(
     folder: &Path,
     room: &Room,
@@ -32,20 +30,11 @@ pub(crate) fn open_store(
             RaftEngineStore::open_after_cut(folder, &RaftEngineOptions::for_disk(room), &synced)?;
         stored_replicas(&mut store).map(|_| store)
     };
-    let error = match open() {
+    let is_hasty = has_other_copies && bugs::active(Bug::OldDamageCondemns);
+    let opened = if is_hasty { open() } else { RaftEngineStore::despite_needless_damage(open) };
+    let error = match opened {
         Err(error @ LogError::Corrupt(_)) if has_other_copies => error,
-        Err(error) if RaftEngineStore::is_damaged_entry(&error) => {
-            match open().and_then(|mut store| Ok(can_be_replayed(&mut store)?.then_some(store))) {
-                Ok(Some(mut store)) => {
-                    drop_tails(&mut store)?;
-                    drop(store);
-                    // To read the damage has left a note again, which the first attempt takes.
-                    return open().or_else(|_| open());
-                }
-                Err(other) if !RaftEngineStore::is_damaged_entry(&other) => return Err(other),
-                _ => error,
-            }
-        }
+        Err(error) if RaftEngineStore::is_damaged_entry(&error) => error,
         opened => return opened,
     };
     let number = given_up(folder)?.last_key_value().map_or(1, |(last, _)| last + 1);
@@ -56,33 +45,6 @@ pub(crate) fn open_store(
     tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
     RaftEngineStore::give_up(folder, &aside, &error)?;
     open()
-}
-
-fn can_be_replayed(store: &mut dyn LogStore) -> Result<bool, LogError> {
-    for shard in store.shards() {
-        let Some(stored) = store.load(shard)? else { continue };
-        if readable_part(&*store.reader(), shard, &stored)?.last != stored.last {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// The damage is behind a checkpoint. Left there, it would end every process that rewrites old files.
-fn drop_tails(store: &mut dyn LogStore) -> Result<(), LogError> {
-    for shard in store.shards() {
-        let Some(stored) = store.load(shard)? else { continue };
-        let (raft_id, start) = (stored.raft_id, (stored.checkpoint.index, stored.checkpoint.term));
-        let (index, term) = stored.truncated;
-        let checkpoint = CheckpointMeta { index, term, ..stored.checkpoint.clone() };
-        let tail = StoredState { checkpoint, last: start, ..stored };
-        // What can be read may not be archived yet.
-        if readable_part(&*store.reader(), shard, &tail)?.last != start {
-            let write = LogWrite { shard, raft_id, truncate: Some(start), ..Default::default() };
-            store.write(&[write], true)?;
-        }
-    }
-    Ok(())
 }
 
 /// By their numbers. Operators delete some.
@@ -111,7 +73,11 @@ pub(crate) fn visit(
     static OPEN: Mutex<()> = Mutex::new(());
     let _alone = lock(&OPEN);
     let mut latest: Option<(StoredState, RaftEngineStore)> = None;
-    for aside in given_up(folder)?.into_values() {
+    for aside in given_up(folder)?.into_values().rev() {
+        // None can be later. Older logs are those of failing disks, and may not be read at all.
+        if latest.as_ref().is_some_and(|(known, _)| known.raft_id == *replicas.end()) {
+            break;
+        }
         let Some(mut store) = RaftEngineStore::open_given_up(&aside)? else { continue };
         if let Some(stored) = store.load(shard)?.filter(|it| replicas.contains(&it.raft_id))
             && latest.as_ref().is_none_or(|(known, _)| known.raft_id < stored.raft_id)
@@ -126,7 +92,8 @@ pub(crate) fn visit(
 mod tests {
     use super::*;
     use holdfast_consensus::log::writer::SyncPolicy;
-    use holdfast_consensus::state::Entry;
+    use holdfast_consensus::state::{CheckpointMeta, Entry};
+    use holdfast_consensus::{LogWrite, log::readable_part};
     use holdfast_proto::ids::{LogIndex, Term};
 
     const SHARD: ShardId = ShardId(1);
@@ -159,10 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn an_only_copy_keeps_a_log_whose_damage_it_does_not_need() {
-        let (_root, folder, room) = damaged_at(2);
-        let stored = open_store(&folder, &room, false).unwrap().load(SHARD).unwrap().unwrap();
-        assert_eq!((stored.truncated.0, stored.last.0), (LogIndex(3), LogIndex(6)));
+    fn a_log_is_kept_whose_damage_no_replica_needs() {
+        for (has_other_copies, is_note_torn) in [(false, false), (true, false), (true, true)] {
+            let (_root, folder, room) = damaged_at(2);
+            if is_note_torn {
+                std::fs::write(folder.join("damage"), "").unwrap();
+            }
+            let mut store = open_store(&folder, &room, has_other_copies).unwrap();
+            let stored = store.load(SHARD).unwrap().unwrap();
+            assert_eq!((stored.truncated.0, stored.last.0), (LogIndex(3), LogIndex(6)));
+        }
     }
 
     #[test]

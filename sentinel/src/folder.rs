@@ -294,7 +294,8 @@ impl Folder {
     /// Opens the log and what it goes on from.
     pub(crate) fn load(&mut self) -> Result<Disk, Trouble> {
         let dir = self.dir.join(LOG);
-        let mut store = RaftEngineStore::open(&dir, &log_options())?;
+        let open = || RaftEngineStore::open(&dir, &log_options());
+        let mut store = RaftEngineStore::despite_needless_damage(open)?;
         self.check_owner_of(store.load(ShardId::METADATA)?.as_ref()).map_err(Trouble::Other)?;
         let side = SideRecord::open(&dir, &boot_id()?, SyncPolicy::Always, &mut store)?;
         let stored = store.load(ShardId::METADATA)?;

@@ -8,6 +8,7 @@
 //! Each installed snapshot moves a group to a new *generation*, a group of its own for raft-engine.
 //! So no entry of a longer, divergent log can survive behind the snapshot.
 
+mod damage;
 mod long_reads;
 mod purge;
 mod torn;
@@ -55,6 +56,7 @@ const BLOCK_BYTES: usize = 32 << 10;
 const DAMAGE: &str = "damage";
 /// How that begins if only an entry is damaged, so that the log opens.
 const DAMAGED_ENTRY: &str = "an entry cannot be read: ";
+const HOLE: &str = "its files do not follow on each other: ";
 /// Beside a log that was given up: why.
 const REASON: &str = "reason";
 
@@ -189,7 +191,11 @@ impl RaftEngineStore {
         if let Ok(damage) = std::fs::read_to_string(dir.join(DAMAGE)) {
             // Once: who has no other log may not need that entry.
             std::fs::remove_file(dir.join(DAMAGE))?;
-            return Err(LogError::Corrupt(damage));
+            // A full disk or a loss of power may have left only a part of it. Any damage is found again.
+            let is_hole = damage.starts_with(HOLE);
+            let known = damage.strip_prefix(DAMAGED_ENTRY).unwrap_or(&damage);
+            let entry = || format!("{DAMAGED_ENTRY}{known}");
+            return Err(LogError::Corrupt(if is_hole { damage.clone() } else { entry() }));
         }
         if failed_sync::is_noted(dir)? && !bugs::active(Bug::FailedSyncForgotten) {
             failed_sync::write_anew(log_files(dir)?)?;
@@ -365,7 +371,7 @@ fn noting_damage<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
                 && !bugs::active(Bug::HoleNotNoted)
                 && let Some(dir) = opening().take()
             {
-                let damage = format!("its files do not follow on each other: {text}");
+                let damage = format!("{HOLE}{text}");
                 tracing::error!("the log is damaged, {damage}; the next start goes on from that");
                 // Or the next one finds it again.
                 let _ = std::fs::write(dir.join(DAMAGE), damage);
@@ -403,6 +409,9 @@ impl LogStore for RaftEngineStore {
                 let term = match self.term_of_last(shard, id, last) {
                     Ok(Some(term)) => Some(term).filter(|term| *term >= truncated.1.0),
                     Ok(None) => return Err(LogError::Corrupt(format!("last entry of {shard}"))),
+                    Err(raft_engine::Error::Corruption(_)) if last == base.checkpoint_index => {
+                        Some(base.checkpoint_term)
+                    }
                     Err(raft_engine::Error::Corruption(_)) if self.given_up => Some(0),
                     Err(raft_engine::Error::Corruption(damage)) => {
                         return Err(LogError::Corrupt(format!("{DAMAGED_ENTRY}{damage}")));
@@ -741,9 +750,18 @@ fn check_header(path: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// A purge may move an entry between the look at where it is and the read. Purges are seconds apart.
+/// A purge may move an entry between the look at where it is and the read, and do so again: it goes file by file.
 fn despite_purge<T>(mut read: impl FnMut() -> raft_engine::Result<T>) -> raft_engine::Result<T> {
-    read().or_else(|_| read())
+    const TRIES_MAX: usize = 1000;
+    let is_moved = |error: &raft_engine::Error| matches!(error, raft_engine::Error::Corruption(text) if text == "file seqno out of range");
+    let mut found = read().or_else(|_| read());
+    for _ in 0..TRIES_MAX {
+        if !found.as_ref().is_err_and(is_moved) {
+            break;
+        }
+        found = read();
+    }
+    found
 }
 
 fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -248,6 +248,11 @@ impl Write for LogFileWriter {
             Ok(count) => {
                 power::written(&file.path, || Ok(self.position))?;
                 self.note_end(self.position);
+                // A copy from one rewritten file to another counts as soon as it is there, and only the last batch is
+                // looked at after a loss of power: a torn one before it would stand for entries that were synced long ago.
+                if self.end.is_none() && LAST_READ.get().is_none() {
+                    sync_or_end(&file.path, || file.get().sync().map_err(with_number));
+                }
                 faults::reach(Point::AfterAppend);
                 Ok(count)
             }

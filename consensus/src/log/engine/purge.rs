@@ -18,6 +18,8 @@ use crate::log::files::{LAST_READ, number_of};
 
 /// No more than so many times the slack is read to see what is alive.
 const READ_FACTOR: u64 = 8;
+/// [`Purge::rewritten_min`] is halved in two hours.
+const FADING_PART: u64 = 1024;
 
 /// Of each file that entries were appended to, by its number, and of all rewritten ones together.
 #[derive(Default)]
@@ -41,7 +43,8 @@ pub(super) struct Purge {
     dir: PathBuf,
     /// So many bytes of dead entries may stay.
     slack: u64,
-    /// The least that the rewritten files have had since [`Purge::copy_rewritten`].
+    /// The least that the rewritten files have had since [`Purge::copy_rewritten`]; less with each run, since what was alive
+    /// then dies unseen.
     rewritten_min: AtomicU64,
 }
 
@@ -75,7 +78,8 @@ impl Purge {
             .map_err(|error| read_error(&self.dir, error))?;
         // The small entries of a quiet shard would hold any amount of large dead ones back.
         let rewritten = self.files()?.rewritten;
-        let least = self.rewritten_min.fetch_min(rewritten, Ordering::Relaxed).min(rewritten);
+        let least = self.rewritten_min.load(Ordering::Relaxed).min(rewritten);
+        self.rewritten_min.store(least - least / FADING_PART, Ordering::Relaxed);
         if rewritten > 2 * least + self.slack && has_room(rewritten) {
             self.copy_rewritten()?;
         }
