@@ -458,6 +458,31 @@ async fn a_record_is_not_blamed_for_the_patterns_of_subscribers() {
     assert_eq!(cluster.pids("node"), pids);
 }
 
+#[tokio::test]
+async fn writes_go_between_messages_that_are_slow_to_match() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let patterns: Vec<String> = (0..2000).map(|at| format!("*aaaaaaaaaaaaaaaab{at}")).collect();
+    let words: Vec<&str> =
+        ["PSUBSCRIBE"].into_iter().chain(patterns.iter().map(String::as_str)).collect();
+    let mut subscriber = cluster.connect().await.unwrap();
+    call(&mut subscriber, &words).await;
+    let (mut publisher, channel) = (cluster.connect().await.unwrap(), "a".repeat(100));
+    const MESSAGES: usize = 200;
+    (0..MESSAGES).for_each(|_| publisher.push(&["PUBLISH", &channel, "x"]));
+    publisher.push(&["PUBLISH", "last", "x"]);
+    let mut listener = cluster.connect().await.unwrap();
+    call(&mut listener, &["SUBSCRIBE", "last"]).await;
+    publisher.flush().await.unwrap();
+    // With the first answer the shard has taken up all of them.
+    publisher.reply().await.unwrap();
+    tokio::select! {
+        biased;
+        _ = listener.reply() => panic!("all messages went first"),
+        count = ask(&cluster, &["INCR", "a"]) => assert_eq!(count, Value::Integer(1)),
+    }
+}
+
 /// Once it is in their log it would end all of them, at each start.
 #[tokio::test]
 async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {

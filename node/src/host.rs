@@ -30,7 +30,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
-use holdfast_proto::sentinel_client::SentinelClient;
+use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 /// A hand-over takes one round trip when the target is up to date, and is aborted after 500 ms.
@@ -51,6 +51,9 @@ const EXAMINE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Between two looks for checkpoints that can go, or have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
+/// For how long events wait for the sentinels, and how many.
+const REPEAT_EVENTS_FOR: Duration = Duration::from_secs(600);
+const REPEATED_EVENTS_MAX: usize = 64;
 
 /// A replica whose checkpoint was deleted has its data only in memory: its orderly end waits so long for another one.
 pub(crate) const RETAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,7 +128,37 @@ impl Host {
     async fn follow_topology(&mut self) {
         let topology = self.topology.borrow_and_update().clone();
         let heard = self.hearsay.borrow_and_update().clone();
-        let amended = hearsay::with_settings(&topology, &heard);
+        let amended = self.pass_on(&topology, &heard);
+        self.sync_for_rules([&topology, &amended]).await;
+        // Before anything of a former replica is removed: a start goes by what is on the disk.
+        let is_saved = self.keep_topology(&topology).await;
+        self.keep_hearsay(heard, &topology, is_saved).await;
+        self.kept.send_replace(topology);
+        self.step(hosting::Input::Topology(amended));
+    }
+
+    /// Waits for the disk. That may be full, and wait for the room of old checkpoints; or hang while the log's does not.
+    async fn on_disk<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, tokio::task::JoinError> {
+        let mut work = tokio::task::spawn_blocking(work);
+        loop {
+            match tokio::time::timeout(TIDY_EVERY, &mut work).await {
+                Ok(done) => return done,
+                Err(_) => {
+                    let (topology, heard) =
+                        (self.topology.borrow().clone(), self.hearsay.borrow().clone());
+                    self.pass_on(&topology, &heard);
+                    self.remove_old_checkpoints();
+                }
+            }
+        }
+    }
+
+    /// Tells all who need not wait until it is on the disk; returns it with the settings that were heard of.
+    fn pass_on(&mut self, topology: &Arc<v1::Topology>, heard: &v1::Topology) -> Arc<v1::Topology> {
+        let amended = hearsay::with_settings(topology, heard);
         self.bring_limits_to_the_log(&amended);
         self.follow_persistence(&amended);
         self.transport.set_founding(topology.founding());
@@ -135,12 +168,7 @@ impl Host {
         let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
         self.transport.set_last_starts(starts.collect());
         spread(&self.node, &amended);
-        self.sync_for_rules([&topology, &amended]).await;
-        // Before anything of a former replica is removed: a start goes by what is on the disk.
-        let is_saved = self.keep_topology(&topology).await;
-        self.keep_hearsay(heard, &topology, is_saved).await;
-        self.kept.send_replace(topology);
-        self.step(hosting::Input::Topology(amended));
+        amended
     }
 
     /// For as long as it is newer than the sentinels' topology: the next start may find nobody to ask.
@@ -155,7 +183,7 @@ impl Host {
             Some(heard) => topology_cache::save(&path, &heard),
             None => std::fs::remove_file(path),
         };
-        match tokio::task::spawn_blocking(keep).await {
+        match self.on_disk(keep).await {
             Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
                 tracing::warn!(%error, "the settings that other nodes told of are not kept on disk");
             }
@@ -165,13 +193,13 @@ impl Host {
 
     /// Co-location rules change when the keys that they concern are deleted. Those must not come back after a loss of
     /// power: nobody would look for them here.
-    async fn sync_for_rules(&self, to_keep: [&v1::Topology; 2]) {
+    async fn sync_for_rules(&mut self, to_keep: [&v1::Topology; 2]) {
         let kept = Arc::clone(&self.kept.borrow());
         let are_new = to_keep.iter().any(|it| placement::text_in(it) != placement::text_in(&kept));
         if are_new && !bugs::active(Bug::RulesOutliveDeletions) {
             let log = self.node.log.clone();
             // It fails only when the runtime ends.
-            let _ = tokio::task::spawn_blocking(move || log.sync()).await;
+            let _ = self.on_disk(move || log.sync()).await;
         }
     }
 
@@ -208,8 +236,7 @@ impl Host {
             return false;
         }
         let (path, topology) = (self.data.topology_file(), Arc::clone(topology));
-        let saved =
-            tokio::task::spawn_blocking(move || topology_cache::save(&path, &topology)).await;
+        let saved = self.on_disk(move || topology_cache::save(&path, &topology)).await;
         if let Ok(Err(error)) = &saved {
             tracing::warn!(%error, "the topology is not kept on disk");
         }
@@ -246,9 +273,7 @@ impl Host {
                 self.fetch(shard, leader, index, term);
             }
             HostEvent::CheckpointRecorded { shard, index } => {
-                if let Some(handle) = self.node.shards.get(shard) {
-                    handle.shared.checkpoint_recorded.store(index.0, Ordering::Relaxed);
-                }
+                tracing::debug!(%shard, %index, "the log has recorded a checkpoint");
                 self.remove_old_checkpoints();
             }
         }
@@ -445,8 +470,17 @@ impl Host {
         let Some(sentinels) = self.sentinels.clone() else { return };
         let node = self.node.node.0;
         tokio::spawn(async move {
-            if let Err(error) = sentinels.report_event(node, shard.0, kind, text).await {
-                tracing::warn!(%shard, kind, %error, "reporting an event failed");
+            // Most are told once, and many at a start, when the sentinels may have no leader yet.
+            static REPEATED: Semaphore = Semaphore::const_new(REPEATED_EVENTS_MAX);
+            let place = REPEATED.try_acquire();
+            let until = clock::monotonic() + REPEAT_EVENTS_FOR;
+            while let Err(error) = sentinels.report_event(node, shard.0, kind, text.clone()).await {
+                let may_pass = matches!(error, ClientError::Unavailable { .. });
+                if !may_pass || place.is_err() || clock::monotonic() >= until {
+                    return tracing::warn!(%shard, kind, %error, "reporting an event failed");
+                }
+                // A call that fails at once must not be repeated at once.
+                tokio::time::sleep(Duration::from_secs(1)).await;
             }
         });
     }

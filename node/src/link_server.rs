@@ -18,7 +18,7 @@ use crate::script_kill;
 use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
-use holdfast_engine::may_run_script;
+use holdfast_engine::{may_run_script, weight};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
@@ -461,9 +461,14 @@ impl<'a> Reader<'a> {
             }
         }
         let mut refusal = BytesMut::new();
-        if record.len() >= LONG_WRITE_BYTES && stage.handle.shared.is_leader() {
-            let header = RecordHeader::decode(record)?;
-            match admit_long_write((header.worker, header.slot, header.seq), record.len()) {
+        // Few records weigh over four times their length.
+        if record.len() >= LONG_WRITE_BYTES / 4
+            && stage.handle.shared.is_leader()
+            && let header = RecordHeader::decode(record)?
+            && let bytes @ LONG_WRITE_BYTES.. =
+                RECORD_HEADER_LEN + weight(header.op, &record[RECORD_HEADER_LEN..])
+        {
+            match admit_long_write((header.worker, header.slot, header.seq), bytes) {
                 Admission::Now => {}
                 Admission::Later => {
                     self.refusals.refresh(&self.node.links);

@@ -25,7 +25,6 @@ use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_consensus::transport::{Transport, TransportConfig};
-use holdfast_platform::beats::Beats;
 use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::memory;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
@@ -660,7 +659,7 @@ impl Starter {
         };
         let pages = http::pages(render, waits_for);
         self.control.spawn(http::serve(listener, pages));
-        self.control.spawn(watchdog::run(Arc::clone(&self.shared), Beats::new(watchdog::PERIOD)?));
+        watchdog::start(Arc::clone(&self.shared), &self.control).context("start the watchdog")?;
         self.control.spawn(crate::allocator::bursts::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));

@@ -2,7 +2,7 @@
 //! with the link. Nothing of this is replicated; every node knows every worker's subscriptions,
 //! so that a new primary delivers from its first moment on.
 
-use crate::lock::lock;
+use crate::lock::{lock, read, write};
 use holdfast_platform::names::prefixes_of;
 use holdfast_proto::frame::FrameError;
 use holdfast_proto::frame::push::{Registration, Topic};
@@ -10,15 +10,21 @@ use holdfast_proto::glob;
 use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
 
 /// The workers with clients of one name, and how many clients each has.
 type Receivers = SmallVec<[(WorkerId, u32); 2]>;
 
+/// Links that register wait for the matching of so many, and serve nobody meanwhile.
+const PATTERNS_AT_A_TIME: usize = 512;
+
 #[derive(Default)]
 pub(crate) struct Subscribers {
-    table: Mutex<Table>,
+    table: RwLock<Table>,
+    /// Held by who waits to change the table. A reader that lets go and comes again at once would always be first.
+    turnstile: Mutex<()>,
     /// Whether there is any registration: publishing to nobody takes no lock.
     any: AtomicBool,
     /// Whether some client is told of every change under a prefix.
@@ -44,7 +50,7 @@ struct Worker {
 impl Subscribers {
     /// A worker's new link: it has no registrations yet.
     pub(crate) fn open(&self, worker: WorkerId, link: u64) {
-        let mut table = lock(&self.table);
+        let mut table = self.change();
         table.forget(worker);
         table.workers.insert(worker, Worker { link, names: BTreeSet::new() });
         self.publish_any(&table);
@@ -52,7 +58,7 @@ impl Subscribers {
 
     /// A link is gone.
     pub(crate) fn close(&self, worker: WorkerId, link: u64) {
-        let mut table = lock(&self.table);
+        let mut table = self.change();
         if table.workers.get(&worker).is_some_and(|known| known.link == link) {
             table.forget(worker);
         }
@@ -66,7 +72,7 @@ impl Subscribers {
         link: u64,
         mut entries: &[u8],
     ) -> Result<(), FrameError> {
-        let mut table = lock(&self.table);
+        let mut table = self.change();
         if table.workers.get(&worker).is_none_or(|known| known.link != link) {
             return Ok(());
         }
@@ -75,6 +81,11 @@ impl Subscribers {
         }
         self.publish_any(&table);
         Ok(())
+    }
+
+    fn change(&self) -> RwLockWriteGuard<'_, Table> {
+        let _waiting = lock(&self.turnstile);
+        write(&self.table)
     }
 
     fn publish_any(&self, table: &Table) {
@@ -101,21 +112,28 @@ impl Subscribers {
         if !self.any.load(Ordering::Acquire) {
             return;
         }
-        let table = lock(&self.table);
-        let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
-        let direct = table.names[topic as usize].get(channel).into_iter().flatten();
-        let matcher = allowance.filter(|_| !sharded).map(|allowance| allowance.matcher(channel));
-        let patterns = matcher.into_iter().flat_map(|mut matches| {
-            let patterns = table.names[Topic::Pattern as usize].iter();
-            patterns
-                .filter(move |(pattern, _)| matches(pattern))
-                .flat_map(|(_, receivers)| receivers)
-        });
-        for &(worker, clients) in direct.chain(patterns) {
-            match out.iter_mut().find(|(known, _)| *known == worker) {
-                Some((_, count)) => *count += clients,
-                None => out.push((worker, clients)),
+        let mut add = |receivers: &Receivers| {
+            for &(worker, clients) in receivers {
+                match out.iter_mut().find(|(known, _)| *known == worker) {
+                    Some((_, count)) => *count += clients,
+                    None => out.push((worker, clients)),
+                }
             }
+        };
+        let mut table = read(&self.table);
+        let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
+        table.names[topic as usize].get(channel).into_iter().for_each(&mut add);
+        let Some(allowance) = allowance.filter(|_| !sharded) else { return };
+        let (mut matches, mut from) = (allowance.matcher(channel), Bound::<Arc<[u8]>>::Unbounded);
+        loop {
+            let mut rest = table.names[Topic::Pattern as usize].range((from, Bound::Unbounded));
+            let part = rest.by_ref().take(PATTERNS_AT_A_TIME);
+            part.filter(|(pattern, _)| matches(pattern)).for_each(|(_, receivers)| add(receivers));
+            let Some((next, _)) = rest.next() else { return };
+            from = Bound::Included(Arc::clone(next));
+            drop(table);
+            drop(lock(&self.turnstile));
+            table = read(&self.table);
         }
     }
 
@@ -129,7 +147,7 @@ impl Subscribers {
 
     /// Does the worker want to know what its clients' scripts run?
     pub(crate) fn monitors(&self, worker: WorkerId) -> bool {
-        let table = lock(&self.table);
+        let table = read(&self.table);
         let monitors = &table.names[Topic::Monitor as usize];
         monitors.values().flatten().any(|(known, _)| *known == worker)
     }
@@ -149,7 +167,7 @@ impl Subscribers {
         if !self.any_prefix() {
             return;
         }
-        let table = lock(&self.table);
+        let table = read(&self.table);
         for (_, receivers) in prefixes_of(&table.names[Topic::Prefix as usize], key, steps) {
             for (worker, _) in receivers {
                 if !out.contains(worker) {
@@ -162,7 +180,7 @@ impl Subscribers {
     /// PUBSUB CHANNELS and SHARDCHANNELS; `None` if the pattern takes too long.
     pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
-        let (table, search) = (lock(&self.table), glob::Search::of_names());
+        let (table, search) = (read(&self.table), glob::Search::of_names());
         let names = table.names[topic as usize]
             .keys()
             .filter(|name| pattern.is_none_or(|pattern| search.matches(pattern, name)))
@@ -174,14 +192,14 @@ impl Subscribers {
     /// Clients subscribed to a channel, patterns apart (PUBSUB NUMSUB).
     pub(crate) fn count(&self, sharded: bool, channel: &[u8]) -> u64 {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
-        let table = lock(&self.table);
+        let table = read(&self.table);
         let receivers = table.names[topic as usize].get(channel);
         receivers.map_or(0, |all| all.iter().map(|(_, clients)| u64::from(*clients)).sum())
     }
 
     /// Different names of a kind.
     pub(crate) fn names(&self, topic: Topic) -> usize {
-        lock(&self.table).names[topic as usize].len()
+        read(&self.table).names[topic as usize].len()
     }
 }
 
@@ -261,6 +279,17 @@ mod tests {
         assert_eq!(all.channels(false, Some(b"n?ws")).unwrap(), [Box::from(&b"news"[..])]);
         all.register(a, 10, &entries(&[(Topic::Channel, "news", 0)])).unwrap();
         assert_eq!(receivers(&all, "news", false), [(2, 4), (1, 1)]);
+    }
+
+    #[test]
+    fn each_of_many_patterns_is_matched_once() {
+        let all = Subscribers::default();
+        all.open(WorkerId(1), 1);
+        for number in 0..=2 * PATTERNS_AT_A_TIME {
+            let pattern = format!("[n{number}]*");
+            all.register(WorkerId(1), 1, &entries(&[(Topic::Pattern, &pattern, 1)])).unwrap();
+        }
+        assert_eq!(receivers(&all, "news", false), [(1, 2 * PATTERNS_AT_A_TIME as u32 + 1)]);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::runtime::Runtime;
 
 pub(crate) const PERIOD: Duration = Duration::from_millis(300);
 /// Without a tick of a consensus loop. They are counted, not timed, so that a pause of the process is one look.
@@ -147,8 +148,25 @@ fn patience(
     }
 }
 
-/// Watches until the process ends.
-pub(crate) async fn run(node: Arc<NodeShared>, mut beats: Beats) {
+/// Watches for as long as `control` lives, on a thread of its own: those of that runtime may wait for a disk that hangs.
+pub(crate) fn start(node: Arc<NodeShared>, control: &Runtime) -> std::io::Result<()> {
+    let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let beats = {
+        let _within = own.enter();
+        Beats::new(PERIOD)?
+    };
+    let ended = control.spawn(std::future::pending::<()>());
+    let watch = async move {
+        tokio::select! {
+            () = run(node, beats) => {}
+            _ = ended => {}
+        }
+    };
+    std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || own.block_on(watch))?;
+    Ok(())
+}
+
+async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     if cfg!(target_os = "linux") && processor_time(this_thread()).is_none() {
         tracing::warn!(
             "/proc/self/task cannot be read: a record that never ends will hold its shard for good"

@@ -79,7 +79,14 @@ impl TlsSettings {
                 () = tokio::time::sleep(LOOK_EVERY) => false,
                 _ = told.recv() => true,
             };
-            self.look(&files, &mut seen, asked);
+            // Their volume may hang, and the runtime has other duties.
+            let (tls, files) = (self.clone(), files.clone());
+            let look = move || {
+                tls.look(&files, &mut seen, asked);
+                seen
+            };
+            let Ok(after) = tokio::task::spawn_blocking(look).await else { return };
+            seen = after;
         }
     }
 

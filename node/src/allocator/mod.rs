@@ -10,7 +10,8 @@ pub(crate) mod surges;
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
 pub(crate) use pressure::{
-    Waste, growth_bytes_max, is_near_limit, limit_bytes, note_repacked, waiting_bytes_max, waste,
+    Waste, growth_bytes_max, is_near_limit, limit_bytes, nearness, note_repacked,
+    waiting_bytes_max, waste,
 };
 
 use crate::lock::lock;

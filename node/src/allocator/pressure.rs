@@ -44,8 +44,13 @@ impl Waste {
 /// What the executors go by.
 #[inline]
 pub(crate) fn waste() -> Option<Waste> {
-    let place = usize::from(NEARNESS.load(Ordering::Relaxed)).checked_sub(1)?;
-    HAS_HOLES.load(Ordering::Relaxed).then_some(Waste::ALL[place])
+    nearness().filter(|_| HAS_HOLES.load(Ordering::Relaxed))
+}
+
+/// What holes would call for, whether there are any or not.
+#[inline]
+pub(crate) fn nearness() -> Option<Waste> {
+    usize::from(NEARNESS.load(Ordering::Relaxed)).checked_sub(1).map(|place| Waste::ALL[place])
 }
 
 /// Whether the process is in about the last fifth of its memory, with holes or without.

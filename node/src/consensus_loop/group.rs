@@ -667,6 +667,8 @@ impl Group {
             self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
         if let Some(index) = out.checkpoint_recorded.take() {
+            // Not by the host, which may be waiting for the room of the former one.
+            self.handle.shared.checkpoint_recorded.store(index.0, Ordering::Relaxed);
             shell.event(HostEvent::CheckpointRecorded { shard, index });
         }
         out.membership = None;

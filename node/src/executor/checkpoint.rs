@@ -202,6 +202,8 @@ impl CheckpointJob {
     /// A checkpoint from elsewhere took the place of the state.
     pub(super) fn restored(&mut self, index: LogIndex) {
         self.last_index = index;
+        // The one that they waited for was given up.
+        self.wanted |= !self.answers.is_empty();
         self.count_anew();
         self.let_room_go();
     }
@@ -581,6 +583,16 @@ mod tests {
         assert!(!is_short(&job, 6000, 3000), "the file is shorter than the memory");
         assert!(is_short(&job, 6001, 3000));
         assert!(!is_short(&job, 100, 1500), "the data have expired");
+    }
+
+    #[test]
+    fn who_has_asked_for_one_gets_it_though_the_state_was_replaced_meanwhile() {
+        let room = Arc::new(Room::imagined(16_000, 1000));
+        let mut job = CheckpointJob::new(PathBuf::new(), LogIndex(0), 0, Arc::clone(&room));
+        room.note_left(8000);
+        job.answers.push(tokio::sync::oneshot::channel().0);
+        job.restored(LogIndex(7));
+        assert!(job.is_due(100, &room));
     }
 
     #[test]

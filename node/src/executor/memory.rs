@@ -8,7 +8,7 @@
 
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
-use crate::allocator::{growth_bytes_max, is_near_limit};
+use crate::allocator::{Waste, growth_bytes_max, nearness};
 use crate::core::hosting::{QUEUES_PART, queue_bytes};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
@@ -29,6 +29,8 @@ const HURRY: usize = 16;
 const OVERRUN: usize = 64 << 20;
 /// On a node that is near its own limit: by this part, and half as many bytes for all shards together.
 const NEAR_OVERRUN_PART: usize = 8;
+/// Without eviction a node that is nearer still bears only this part of that: its heap may have holes.
+const PRESSED_OVERRUN_PART: usize = 4;
 /// Each proposal frees this part of the limit more than needed, so that not every write needs one.
 const SLACK_PART: usize = 256;
 /// Keys make room for what clients hold for a while up to this part of the limit: they would not come back.
@@ -108,17 +110,18 @@ impl MemoryLimit {
         (used - borne).saturating_sub(max)
     }
 
-    /// Eviction does not keep up, or scripts go on adding beyond the limit. `is_node_full`: it could not bear much; by default
+    /// Eviction does not keep up, or scripts go on adding beyond the limit. `nearness`: the node could not bear much; by default
     /// `maxmemory` is 60 % of it.
     /// `is_serving`: otherwise it may have begun without data, long after the limit was lowered.
-    fn is_overrun(&self, excess: usize, is_node_full: bool, is_serving: bool) -> bool {
+    fn is_overrun(&self, excess: usize, nearness: Option<Waste>, is_serving: bool) -> bool {
         let least = self.least_excess.get().map_or(excess, |least| least.min(excess));
         self.least_excess.set(Some(least));
         let max = self.max.unwrap_or(0);
         let borne = match self.eviction.policy {
-            _ if !is_node_full || bugs::active(Bug::OverrunBeyondNode) => max / 2 + OVERRUN,
+            _ if nearness.is_none() || bugs::active(Bug::OverrunBeyondNode) => max / 2 + OVERRUN,
             EvictPolicy::NoEviction => {
-                max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize
+                let part = if nearness >= Some(Waste::Pressing) { PRESSED_OVERRUN_PART } else { 1 };
+                (max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize) / part
             }
             // So much is always let in, but a node does not bear it of many shards at once.
             _ => {
@@ -208,9 +211,8 @@ impl Executor {
         let grow_to = self.memory.max.map_or(0, |max| {
             self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
             // Earlier levels would stop scripts half-way for it.
-            let is_overrun =
-                self.memory.is_overrun(excess, is_near_limit(), self.shared.is_serving())
-                    || self.memory.is_flooded(of_clients, OVERRUN);
+            let is_overrun = self.memory.is_overrun(excess, nearness(), self.shared.is_serving())
+                || self.memory.is_flooded(of_clients, OVERRUN);
             if is_overrun && self.engine.level() >= 10 {
                 return NO_GROWTH;
             }
@@ -339,9 +341,10 @@ mod tests {
                 shards: shards as u64,
                 ..MemoryLimit::default()
             };
-            let overrun =
-                [900, 0, 70, 74].map(|mib| limit.is_overrun((mib << 20) / shards, true, true));
+            let at = |nearness, mib: usize| limit.is_overrun((mib << 20) / shards, nearness, true);
+            let overrun = [900, 0, 70, 74].map(|mib| at(Some(Waste::Notable), mib));
             assert_eq!(overrun, [false, false, false, true]);
+            assert_eq!([17, 19].map(|mib| at(Some(Waste::Pressing), mib)), [false, true]);
         }
     }
 
@@ -349,11 +352,11 @@ mod tests {
     fn a_lowered_limit_is_no_overrun_after_a_restart() {
         let after_restart = |grow_to| {
             let mut limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
-            limit.is_overrun(0, false, false);
-            limit.is_overrun(500 << 20, false, false);
+            limit.is_overrun(0, None, false);
+            limit.is_overrun(500 << 20, None, false);
             limit.note_entry(grow_to);
-            limit.is_overrun(500 << 20, false, false);
-            [500, 560].map(|mib| limit.is_overrun(mib << 20, false, true))
+            limit.is_overrun(500 << 20, None, false);
+            [500, 560].map(|mib| limit.is_overrun(mib << 20, None, true))
         };
         assert_eq!([after_restart(7), after_restart(NO_GROWTH)], [[false, true], [true; 2]]);
     }
@@ -361,7 +364,7 @@ mod tests {
     #[test]
     fn growth_ends_far_beyond_the_limit_but_not_because_that_was_lowered() {
         let limit = MemoryLimit { max: Some(100 << 20), ..MemoryLimit::default() };
-        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20, false, true));
+        let overrun = [900, 0, 114, 115, 50].map(|mib| limit.is_overrun(mib << 20, None, true));
         assert_eq!(overrun, [false, false, false, true, false]);
     }
 }

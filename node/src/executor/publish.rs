@@ -134,7 +134,7 @@ impl Executor {
             Ok(message) => {
                 let resent = read.flags & flags::RESENT != 0;
                 let clients =
-                    self.hand_out(&Message { resent, ..message }, body, Some(to), usize::MAX);
+                    self.hand_out(&Message { resent, ..message }, Some((to, body)), usize::MAX);
                 encode::integer(&mut reply, clients as i64);
             }
             Err(_) => encode::error(&mut reply, "ERR Protocol error: malformed message"),
@@ -239,18 +239,15 @@ impl Executor {
         steps_max: usize,
     ) {
         let message = Message { source, sharded, resent: false, channel, payload };
-        let mut encoded = Vec::with_capacity(message.encoded_len());
-        message.encode(&mut encoded);
-        self.hand_out(&message, &encoded, None, steps_max);
+        self.hand_out(&message, None, steps_max);
     }
 
-    /// Puts a message into the output of every link with a receiver; how many clients that are. `publisher`: whose link
-    /// has brought it. Patterns are left out once the matching has taken `steps_max`.
+    /// Puts a message into the output of every link with a receiver; how many clients that are. `brought`: by whose link,
+    /// and as what bytes. Patterns are left out once the matching has taken `steps_max`.
     fn hand_out(
         &mut self,
         message: &Message<'_>,
-        encoded: &[u8],
-        publisher: Option<WorkerId>,
+        brought: Option<(WorkerId, &[u8])>,
         steps_max: usize,
     ) -> u64 {
         let mut receivers = SmallVec::new();
@@ -260,6 +257,13 @@ impl Executor {
         if receivers.is_empty() {
             return 0;
         }
+        let mut own = Vec::new();
+        let (publisher, encoded) = brought.unzip();
+        let encoded = encoded.unwrap_or_else(|| {
+            own.reserve_exact(message.encoded_len());
+            message.encode(&mut own);
+            &own
+        });
         // After the look at the registrations: a link that has one is then among the outputs.
         self.replies.refresh(&self.node.links);
         let origin =

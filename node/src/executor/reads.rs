@@ -36,6 +36,8 @@ const LONG_READ: Duration = Duration::from_millis(20);
 /// No read of a worker is executed while so much waits to be written to it: a few short requests can ask for
 /// gigabytes.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// Messages wait for the next turn when those of this one have taken so many steps of matching: some 40 ms.
+const MATCHING_STEPS_MAX: usize = 8 << 20;
 /// How often reads that wait for that are looked at.
 pub(super) const ROOM_PERIOD: Duration = Duration::from_millis(2);
 
@@ -61,6 +63,8 @@ pub(crate) struct Reads {
     time_stands: bool,
     /// A message waits for [`Condition::Room`], and all later ones behind it.
     messages_wait: bool,
+    /// What messages have taken in this turn.
+    matching_steps: usize,
 }
 
 struct Parked {
@@ -97,7 +101,7 @@ impl Reads {
     }
 
     pub(super) fn begin_turn(&mut self) {
-        self.long_turn = false;
+        (self.long_turn, self.matching_steps) = (false, 0);
         self.spent.clear();
     }
 
@@ -338,11 +342,15 @@ impl Executor {
             return Served::Later(Condition::Written);
         }
         if read.op == ReadOp::Publish {
-            if self.reads.messages_wait || self.are_messages_piling_up() {
+            let has_had_turn = self.reads.matching_steps > MATCHING_STEPS_MAX
+                && !bugs::active(bugs::Bug::MessagesKeepTheTurn);
+            if self.reads.messages_wait || has_had_turn || self.are_messages_piling_up() {
                 self.reads.messages_wait = true;
                 return Served::Later(Condition::Room);
             }
+            let before = self.matching.taken();
             self.publish_message(worker, read, body);
+            self.reads.matching_steps += self.matching.taken() - before;
             return Served::Yes;
         }
         if read.op == ReadOp::NameSlow {

@@ -15,7 +15,7 @@ use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-/// Of the names of tracked keys together; `tracking-table-max-keys` bounds only their number.
+/// Of the names and readers of tracked keys together; `tracking-table-max-keys` bounds only their number.
 const NAMES_BYTES_MAX: usize = 64 << 20;
 
 /// With what a key takes besides its name, those of all shards have no more than this part of a node's memory: `maxmemory` does not
@@ -26,6 +26,11 @@ const KEY_BYTES: usize = 80;
 const FEW_NAMES_BYTES: usize = 4096;
 
 type Readers = SmallVec<[WorkerId; 2]>;
+
+/// What counts of a key besides [`KEY_BYTES`].
+fn bytes_of(key: &[u8], readers: &Readers) -> usize {
+    key.len() + if readers.spilled() { readers.capacity() * size_of::<WorkerId>() } else { 0 }
+}
 
 #[derive(Default)]
 pub(crate) struct Tracked {
@@ -50,11 +55,10 @@ impl Tracked {
 
     fn add(&mut self, key: &[u8], worker: WorkerId) {
         let readers = self.keys.touch(key.into());
-        if readers.is_empty() {
-            self.bytes += key.len();
-        }
         if !readers.contains(&worker) {
+            self.bytes -= if readers.is_empty() { 0 } else { bytes_of(key, readers) };
             readers.push(worker);
+            self.bytes += bytes_of(key, readers);
         }
         if !self.workers.contains(&worker) {
             self.workers.push(worker);
@@ -69,14 +73,17 @@ impl Tracked {
         self.keys.retain(|key, readers| {
             readers.retain(|worker| present.contains(worker));
             if readers.is_empty() {
-                self.bytes -= key.len();
+                self.bytes -= bytes_of(key, readers);
             }
             !readers.is_empty()
         });
     }
 
     fn remove(&mut self, key: &[u8]) -> Readers {
-        self.keys.remove(key).inspect(|_| self.bytes -= key.len()).unwrap_or_default()
+        self.keys
+            .remove(key)
+            .inspect(|readers| self.bytes -= bytes_of(key, readers))
+            .unwrap_or_default()
     }
 
     /// Gives a key up if there are too many. `keys_max` 0: any number. `memory_bytes`: the node's, divided by the shards.
@@ -85,7 +92,7 @@ impl Tracked {
         if fits && self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
             return None;
         }
-        self.keys.pop_old().inspect(|(key, _)| self.bytes -= key.len())
+        self.keys.pop_old().inspect(|(key, readers)| self.bytes -= bytes_of(key, readers))
     }
 }
 
@@ -194,6 +201,14 @@ mod tests {
             std::iter::from_fn(|| tracked.surplus(keys_max, memory)).count()
         });
         assert_eq!(given_up, [2, 5, 2]);
+    }
+
+    #[test]
+    fn readers_count_too() {
+        let mut tracked = Tracked::default();
+        (1..=64).for_each(|worker| tracked.add(b"key", WorkerId(worker)));
+        assert!(tracked.surplus(0, 500 * MEMORY_PART).is_some());
+        assert_eq!(tracked.bytes, 0);
     }
 
     #[test]
