@@ -281,6 +281,7 @@ impl WorkerCore {
         core.pubsub.follow(&core.topology);
         let CoreConfig { client_bytes_max, worker_count, excess, .. } = &core.config;
         core.clients.budget.limit(*client_bytes_max, *worker_count as usize, excess.clone());
+        core.clients.limit_arguments(client_bytes_max * *worker_count as usize);
         core.set_now(now);
         core.started_us = core.now_us;
         core.topology(topology, now);
@@ -743,8 +744,14 @@ impl WorkerCore {
                     match request.kind {
                         Kind::Read(_) => self.remember_read_keys(request),
                         // Nodes note readers of reads only.
-                        Kind::Write(_) => self.invalidate_read(index, &request.body),
+                        Kind::Write(_) => self.invalidate_read(asker, &request.body),
                     }
+                } else if self.is_overtaken(asker)
+                    && (request.attempts > 1
+                        || !self.upstream.is_answered_by_primary(request.shard))
+                {
+                    // It may be a reply that was kept, or one of a former primary.
+                    self.invalidate_if_read(asker, &request.body);
                 }
             }
         }
@@ -782,6 +789,7 @@ impl WorkerCore {
         self.finish_proposals();
         self.clients.tick_output_limits(self.now_us);
         self.confirm_subscriptions();
+        self.pubsub.tick(self.now_us);
         self.wake_sleepers();
         self.review_bookings();
         self.release_throttled(self.now_us);

@@ -92,6 +92,13 @@ impl Clients {
         }
     }
 
+    /// By what all clients of the proxy may hold: an argument of 6 bytes takes ten times that while its command runs.
+    pub(crate) fn limit_arguments(&mut self, bytes_max: usize) {
+        const ARGUMENT_BYTES: usize = 64;
+        const ARGS_MIN: usize = 1 << 20;
+        self.limits.args_max = (bytes_max / ARGUMENT_BYTES).max(ARGS_MIN);
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }

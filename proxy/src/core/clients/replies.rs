@@ -33,7 +33,7 @@ impl Client {
 
     /// The next place in the reply order.
     #[inline]
-    pub(super) fn next_reply(&self) -> u32 {
+    pub(crate) fn next_reply(&self) -> u32 {
         self.first_reply.wrapping_add(self.replies.len() as u32)
     }
 
@@ -110,6 +110,10 @@ impl Client {
 
     fn pop_reply(&mut self) {
         self.replies.pop_front();
+        // Or it would be among the awaited ones again when the numbers have gone round.
+        if self.last_ready == self.first_reply {
+            self.last_ready = self.last_ready.wrapping_add(1);
+        }
         self.first_reply = self.first_reply.wrapping_add(1);
     }
 

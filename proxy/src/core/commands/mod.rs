@@ -51,11 +51,15 @@ use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
 use holdfast_proto::resp::{RawRequest, encode};
 use local::{Handler, LocalCommand, SENTINEL, debug_object, handler_of, may_debug};
 use pubsub::confinement_error;
 use routing::{is_logged, may_write};
+
+/// Of a command that [`takes_words`].
+const WORDS_BYTES_MAX: usize = 1 << 20;
 
 /// A command that passed the first checks.
 #[derive(Clone, Copy)]
@@ -104,6 +108,11 @@ impl WorkerCore {
         client.last_command = Some(resolved.spec);
         if !client.authenticated && !resolved.spec.flags.has(flag::NO_AUTH) {
             return self.reject(index, resolved.index, respond::NOAUTH);
+        }
+        if request.raw.len() > WORDS_BYTES_MAX && takes_words(resolved) {
+            let name = resolved.spec.name;
+            let text = format!("ERR '{name}' may have {WORDS_BYTES_MAX} bytes of arguments");
+            return self.reject(index, resolved.index, &text);
         }
         if self.refused.get(resolved.index as usize) == Some(&true) && !client.account.is_internal()
         {
@@ -359,6 +368,15 @@ impl WorkerCore {
         }
         self.clients.mark(index);
     }
+}
+
+/// Whether its arguments are names, options or rules that the worker makes text of. That takes ten times their bytes.
+fn takes_words(Resolved { spec, handler, .. }: Resolved) -> bool {
+    let takes_data = matches!(spec.name, "echo" | "ping" | "cluster|keyslot" | "client|tracking")
+        || spec.name.starts_with("command");
+    matches!(handler, Handler::Local(_) | Handler::Gather(_))
+        && !takes_data
+        && !bugs::active(Bug::LongWordsQuoted)
 }
 
 /// EVAL, FCALL and their kin: they call commands of their own.

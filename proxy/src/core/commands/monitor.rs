@@ -8,6 +8,9 @@ use holdfast_proto::frame::push::Topic;
 use holdfast_proto::resp::{RawRequest, parse_array};
 use smallvec::SmallVec;
 
+/// Of one command. Each byte may take four, and the line is copied for each monitor.
+const SHOWN_BYTES_MAX: usize = 4 << 20;
+
 /// Who watches.
 #[derive(Default)]
 pub(crate) struct Monitors {
@@ -93,9 +96,15 @@ impl WorkerCore {
         let (seconds, micros) = (self.unix_us / 1_000_000, self.unix_us % 1_000_000);
         let mut line = BytesMut::new();
         line.put_slice(format!("+{seconds}.{micros:06} [{db} {who}]").as_bytes());
+        let mut left = SHOWN_BYTES_MAX;
         for arg in args {
             line.put_u8(b' ');
-            quote(arg, &mut line);
+            quote(&arg[..arg.len().min(left)], &mut line);
+            let Some(rest) = left.checked_sub(arg.len() + 1) else {
+                line.put_slice(b" ...");
+                break;
+            };
+            left = rest;
         }
         line.put_slice(b"\r\n");
         let line = line.freeze();

@@ -78,8 +78,8 @@ pub(crate) struct Scatter {
     write: bool,
     /// See [`super::turns`].
     turn: Option<Turn>,
-    /// The request, if its client tracks what it reads.
-    tracked: Option<Bytes>,
+    /// The request, if it reads for a client with tracking; and whether its keys were to be remembered.
+    tracked: Option<(Bytes, bool)>,
     /// A command about all slots, which is repeated as a whole if some move between its parts.
     whole: Option<(Resolved, Spread, RawRequest)>,
     /// What a shard has answered before it was repeated: the second time a library "exists already".
@@ -226,8 +226,11 @@ impl WorkerCore {
         let scatter = scatter as usize;
         if !spread.has_keys() {
             self.scatters.slab[scatter].whole = Some((resolved, spread, request));
-        } else if self.tracking_flag(self.scatters.slab[scatter].client, resolved.spec) != 0 {
-            self.scatters.slab[scatter].tracked = Some(request.raw);
+        } else if let client = self.scatters.slab[scatter].client
+            && self.clients.get(client).is_some_and(|client| client.tracking.is_some())
+            && resolved.spec.is_readonly()
+        {
+            self.scatters.slab[scatter].tracked = Some((request.raw, self.tracks_now(client)));
         }
     }
 
@@ -456,8 +459,11 @@ impl WorkerCore {
             ReplyPlace::Queued(position) => self.answer_queued(client, position, &merged),
             ReplyPlace::Part(outer, part) => self.deliver_part(outer, part, merged),
         }
-        if let Some(raw) = tracked {
-            self.invalidate_read(client, &raw);
+        if let (Some((raw, is_remembered)), ReplyPlace::Reply(reply)) = (tracked, place)
+            && let asker = (Asker { client, generation, reply })
+            && (is_remembered || self.is_overtaken(asker))
+        {
+            self.invalidate_read(asker, &raw);
         }
     }
 

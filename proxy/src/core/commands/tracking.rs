@@ -76,6 +76,8 @@ pub(crate) struct Tracking {
     caching: bool,
     /// CLIENT CACHING, for the present one.
     caching_now: bool,
+    /// Its next reply when it was last told of a change that was not its own.
+    told_before: Option<u32>,
 }
 
 impl Tracking {
@@ -211,31 +213,53 @@ impl WorkerCore {
         }
     }
 
+    /// Whether a reply may be older than what a broadcasting client has been told, if it did not come on the link and in the
+    /// order of those invalidations.
+    pub(crate) fn is_overtaken(&self, Asker { client, reply, .. }: Asker) -> bool {
+        let tracking = self.clients.get(client).and_then(|client| client.tracking.as_deref());
+        let told = tracking.filter(|it| it.mode == Mode::Broadcast).and_then(|it| it.told_before);
+        told.is_some_and(|next| next.wrapping_sub(reply).cast_signed() > 0)
+            && !bugs::active(Bug::BroadcastOvertakesReply)
+    }
+
     /// A reply was made of keys read earlier: the client may not keep them.
-    pub(crate) fn invalidate_read(&mut self, index: ClientIndex, raw: &Bytes) {
-        let keys = keys_of(raw);
+    pub(crate) fn invalidate_read(&mut self, asker: Asker, raw: &Bytes) {
+        let Some(client) = self.clients.get(asker.client) else { return };
+        let mut keys = keys_of(raw);
+        if let Some(tracking) = client.tracking.as_deref().filter(|it| it.mode == Mode::Broadcast) {
+            // Its prefixes do not overlap: only the last one before a key can be that key's.
+            let last = |key: &Bytes| tracking.prefixes.range::<Bytes, _>(..=key).next_back();
+            keys.retain(|key| last(key).is_some_and(|prefix| key.starts_with(prefix)));
+        }
         if !keys.is_empty() {
-            self.invalidate(index, &keys, None);
+            self.invalidate(asker.client, &keys, Some(asker));
         }
     }
 
+    /// The same for the command with which `raw` begins, if that reads; its length.
+    pub(crate) fn invalidate_if_read(&mut self, asker: Asker, raw: &Bytes) -> Option<usize> {
+        let mut args = SmallVec::<[&[u8]; 8]>::new();
+        let len = parse_array(raw, &mut args).ok()?;
+        let (_, args) = split_caller(&args);
+        let spec = command::resolve(args.first()?, args.get(1).copied());
+        if spec.is_ok_and(|spec| spec.is_readonly() || super::is_script(spec)) {
+            self.invalidate_read(asker, &raw.slice(..len));
+        }
+        Some(len)
+    }
+
     /// The same for a transaction; `body` is the record's.
-    pub(crate) fn invalidate_exec_reads(&mut self, index: ClientIndex, body: &Bytes) {
-        let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
-        if tracking.is_none_or(|tracking| tracking.mode == Mode::Broadcast) {
+    pub(crate) fn invalidate_exec_reads(&mut self, index: ClientIndex, reply: u32, body: &Bytes) {
+        let Some(client) = self.clients.get(index) else { return };
+        let asker = Asker { client: index, generation: client.generation, reply };
+        if !client.remembers_reads() && !self.is_overtaken(asker) {
             return;
         }
         let Some(watches) = body.first_chunk::<2>() else { return };
         let mut at = 2 + 12 * usize::from(u16::from_le_bytes(*watches)) + 4;
-        while at < body.len() {
-            let mut args = SmallVec::<[&[u8]; 8]>::new();
-            let Ok(len) = parse_array(&body[at..], &mut args) else { return };
-            let (_, args) = split_caller(&args);
-            let spec = command::resolve(args[0], args.get(1).copied());
-            let reads = spec.is_ok_and(|spec| spec.is_readonly() || super::is_script(spec));
-            if reads {
-                self.invalidate_read(index, &body.slice(at..at + len));
-            }
+        while at < body.len()
+            && let Some(len) = self.invalidate_if_read(asker, &body.slice(at..))
+        {
             at += len;
         }
     }
@@ -302,9 +326,12 @@ impl WorkerCore {
     /// Tells a client (or the one it named) to forget keys; all of them if `keys` is empty. Who
     /// changed them itself (`writer`) is told after the reply to its command.
     fn invalidate(&mut self, index: ClientIndex, keys: &[Bytes], writer: Option<Asker>) {
-        let Some(tracking) = self.clients.get(index).and_then(|c| c.tracking.as_deref()) else {
-            return;
-        };
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let next_reply = client.next_reply();
+        let Some(tracking) = client.tracking.as_deref_mut() else { return };
+        if writer.is_none_or(|asker| asker.client != index) {
+            tracking.told_before = Some(next_reply);
+        }
         let target = tracking.redirect;
         let is_broken = tracking.broken && !bugs::active(Bug::BrokenRedirectGoesOn);
         if target == 0 {
@@ -542,9 +569,7 @@ impl WorkerCore {
             options.prefixes
         };
         let (held, names) = (old.map_or(0, Tracking::held_bytes), added.iter().map(|it| &**it));
-        if !self.pubsub.has_room(held, Topic::Prefix, names) {
-            return Err(room::NO_ROOM.to_owned());
-        }
+        let _claim = self.pubsub.claim_room(held, Topic::Prefix, names).ok_or(room::NO_ROOM)?;
         prefixes.extend(added.iter().cloned());
         let mode = match (options.broadcast, options.opt_in, options.opt_out) {
             (true, ..) => Mode::Broadcast,
@@ -558,6 +583,7 @@ impl WorkerCore {
             prefixes_bytes: prefixes.iter().map(|it| room::bytes_of(it)).sum(),
             prefixes,
             no_loop: options.no_loop,
+            told_before: None,
             redirect: options.redirect,
             broken: false,
             caching: false,

@@ -91,6 +91,8 @@ pub(crate) struct ExecRest {
     reply: u32,
     /// In the order of the queue.
     parts: VecDeque<Part>,
+    /// What they took at first.
+    parts_bytes: usize,
     /// Database after the transaction, if it had a SELECT.
     db: Option<u16>,
     /// The reply so far.
@@ -105,7 +107,7 @@ pub(crate) struct ExecRest {
 
 impl ExecRest {
     pub(crate) fn held_bytes(&self) -> usize {
-        self.out.len() + self.elements.len() + self.parts.len() * size_of::<Part>()
+        self.out.len() + self.elements.len() + self.parts_bytes
     }
 
     /// Nobody will get the reply. That it is begun is still to be seen ([`WorkerCore::leave_exec`]).
@@ -593,7 +595,7 @@ impl WorkerCore {
         }
         let Some((mut rest, elements)) = rest.zip(elements_of(payload)) else {
             self.clients.answer(index, reply, payload);
-            return self.invalidate_exec_reads(index, record);
+            return self.invalidate_exec_reads(index, reply, record);
         };
         (rest.elements, rest.record) = (Bytes::copy_from_slice(elements), record.clone());
         self.begin_rest_of_exec(index, rest);
@@ -646,7 +648,7 @@ impl WorkerCore {
         let ExecRest { reply, out, subscriptions, record, .. } = *rest;
         self.charge_local_work(index);
         self.answer_after(subscriptions, index, reply, out);
-        self.invalidate_exec_reads(index, &record);
+        self.invalidate_exec_reads(index, reply, &record);
     }
 
     /// Until [`WorkerCore::exec_goes_on`].
@@ -805,9 +807,15 @@ impl ExecRest {
             Queued::Refused(_, error) => Part::Known(error),
             Queued::Node(.., answer) => Part::Known(known(answer)),
         });
-        let parts = parts.collect();
+        let parts: VecDeque<Part> = parts.collect();
+        let bytes_of = |part: &Part| match part {
+            Part::Shard => 0,
+            Part::Local(_, request) | Part::Change(_, request) => request.raw.len(),
+            Part::Known(answer) => answer.len(),
+        };
+        let parts_bytes = parts.iter().map(|part| size_of::<Part>() + bytes_of(part)).sum();
         let (out, elements, record) = (BytesMut::new(), Bytes::new(), Bytes::new());
-        Self { reply, parts, db, out, elements, record, subscriptions: 0 }
+        Self { reply, parts, parts_bytes, db, out, elements, record, subscriptions: 0 }
     }
 
     /// Is the shard's answer all there is to say and do?

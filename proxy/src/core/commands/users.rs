@@ -226,12 +226,26 @@ pub(crate) struct Refusal {
 pub(crate) struct RefusalLog {
     pub(crate) entries: VecDeque<Refusal>,
     next_id: u64,
+    bytes: usize,
+}
+
+/// Of one worker's entries, whatever `acllog-max-len` says.
+const LOG_BYTES_MAX: usize = 4 << 20;
+
+impl Refusal {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.object.len() + self.user.len() + self.client.len()
+    }
 }
 
 /// A refusal is grouped with one of so many last ones, as in Redis.
 const LOG_GROUPING_ENTRIES: usize = 10;
 
 impl RefusalLog {
+    pub(crate) fn clear(&mut self) {
+        (self.entries, self.bytes) = (VecDeque::new(), 0);
+    }
+
     fn add(&mut self, refusal: Refusal, max: usize) {
         let same = |known: &Refusal| {
             known.reason == refusal.reason
@@ -246,6 +260,7 @@ impl RefusalLog {
             .take(LOG_GROUPING_ENTRIES)
             .position(same)
             .and_then(|at| self.entries.remove(at))
+            .inspect(|known| self.bytes -= known.bytes())
         {
             Some(known) => Refusal {
                 count: known.count + 1,
@@ -258,8 +273,13 @@ impl RefusalLog {
                 Refusal { id: self.next_id - 1, ..refusal }
             }
         };
+        self.bytes += refusal.bytes();
         self.entries.push_front(refusal);
-        self.entries.truncate(max);
+        while (self.entries.len() > max || self.bytes > LOG_BYTES_MAX)
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.bytes -= oldest.bytes();
+        }
     }
 }
 

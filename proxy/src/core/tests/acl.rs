@@ -420,3 +420,26 @@ fn the_log_keeps_the_beginning_of_long_names() {
     let held = world.core.refusals.entries.iter().map(|e| e.object.capacity() + e.user.capacity());
     assert!(held.sum::<usize>() < 3 * 4096);
 }
+
+#[test]
+fn long_words_are_refused_before_they_become_text() {
+    let mut world = World::new(1);
+    let (client, long) = (world.client(), "#".repeat(1 << 20));
+    for command in ["HELLO 2", "AUTH x", "ACL SETUSER u", "CONFIG SET maxmemory", "INFO"] {
+        let reply = ask(&mut world, client, &format!("{command} {long}"));
+        assert!(reply.len() < 100 && reply.contains("bytes of arguments"), "{command}");
+    }
+    assert!(ask(&mut world, client, &format!("ECHO {long}")).len() > long.len());
+}
+
+#[test]
+fn the_log_is_bounded_in_bytes_however_many_entries_it_may_have() {
+    let mut world = World::new(1);
+    world.core.settings.acllog_max_len = 1_000_000;
+    for number in 0..1200 {
+        let client = world.client();
+        ask(&mut world, client, &format!("AUTH {number:04000} x"));
+        world.core.client_gone(client, world.now());
+    }
+    assert!((800..1100).contains(&world.core.refusals.entries.len()));
+}

@@ -676,3 +676,27 @@ fn what_stays_in_many_lanes_is_confirmed_in_all_at_once() {
         assert!(world.received(0).len() > 550, "replies of {len} bytes");
     }
 }
+
+#[test]
+fn a_command_has_no_more_arguments_than_the_proxy_has_memory_for() {
+    let mut world = World::new(1);
+    let most = world.core.config.client_bytes_max * world.core.config.worker_count as usize / 64;
+    let replies = [most, most + 1].map(|count| {
+        let client = world.client();
+        world.core.client_data(client, format!("*{count}\r\n").as_bytes().into(), world.now());
+        world.told(client)
+    });
+    assert!(
+        replies[0].is_empty() && replies[1].contains("invalid multibulk length"),
+        "{replies:?}"
+    );
+}
+
+#[test]
+fn what_a_transaction_leaves_to_the_worker_counts_until_it_is_answered() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, &format!("MULTI\nSET k v\nECHO {}\nEXEC", "x".repeat(100_000)));
+    world.told(client);
+    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 100_000);
+}

@@ -317,6 +317,45 @@ fn what_a_transaction_or_a_split_command_read_is_not_to_be_kept() {
 }
 
 #[test]
+fn a_broadcasting_client_is_told_again_if_an_invalidation_has_overtaken_its_reply() {
+    let mut world = World::new(2);
+    let client = world.tracking_client(" BCAST");
+    let (a, b) = (key_of_shard(1, 2), key_of_shard(2, 2));
+    for is_overtaken in [true, false] {
+        world.send(client, &format!("MGET {a} {b}"));
+        let parts = [world.received_one(0), world.received_one(1)];
+        world.reply(0, &parts[0], "*1\r\n$1\r\nx\r\n");
+        if is_overtaken {
+            world.invalidate(0, 0, &[&a]);
+        }
+        world.reply(1, &parts[1], "*1\r\n$1\r\ny\r\n");
+        let told = line(&world.told(client));
+        assert_eq!(!told.ends_with("$1 x $1 y "), is_overtaken, "{told}");
+
+        world.send(client, &format!("MULTI\nGET {a}\nEXEC"));
+        let exec = world.received_one(0);
+        if is_overtaken {
+            world.invalidate(1, 0, &[]);
+        }
+        world.reply(0, &exec, "*1\r\n+v\r\n");
+        let told = line(&world.told(client));
+        assert_eq!(!told.ends_with("*1 +v "), is_overtaken, "{told}");
+    }
+}
+
+#[test]
+fn what_a_transaction_read_is_invalidated_behind_its_reply_though_that_waits() {
+    let mut world = World::new(1);
+    let client = world.tracking_client("");
+    world.send(client, "MULTI\nGET k\nSUBSCRIBE c\nEXEC");
+    let exec = world.received_one(0);
+    world.reply(0, &exec, "*1\r\n+v\r\n");
+    world.confirm();
+    let told = line(&world.told(client));
+    assert!(told.contains("+v") && told.ends_with("invalidate *1 $1 k "), "{told}");
+}
+
+#[test]
 fn errors_are_those_of_redis() {
     let mut world = World::new(1);
     let client = world.client();

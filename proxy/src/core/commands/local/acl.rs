@@ -255,7 +255,7 @@ fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
     }
     if given == 3 {
         if is_word(request.arg(2), "reset") {
-            core.refusals.entries.clear();
+            core.refusals.clear();
             return encode::ok(out);
         }
         match number::<i64>(request.arg(2)).and_then(|n| usize::try_from(n).ok()) {

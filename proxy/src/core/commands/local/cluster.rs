@@ -177,7 +177,7 @@ pub(crate) fn sentinel(
             "ERR use `holdfast failover`: shards fail over one by one, unseen by clients",
         ),
         other => {
-            let sub = text::of(other);
+            let sub = text::quoted(other);
             let text = format!("ERR unknown subcommand '{sub}'. Try SENTINEL HELP.");
             encode::error(out, &text);
         }

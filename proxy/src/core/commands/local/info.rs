@@ -681,7 +681,7 @@ fn wrong_slowlog(request: &RawRequest) -> Option<BytesMut> {
     } else if !["get", "len", "reset"].iter().any(|word| is_word(request.arg(1), word)) {
         unknown_subcommand("slowlog", request, &mut out);
     } else if request.len() > if is_word(request.arg(1), "get") { 3 } else { 2 } {
-        let sub = text::of(request.arg(1));
+        let sub = text::quoted(request.arg(1));
         let text = "ERR unknown subcommand or wrong number of arguments for";
         encode::error(&mut out, &format!("{text} '{sub}'. Try SLOWLOG HELP."));
     } else if request.len() == 3 && request.arg(2).len() > "-9223372036854775808".len() {

@@ -157,6 +157,10 @@ impl PubSub {
         self.changes
     }
 
+    pub(crate) fn tick(&mut self, now_us: u64) {
+        self.seen.tick(now_us);
+    }
+
     fn note_progress(&mut self, now_us: u64) {
         self.unconfirmed_since_us = self.unconfirmed_since_us.map(|_| now_us);
     }
@@ -183,15 +187,15 @@ impl PubSub {
         self.room.follow(topology);
     }
 
-    /// Whether the nodes can keep these names too, for a client whose others take `held` bytes.
-    pub(crate) fn has_room<'a>(
+    /// If the nodes can keep these names too, for a client whose others take `held` bytes.
+    pub(crate) fn claim_room<'a>(
         &self,
         held: usize,
         topic: Topic,
         names: impl Iterator<Item = &'a [u8]>,
-    ) -> bool {
+    ) -> Option<room::Claim> {
         let known = &self.topics[topic as usize];
-        self.room.fits(held, names.filter(|name| !known.contains_key(*name)))
+        self.room.claim(held, names.filter(|name| !known.contains_key(*name)))
     }
 
     pub(crate) fn add(&mut self, topic: Topic, name: &Bytes, client: ClientIndex, generation: u32) {
@@ -490,9 +494,9 @@ impl WorkerCore {
     ) {
         let Some(client) = self.clients.get_mut(index) else { return };
         let held = client.subscriptions.as_deref().map_or(0, Subscriptions::held_bytes);
-        if !self.pubsub.has_room(held, topic, request.iter().skip(1)) {
+        let Some(_claim) = self.pubsub.claim_room(held, topic, request.iter().skip(1)) else {
             return encode::error(out, NO_ROOM);
-        }
+        };
         for name in request.iter().skip(1) {
             let all = client.subscriptions.get_or_insert_default();
             if !all.names[topic as usize].contains(name) {

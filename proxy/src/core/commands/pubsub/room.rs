@@ -55,12 +55,34 @@ impl Room {
         self.all.0.fetch_sub(bytes_of(name), Ordering::Relaxed);
     }
 
-    /// Whether a client that holds so many bytes of names may bring these new ones.
-    pub(super) fn fits<'a>(&self, held: usize, names: impl Iterator<Item = &'a [u8]>) -> bool {
+    /// Room for these new names of a client that holds so many bytes of others, if there is that much.
+    pub(super) fn claim<'a>(
+        &self,
+        held: usize,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<Claim> {
         let more: usize = names.map(bytes_of).sum();
-        let Some(share) = self.share_bytes.filter(|_| more > 0) else { return true };
-        let max = if held + more <= MODEST_BYTES { share } else { share / 4 * 3 };
-        self.all.0.load(Ordering::Relaxed) + more <= max || bugs::active(Bug::NodesKeepAnyChannels)
+        let max = match self.share_bytes {
+            Some(share) if more > 0 && !bugs::active(Bug::NodesKeepAnyChannels) => {
+                if held + more <= MODEST_BYTES { share } else { share / 4 * 3 }
+            }
+            _ => usize::MAX,
+        };
+        let with_more = |all: usize| Some(all + more).filter(|all| *all <= max);
+        self.all.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, with_more).ok()?;
+        Some(Claim { all: self.all.clone(), bytes: more })
+    }
+}
+
+/// Keeps other workers from the room while the names are taken one by one.
+pub(crate) struct Claim {
+    all: Registered,
+    bytes: usize,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -72,4 +94,22 @@ impl Drop for Room {
 
 pub(crate) fn bytes_of(name: &[u8]) -> usize {
     name.len() + NAME_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_workers_do_not_get_the_same_room() {
+        let all = Registered::default();
+        let [one, other] =
+            [(); 2].map(|()| Room { all: all.clone(), own: 0, share_bytes: Some(1 << 20) });
+        let name = vec![b'c'; 500_000];
+        let claim = |room: &Room| room.claim(0, [&name[..]].into_iter());
+        let first = claim(&one);
+        assert!(first.is_some() && claim(&other).is_none());
+        drop(first);
+        assert!(claim(&other).is_some());
+    }
 }

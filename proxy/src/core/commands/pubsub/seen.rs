@@ -90,6 +90,13 @@ impl Seen {
         *latest == number
     }
 
+    /// What a flood has left is forgotten though no message follows.
+    pub(super) fn tick(&mut self, now_us: u64) {
+        if now_us >= self.rotated_us + 5 * ROTATE_AFTER_US {
+            self.rotate(now_us);
+        }
+    }
+
     fn rotate(&mut self, now_us: u64) {
         self.rotated_us = now_us;
         self.publishers.retain(|_, publisher| now_us < publisher.heard_us + KEEP_US);
@@ -146,6 +153,15 @@ mod tests {
         }
         assert!(seen.young.len() + seen.old.len() <= 3);
         assert!(seen.latest.len() <= 3);
+    }
+
+    #[test]
+    fn a_flood_is_forgotten_though_no_message_follows() {
+        let mut seen = Seen::default();
+        assert!((1..=1000).all(|number| new(&mut seen, number, number, false, 10)));
+        (11..=30).for_each(|second| seen.tick(second * 1_000_000));
+        assert_eq!((seen.young.len() + seen.old.len(), seen.latest.len()), (1, 1));
+        assert!(!new(&mut seen, 1000, 1000, true, 31));
     }
 
     /// It was answered, its slot moved, and the new owner's link was quicker.

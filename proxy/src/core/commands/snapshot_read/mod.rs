@@ -216,8 +216,8 @@ impl WorkerCore {
         self.stats.count_answer(resolved.index, self.now_us - begun_us, reply);
         self.clients.answer(asker.client, asker.reply, reply);
         // No primary has noted the reader.
-        if self.tracking_flag(asker.client, resolved.spec) != 0 {
-            self.invalidate_read(asker.client, &request.raw);
+        if self.tracking_flag(asker.client, resolved.spec) != 0 || self.is_overtaken(asker) {
+            self.invalidate_read(asker, &request.raw);
         }
     }
 }
