@@ -39,6 +39,8 @@ const SLEPT_AFTER: Duration = Duration::from_secs(3);
 pub struct Copies {
     /// Nodes that are down, and since when.
     away: BTreeMap<NodeId, Duration>,
+    /// Those of them that have said that they restart.
+    expected: Vec<NodeId>,
     /// Nodes that are up and about to restart, and since when.
     restarting: BTreeMap<NodeId, Duration>,
     quiet_since: Option<Duration>,
@@ -160,6 +162,14 @@ impl Copies {
         });
         for node in nodes().filter(|node| view.verdict(node.id()).is_down()) {
             self.away.entry(node.id()).or_insert(now);
+        }
+        let expected = nodes().filter(|node| node.duty() == NodeDuty::Restarts).map(|it| it.id());
+        let expected = expected.filter(|id| self.away.contains_key(id)).collect();
+        // It registers, which ends that duty, some time before it is heard.
+        for id in std::mem::replace(&mut self.expected, expected) {
+            if !self.expected.contains(&id) {
+                self.away.entry(id).and_modify(|since| *since = now);
+            }
         }
         let quiet =
             nodes().all(|node| view.verdict(node.id()) == Verdict::Up || !view.hosts(node.id()));

@@ -216,6 +216,16 @@ fn a_node_that_said_that_it_restarts_is_given_ten_minutes() {
 }
 
 #[test]
+fn nor_is_it_replaced_between_its_registration_and_its_first_heartbeat() {
+    let mut cluster = cluster(1);
+    cluster.duty(3, NodeDuty::Restarts);
+    cluster.down(3);
+    assert_eq!(cluster.until(180), None);
+    cluster.duty(3, NodeDuty::Serves);
+    assert_eq!(cluster.until(2000).unwrap().0, 211);
+}
+
+#[test]
 fn a_drained_node_is_emptied_at_once() {
     let mut cluster = cluster(1);
     cluster.duty(2, NodeDuty::Drained);

@@ -87,8 +87,8 @@ pub struct Leader {
     hopeless: BTreeSet<RaftId>,
     /// Replicas that their nodes do not run, and want replaced.
     closed: BTreeMap<RaftId, Closed>,
-    /// Shards of which a replica was rebuilt because its state was wrong, and when.
-    rebuilt: BTreeMap<ShardId, Duration>,
+    /// Shards of which a replica was rebuilt because its state was wrong: when, and which.
+    rebuilt: BTreeMap<ShardId, (Duration, RaftId)>,
     /// Nodes that are gone and host nothing, and since when.
     gone: BTreeMap<NodeId, Duration>,
     last_round: Duration,
@@ -535,7 +535,7 @@ impl Leader {
     /// Replaces replicas whose state is not that of the majority, one at a time and rarely: if a build is wrong
     /// and not a replica, that does not help.
     fn rebuild_different(&mut self, now: Duration, view: &ClusterView, out: &mut Vec<Effect>) {
-        self.rebuilt.retain(|_, at| now < *at + REBUILD_PAUSE);
+        self.rebuilt.retain(|_, (at, _)| now < *at + REBUILD_PAUSE);
         for shard in &view.topology.shards {
             let Some(difference) = view.difference(shard) else { continue };
             // One that leads hands over first.
@@ -544,6 +544,15 @@ impl Leader {
                 |r: &&v1::ReplicaInfo| r.node != primary && difference.odd.contains(&r.raft_id());
             let Some(odd) = shard.replicas.iter().find(is_odd) else { continue };
             let waits = places(shard).count() > 2 && !is_served_without(view, shard, odd.raft_id());
+            let right = if difference.by_majority { "the majority's" } else { "the primary's" };
+            let reason = format!("its state is not {right}");
+            if let Some(&(_, rebuilt)) = self.rebuilt.get(&shard.id())
+                && !waits
+                && (rebuilt, v1::ReplicaRole::Voter) == (odd.raft_id(), odd.role())
+            {
+                // The change was lost, or another one came first.
+                self.replace(now, view, shard, rebuilt, odd.node(), reason.clone(), out);
+            }
             if waits || self.rebuilt.contains_key(&shard.id()) {
                 if difference.by_majority {
                     let outvoted = difference.odd.iter().map(|id| id.0).collect();
@@ -556,15 +565,13 @@ impl Leader {
                 }
                 continue;
             }
-            self.rebuilt.insert(shard.id(), now);
-            let right = if difference.by_majority { "the majority's" } else { "the primary's" };
+            self.rebuilt.insert(shard.id(), (now, odd.raft_id()));
             let text = format!(
                 "the state of replica {:#} of shard {:#} on node {:#} is not {right} after log entry {}",
                 odd.raft_id, shard.id, odd.node, difference.index
             );
             tracing::error!(text);
-            let (kind, reason) =
-                ("replicas-differ".to_owned(), format!("its state is not {right}"));
+            let kind = "replicas-differ".to_owned();
             let event = RecordEvent { kind, shard: shard.id, node: odd.node, text };
             self.propose(now, Command::RecordEvent(event), out);
             self.replace(now, view, shard, RaftId(odd.raft_id), NodeId(odd.node), reason, out);

@@ -378,12 +378,15 @@ fn answers_of_a_failover_go_to_the_policy() {
 fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
     for odd in [2, 1] {
         let mut view = settled();
-        for node in 1..=3 {
+        let reply_of = |node| {
             let mut reply = reply(node);
             let digest: &[u8] = if node == odd { b"odd" } else { b"right" };
             let status = &mut reply.replicas[0];
             (status.digest_index, status.digest) = (40, bytes::Bytes::from_static(digest));
-            view.heartbeat(ms(1000), reply);
+            reply
+        };
+        for node in 1..=3 {
+            view.heartbeat(ms(1000), reply_of(node));
         }
         let mut leader = Leader::new(ms(0));
         let effects = step(&mut leader, 1000, &view);
@@ -395,8 +398,12 @@ fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
         assert!(super::super::balance::planned(&view, ShardId(1), NodeId(2)).is_err());
         assert_eq!(replaced(&effects), [(12, 2)]);
         assert!(effects.iter().any(told), "{effects:?}");
+        for node in 1..=3 {
+            view.heartbeat(ms(9000), reply_of(node));
+        }
         let effects = step(&mut leader, 9000, &view);
-        assert_eq!(replaced(&effects), [], "not again and again");
+        assert_eq!(replaced(&effects), [(12, 2)], "it is still there");
+        assert!(!effects.iter().any(told), "{effects:?}");
         let order = Order::PassOver(v1::PassOver { outvoted: vec![12] });
         let order = Effect::Order(NodeOrder { node: NodeId(1), shard: ShardId(SHARD), order });
         assert!(effects.contains(&order), "{effects:?}");

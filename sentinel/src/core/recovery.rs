@@ -90,7 +90,8 @@ impl Recoveries {
         }
         let number = group.last.number;
         let since = self.since.entry(shard.id()).or_insert((number, now));
-        if since.0 != number {
+        // Who is missing is waited for from when the others could do without it.
+        if since.0 != number || !serving && group.cannot_recover(&self.closed) {
             *since = (number, now);
         }
         let waited = now.saturating_sub(since.1);
@@ -268,14 +269,22 @@ impl<'a> Group<'a> {
             && participants.iter().all(|id| self.may_vote(RaftId(*id)))
     }
 
-    fn recover(&self, patient: bool, closed: &BTreeSet<RaftId>) -> Option<Step> {
-        let fit = || self.present().filter(|status| self.is_fit(status.raft_id()));
-        let voters = fit().filter(|status| votes(status));
+    /// The voter with the best log, and the memberships that it knows of.
+    fn best(&self) -> Option<(&'a v1::ReplicaStatus, Vec<v1::Membership>)> {
+        let voters = self.present().filter(|it| self.is_fit(it.raft_id()) && votes(it));
         let best = voters.max_by_key(|status| (end(status), knowledge(status)))?;
-        let stages: Vec<v1::Membership> =
-            memberships(best).map(|members| self.without_given_up(members.clone())).collect();
-        let members = stages.first()?;
-        let may_win = |candidate| {
+        let stages = memberships(best).map(|members| self.without_given_up(members.clone()));
+        Some((best, stages.collect()))
+    }
+
+    /// Whether these members may elect a leader as they are, once those are back who are away.
+    fn may_elect(
+        &self,
+        members: &v1::Membership,
+        patient: bool,
+        closed: &BTreeSet<RaftId>,
+    ) -> bool {
+        all_voters(members).any(|candidate| {
             // Who knows of its own removal does not stand, and still votes for nobody with a shorter log.
             let knows_more = |id| {
                 self.status(id)
@@ -284,8 +293,29 @@ impl<'a> Group<'a> {
             };
             let grants = |id| self.may_vote(id) && !closed.contains(&id) && !knows_more(id);
             self.may_lead(candidate, patient) && is_majority(members, grants)
+        })
+    }
+
+    /// However long it has waited: no majority is back, or none is known to have lost power.
+    fn cannot_recover(&self, closed: &BTreeSet<RaftId>) -> bool {
+        let is_back = |id| self.status(id).is_some() && self.is_fit(id);
+        // One that its node is opening, or fails to, has its own time.
+        let opens = |r: &&v1::ReplicaInfo| {
+            self.view.is_live(r.node()) && self.status(r.raft_id()).is_none()
         };
-        let elect = all_voters(members).any(may_win);
+        let opening = self.shard.replicas.iter().filter(opens).map(v1::ReplicaInfo::raft_id);
+        let closed = &closed.iter().copied().chain(opening).collect();
+        self.best().is_none_or(|(_, stages)| {
+            !stages.iter().all(|members| is_majority(members, is_back))
+                || stages.first().is_some_and(|members| self.may_elect(members, true, closed))
+        }) && !bugs::active(Bug::PatienceBeginsWithFirst)
+    }
+
+    fn recover(&self, patient: bool, closed: &BTreeSet<RaftId>) -> Option<Step> {
+        let fit = || self.present().filter(|status| self.is_fit(status.raft_id()));
+        let (best, stages) = self.best()?;
+        let members = stages.first()?;
+        let elect = self.may_elect(members, patient, closed);
         let awaited = |id| self.exists(id) && self.status(id).is_none();
         let complete = !stages.iter().flat_map(all_voters).any(awaited);
         if elect || !(complete || patient) {
@@ -465,6 +495,17 @@ mod tests {
         assert_eq!(recoveries.plan(ms(10_000), &view), [recover(&[11, 12], 48)]);
         down(&mut view, 2);
         assert_eq!(recoveries.plan(ms(60_000), &view), []);
+    }
+
+    #[test]
+    fn the_last_one_is_waited_for_from_when_a_majority_is_back() {
+        let (mut recoveries, mut two) = (Recoveries::default(), cut(45, 48));
+        down(&mut two, 3);
+        let mut one = two.clone();
+        down(&mut one, 2);
+        assert_eq!([0, 15_000].map(|at| recoveries.plan(ms(at), &one)), [[], []]);
+        assert_eq!(recoveries.plan(ms(24_999), &two), []);
+        assert_eq!(recoveries.plan(ms(25_000), &two), [recover(&[11, 12], 48)]);
     }
 
     #[test]

@@ -246,12 +246,14 @@ fn examine_pauses(primary: &ReplicaStatus, report: &mut Report) {
     report.add(condition, text);
 }
 
-/// Whether most of those who vote are on nodes that will not come back.
+/// Whether so many of those who vote are on nodes that will not come back that the others are no majority. One of two goes on
+/// with the sentinels' vote.
 fn has_lost_its_voters(topology: &Topology, shard: &ShardInfo) -> bool {
     let is_there =
         |id| topology.nodes.iter().any(|node| node.id == id && !node.link_addr.is_empty());
     let voters = || shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
-    2 * voters().filter(|replica| is_there(replica.node)).count() < voters().count()
+    let (left, all) = (voters().filter(|replica| is_there(replica.node)).count(), voters().count());
+    2 * left < all || 2 * left == all && all > 2
 }
 
 fn examine_shard(
@@ -273,8 +275,9 @@ fn examine_shard(
             text +=
                 &format!(": node {heir:#} is to restore it; `holdfast events` says if it cannot");
         } else if has_lost_its_voters(topology, shard) {
-            text +=
-                &format!(", and has lost most of its copies for good: see `holdfast recover {id}`");
+            text += &format!(
+                ", and has lost too many of its copies for good: see `holdfast recover {id}`"
+            );
         }
         return report.add(Condition::Down, text);
     };

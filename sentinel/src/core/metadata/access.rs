@@ -1,5 +1,6 @@
 //! Who gets in: operators with their tokens, and the passwords of users that have names.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use holdfast_proto::acl::{self, User};
@@ -74,14 +75,24 @@ impl Access {
         before: &v1::ClusterSpec,
         after: &v1::ClusterSpec,
     ) -> Result<(), Rejection> {
-        let has_no_other = |spec, user: &str| {
-            let is_former = |hash: &String| {
-                self.former().any(|it| it.user == user && it.password_sha256 == *hash)
+        // Each user is read once: it may have a thousand.
+        let mut former: BTreeMap<&str, BTreeMap<&str, &v1::Credential>> = BTreeMap::new();
+        for it in self.former() {
+            former.entry(&it.user).or_default().entry(&it.password_sha256).or_insert(it);
+        }
+        let last = former.iter().find_map(|(user, former)| {
+            // The first of its passwords, if it has no others than those.
+            let only_former = |spec| -> Option<Option<&v1::Credential>> {
+                let rules = user_of(spec, user).ok()?;
+                let all = rules.passwords().iter().map(|hash| former.get(hash.as_str()).copied());
+                all.collect::<Option<Vec<_>>>().map(|all| all.first().copied())
             };
-            user_of(spec, user).is_ok_and(|rules| rules.passwords().iter().all(is_former))
-        };
-        let last = self.former().find(|it| {
-            is_valid(after, it) && has_no_other(after, &it.user) && !has_no_other(before, &it.user)
+            let is_changed = before.users.get(*user) != after.users.get(*user)
+                || before.password != after.password;
+            is_changed
+                .then(|| only_former(after))?
+                .flatten()
+                .filter(|_| only_former(before).is_none())
         });
         last.map_or(Ok(()), |credential| Err(would_end(credential)))
     }
@@ -105,7 +116,7 @@ impl Access {
             Step::DeleteCredential(name) => {
                 let known = remove(&mut self.credentials, |known| known.name == *name)
                     .ok_or_else(|| invalid(format!("there is no credential '{name}'")))?;
-                self.take_password(spec, &known)?;
+                self.take_passwords(spec, std::slice::from_ref(&known));
                 let text = format!("credential {name} of user {} deleted", known.user);
                 Ok(Some(("credentials", text)))
             }
@@ -120,7 +131,7 @@ impl Access {
                 Ok(Some(("users", groups::delete(&mut self.groups, name).map_err(invalid)?)))
             }
             Step::Rotate(rotation) => self.rotate(time_ms, level, spec, rotation),
-            Step::ExpireMs(until) => self.expire(spec, *until),
+            Step::ExpireMs(until) => Ok(self.expire(spec, *until)),
         }
     }
 
@@ -251,35 +262,30 @@ impl Access {
         Ok(Some(("users", format!("user {user} has a new password{old}"))))
     }
 
-    fn expire(&mut self, spec: &mut v1::ClusterSpec, until_ms: u64) -> Result<Note, Rejection> {
-        let mut names = Vec::new();
-        while let Some(known) =
-            remove(&mut self.credentials, |known| is_over(known.expires_ms, until_ms))
-        {
-            self.take_password(spec, &known)?;
-            names.push(known.name);
-        }
+    fn expire(&mut self, spec: &mut v1::ClusterSpec, until_ms: u64) -> Note {
+        let gone: Vec<_> =
+            self.credentials.extract_if(.., |known| is_over(known.expires_ms, until_ms)).collect();
+        self.take_passwords(spec, &gone);
+        let names: Vec<&str> = gone.iter().map(|known| known.name.as_str()).collect();
         let text = format!("credentials came to their end: {}", names.join(", "));
-        Ok((!names.is_empty()).then_some(("credentials", text)))
+        (!names.is_empty()).then_some(("credentials", text))
     }
 
-    /// Nobody gets in with it any more; who is in stays.
-    fn take_password(
-        &self,
-        spec: &mut v1::ClusterSpec,
-        gone: &v1::Credential,
-    ) -> Result<(), Rejection> {
-        let same = |known: &v1::Credential| {
-            known.user == gone.user && known.password_sha256 == gone.password_sha256
-        };
-        // Its user may be gone, or have lost all passwords.
-        let Ok(mut rules) = user_of(spec, &gone.user) else { return Ok(()) };
-        if !self.credentials.iter().any(same)
-            && rules.apply(&format!("!{}", gone.password_sha256)).is_ok()
-        {
-            spec.users.insert(gone.user.clone(), rules.describe());
+    /// Nobody gets in with them any more; who is in stays.
+    fn take_passwords(&self, spec: &mut v1::ClusterSpec, gone: &[v1::Credential]) {
+        for user in gone.iter().map(|it| &it.user).collect::<BTreeSet<_>>() {
+            // It may be gone, or have lost all passwords.
+            let Ok(mut rules) = user_of(spec, user) else { continue };
+            let mut is_changed = false;
+            for hash in gone.iter().filter(|it| it.user == *user).map(|it| &it.password_sha256) {
+                let same = |it: &v1::Credential| it.user == *user && it.password_sha256 == *hash;
+                is_changed |=
+                    !self.credentials.iter().any(same) && rules.apply(&format!("!{hash}")).is_ok();
+            }
+            if is_changed {
+                spec.users.insert(user.clone(), rules.describe());
+            }
         }
-        Ok(())
     }
 }
 
