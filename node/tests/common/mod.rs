@@ -538,6 +538,12 @@ impl<'a> Client<'a> {
                     self.link = None;
                     return Ok(None);
                 }
+                // As a proxy does. It is said of a script that comes again, after a time-out, while it still runs.
+                Response::Answer { tag: t, status: AnswerStatus::Busy, payload }
+                    if t == tag && payload.is_empty() =>
+                {
+                    return Ok(None);
+                }
                 Response::Answer { tag: t, status, payload } if t == tag => {
                     panic!("{status:?} {payload:?}")
                 }
