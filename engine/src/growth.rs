@@ -254,19 +254,28 @@ impl Scratch {
         }
     }
 
-    /// The same for scans and random picks.
+    /// The same for scans, random picks, and what is put in order for a script.
     pub(crate) fn of_picks(keys: &mut Keys<'_>) -> Self {
         let is_free = keys.clock().apply && keys.level() < 27 || bugs::active(Bug::PicksCopyAll);
         if is_free { Self::ANY } else { Self::of_command(keys) }
     }
 
-    /// Before so many are picked at random of `len` elements: for a large part all are copied.
+    /// Before so many are picked at random of `len` elements: for a large part all are copied, and distinct ones are held twice.
     pub(crate) fn bear_picks<'a>(
         self,
-        (count, len): (usize, usize),
+        (count, are_distinct): (usize, bool),
+        len: usize,
         elements: impl Iterator<Item = Item<'a>>,
     ) -> Result<(), CommandError> {
-        if count < len / 4 { Ok(()) } else { self.bear(elements) }
+        match count <= (len / 3).max(16) {
+            true => self.bear_bytes(usize::from(are_distinct) * count * 2 * Self::ELEMENT_BYTES),
+            false => self.bear(elements),
+        }
+    }
+
+    /// How many elements a scan may gather, and put into its reply.
+    pub(crate) fn elements_max(self) -> usize {
+        (self.0 / Self::ELEMENT_BYTES).max(1)
     }
 
     pub(crate) fn bear_bytes(self, bytes: usize) -> Result<(), CommandError> {

@@ -231,7 +231,7 @@ fn nor_do_errors_of_scripts() {
     let mut client = Client::new();
     let (long, words) = ("\u{10F7FF}".repeat(1 << 20), "\ta".repeat(2 << 20));
     let option = "cjson.encode_keep_buffer(('\\255'):rep(2^22))".to_owned();
-    for code in [format!("#!lua{words}\n"), format!("return(1)'{long}'"), option] {
+    for code in [format!("#!lua{words}\n"), format!("return\t1\t'{long}'"), option] {
         let (command, before) = (format!("EVAL {code} 0"), HELD.get());
         PEAK.set(before);
         // In a transaction a script is not put on trial.
@@ -249,6 +249,8 @@ fn what_functions_make_for_a_script_ends_at_its_bound() {
         (r"cjson.encode(('\1'):rep(3e7))", 200),
         ("cmsgpack.pack({('y'):rep(6e7),('x'):rep(6e7)})", 250),
         ("local\ts=('x'):rep(1e8)s:gsub('^'..('x'):rep(1e6),('%0'):rep(130))", 350),
+        (r"string.format('%q',('\0'):rep(6e7))", 200),
+        ("loadstring(('function\tf()return{'..('function()end,'):rep(2e5)..'}end\t'):rep(9))", 300),
         ("redis.setresp(3)redis.call('zrandmember','z',-2500000,'withscores')", 450),
         (
             r#"local--[[]]f='t["'..('\255'):rep(3e6)..'"]'loadstring('local\tt={}'..f..'=function(d)if(d==0)then\tbit.tobit()end\t'..f..'(d-1)end\t'..f..'(30)')()"#,
@@ -324,6 +326,20 @@ fn scans_and_random_picks_copy_no_more_than_there_is_room_for() {
         }
         assert!(read("SRANDMEMBER s# 2").starts_with("*2"));
         assert_eq!(read("SCAN 0 COUNT 1000000").starts_with("*2\r\n$1\r\n0\r\n"), !is_short);
+    }
+}
+
+#[test]
+fn nor_does_the_scan_of_a_collection() {
+    let mut client = Client::new();
+    for part in 0..60 {
+        let members: String = (0..10_000).map(|at| format!(" m{part}:{at}")).collect();
+        client.run(&format!("SADD s{members}"));
+    }
+    for (left_mib, is_short) in [(40, true), (1000, false)] {
+        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        let reply = client.read(0, "SSCAN s 0 COUNT 1000000").1;
+        assert_eq!(reply.starts_with("*2\r\n$1\r\n0\r\n"), !is_short);
     }
 }
 

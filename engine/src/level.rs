@@ -65,8 +65,8 @@
 //! | 25 | an entry serves waiters until their replies have 32 MiB; the others are left over for the next ones; moves of slots say which values are packed |
 //! | 26 | the first deadline of a key, keys that go to another slot or database, and entries that `XNACK` gives back, count too, and end far beyond `maxmemory` (`growth`) |
 //! | 27 | errors about a setting of `cjson`, or a name that a library misses while it loads, do not quote over 16 KiB, nor tracebacks a long name |
-//! | 27 | `cjson.encode`, `cmsgpack.pack`, `gsub`, a script's result and the values of a command's reply end at their bounds, not behind them; moving a result's bytes is paid for |
-//! | 27 | `SCAN`, `SRANDMEMBER` and `HRANDFIELD` copy no more than there is room for; a command's error has 64 KiB |
+//! | 27 | `cjson.encode`, `cmsgpack.pack`, `gsub`, `format`, `loadstring`, a script's result and the values of a command's reply end at their bounds, not behind them; moving a result's bytes is paid for |
+//! | 27 | scans, `SRANDMEMBER`, `HRANDFIELD`, and in scripts `SMEMBERS`, `HGETALL` and their kin, copy no more than there is room for; a command's error has 64 KiB |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

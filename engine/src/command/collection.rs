@@ -115,6 +115,14 @@ pub(super) enum Picks {
 const REPEATED_PICKS_MAX: usize = 1 << 24;
 
 impl Picks {
+    /// And whether they are distinct.
+    pub(super) fn count(self) -> (usize, bool) {
+        match self {
+            Self::Distinct(count) => (count, true),
+            Self::Repeated(count) => (count, false),
+        }
+    }
+
     pub(super) fn new(count: i64) -> Result<Self, CommandError> {
         let picks = count.unsigned_abs() as usize;
         match count {

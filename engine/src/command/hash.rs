@@ -211,8 +211,12 @@ enum Parts {
 }
 
 fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
+    let by_content = ctx.keys.clock().shows_content_only();
+    let scratch = if by_content { Scratch::of_picks(&mut ctx.keys) } else { Scratch::ANY };
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
+    // The list that puts them in order.
+    scratch.bear_bytes(len * 48)?;
     match parts {
         Parts::Both => ctx.reply.map(len),
         Parts::Fields | Parts::Values => ctx.reply.array(len),
@@ -233,6 +237,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
+    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
         ctx.scan_header(0, 0);
@@ -244,7 +249,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let mut found = Vec::new();
     let mut visited = 0;
-    let cursor = scan_buckets(cursor, options.count, |cursor| {
+    let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
         let next = hash.scan(cursor, by_content, |field, value, deadline| {
             visited += 1;
             if live.has(deadline) && options.matches(field.bytes(&mut itoa::Buffer::new())) {
@@ -284,8 +289,7 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         return Ok(());
     };
-    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
-    scratch.bear_picks((count, len), hash.pairs().map(|(field, _)| field))?;
+    scratch.bear_picks(picks.count(), len, hash.names())?;
     let nested = with_values && ctx.reply.is_resp3();
     let width = if with_values && !nested { 2 } else { 1 };
     let write = |reply: &mut Reply<'_>, field: &[u8]| {

@@ -122,8 +122,11 @@ fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let by_content = ctx.keys.clock().shows_content_only();
+    let scratch = if by_content { Scratch::of_picks(&mut ctx.keys) } else { Scratch::ANY };
     let set = ctx.keys.set(args[1])?;
     let len = set.map_or(0, Set::len);
+    // The list that puts them in order.
+    scratch.bear_bytes(len * 16)?;
     ctx.reply.set(len);
     for member in set.into_iter().flat_map(|set| set.members(by_content)) {
         ctx.reply.item(member);
@@ -136,6 +139,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
+    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
@@ -146,7 +150,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let mut found = Vec::new();
     let mut visited = 0;
-    let cursor = scan_buckets(cursor, options.count, |cursor| {
+    let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
         let next = set.scan(cursor, by_content, |member| {
             visited += 1;
             if options.matches(member.bytes(&mut itoa::Buffer::new())) {
@@ -200,9 +204,10 @@ fn spop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> CommandResult {
             all
         }
         Some(set) => {
-            let taken = set.take_random(count, &mut ctx.rng);
+            ctx.reply.set(count);
+            set.take_random(count, &mut ctx.rng, |member| ctx.reply.bulk(member));
             ctx.keys.changed_by(key, EventClasses::SET, "spop");
-            taken
+            return Ok(());
         }
     };
     ctx.reply.set(taken.len());
@@ -229,8 +234,7 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.bulk(&set.random(&mut ctx.rng));
         return Ok(());
     };
-    let (Picks::Distinct(count) | Picks::Repeated(count)) = picks;
-    scratch.bear_picks((count, set.len()), set.iter())?;
+    scratch.bear_picks(picks.count(), set.len(), set.iter())?;
     let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content);
     ctx.keys.charge(picked);
     Ok(())

@@ -5,6 +5,7 @@ use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
+use crate::growth::Scratch;
 use crate::num::float_arg;
 use crate::overhead::Before;
 use crate::random::Rng;
@@ -248,6 +249,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
+    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
@@ -258,7 +260,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let mut found = Vec::new();
     let mut visited = 0;
-    let cursor = scan_buckets(cursor, options.count, |cursor| {
+    let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
         let next = zset.scan(cursor, by_content, |member, score| {
             visited += 1;
             if options.matches(member.bytes(&mut itoa::Buffer::new())) {

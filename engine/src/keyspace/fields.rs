@@ -250,6 +250,12 @@ impl<'a> LiveHash<'a> {
         hash.len() - due
     }
 
+    /// Of the fields, in any order.
+    pub(crate) fn names(self) -> impl Iterator<Item = Item<'a>> {
+        let fields = self.hash.into_iter().flat_map(|hash| hash.iter_dated());
+        fields.filter(move |(_, _, at)| self.has(*at)).map(|(field, ..)| field)
+    }
+
     /// Fields and values in the order of [`Hash::fields`].
     pub(crate) fn pairs(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
         let by_content = self.clock.shows_content_only();

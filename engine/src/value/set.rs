@@ -225,22 +225,21 @@ impl Set {
     }
 
     /// Takes out `count` random members, fewer than there are; the same for any encoding.
-    pub(crate) fn take_random(&mut self, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
-        if self.is_table() {
-            return (0..count)
-                .map(|_| {
-                    let member = self.random(rng);
-                    self.remove(&member);
-                    member
-                })
-                .collect();
+    pub(crate) fn take_random(
+        &mut self,
+        count: usize,
+        rng: &mut Rng,
+        mut taken: impl FnMut(&[u8]),
+    ) {
+        let mut candidates = (!self.is_table()).then(|| self.candidates());
+        for _ in 0..count {
+            let member = match &mut candidates {
+                Some(candidates) => candidates.take(rng),
+                None => self.random(rng),
+            };
+            self.remove(&member);
+            taken(&member);
         }
-        let mut candidates = self.candidates();
-        let taken: Vec<_> = (0..count).map(|_| candidates.take(rng)).collect();
-        for member in &taken {
-            self.remove(member);
-        }
-        taken
     }
 
     /// All members as candidates for random picks.
@@ -404,7 +403,11 @@ mod tests {
                 prop_assert_eq!(digest_of(set), digest_of(&sets[0]));
             }
             if take < model.len() {
-                let taken = sets.each_mut().map(|set| set.take_random(take, &mut Rng::new(5, 6, 7)));
+                let taken = sets.each_mut().map(|set| {
+                    let mut taken = Vec::new();
+                    set.take_random(take, &mut Rng::new(5, 6, 7), |it| taken.push(it.to_vec()));
+                    taken
+                });
                 for (set, taken_here) in sets.iter().zip(&taken) {
                     prop_assert_eq!(taken_here, &taken[0]);
                     prop_assert_eq!(contents(set), contents(&sets[0]));

@@ -19,6 +19,8 @@ const FREE_INLINE_ARGS: usize = 64;
 pub enum ProtocolError {
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
+    #[error("Protocol error: more arguments than this proxy has memory for (client-bytes-max)")]
+    TooManyArguments,
     #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedMultibulkLength,
     #[error("Protocol error: invalid bulk length")]
@@ -279,7 +281,7 @@ fn check_count(number: i64, next: usize, limits: &Limits) -> Result<(usize, usiz
         return Err(if limits.unauthenticated {
             ProtocolError::UnauthenticatedMultibulkLength
         } else {
-            ProtocolError::InvalidMultibulkLength
+            ProtocolError::TooManyArguments
         });
     }
     Ok((count, next))

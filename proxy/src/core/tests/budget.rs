@@ -686,10 +686,7 @@ fn a_command_has_no_more_arguments_than_the_proxy_has_memory_for() {
         world.core.client_data(client, format!("*{count}\r\n").as_bytes().into(), world.now());
         world.told(client)
     });
-    assert!(
-        replies[0].is_empty() && replies[1].contains("invalid multibulk length"),
-        "{replies:?}"
-    );
+    assert!(replies[0].is_empty() && replies[1].contains("more arguments"), "{replies:?}");
 }
 
 #[test]
