@@ -627,8 +627,9 @@ impl Syncer {
             match self.orders.recv_deadline(due) {
                 Ok(ToSyncer::Much) if Instant::now() < due => self.sync_files(),
                 Ok(ToSyncer::Much) | Err(RecvTimeoutError::Timeout) => {
-                    self.sync();
+                    // Not from its end: what is written meanwhile waits for the next one.
                     due = Instant::now() + self.cfg.sync_interval;
+                    self.sync();
                 }
                 Ok(ToSyncer::Follow(policy, done)) => {
                     self.cfg.policy = policy;
