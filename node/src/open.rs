@@ -208,7 +208,9 @@ impl DataDisk {
                 "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
                 kept.file().display()
             ),
-            Err(error) if may_pass(&error) => {
+            Err(error)
+                if may_pass(&error) || error.is::<Later>() || restore::is_too_new(&error) =>
+            {
                 if lock(&self.waiting).insert(shard) {
                     let text = format!(
                         "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}. If it serves elsewhere by now, the node tries again at its next start"

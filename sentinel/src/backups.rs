@@ -201,12 +201,14 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
         }
         Task::Manifest { backup, databases } => {
             let node = address(order.node)?;
-            let settings = sentinel.group.published().topology.settings();
-            let keep = v1::KeepBackups {
+            let group = sentinel.group.published();
+            let settings = group.topology.settings();
+            // An old one may be the last that can be restored.
+            let keep = (!group.metadata.backups().is_damaged()).then_some(v1::KeepBackups {
                 days: settings.backup_keep_days,
                 weeks: settings.backup_keep_weeks,
                 months: settings.backup_keep_months,
-            };
+            });
             sentinel.orders.store_manifest(&node, backup.clone(), *databases, keep).await?;
             Ok(Answer::ManifestStored)
         }

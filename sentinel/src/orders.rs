@@ -182,10 +182,10 @@ impl Orders {
         to: &Addressee,
         backup: v1::Backup,
         databases: u32,
-        keep: v1::KeepBackups,
+        keep: Option<v1::KeepBackups>,
     ) -> Result<v1::StoreManifestReply, Status> {
         let (secret, backup) = (self.secret.clone(), Some(backup));
-        let request = v1::StoreManifestRequest { secret, backup, databases, keep: Some(keep) };
+        let request = v1::StoreManifestRequest { secret, backup, databases, keep };
         self.ask(to.callee(), STORE, request, |channel, request| async move {
             node(channel).store_manifest(request).await
         })
