@@ -260,10 +260,11 @@ fn ends_of_logs(folder: &Path) -> String {
     ends.collect()
 }
 
-/// A zombie is not: it has closed its sockets.
+/// A zombie is not, once its other threads have ended too: the last one closes its sockets.
 fn is_alive(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    threads > 1 || stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
 }
 
 /// Why the cluster is not in full health; `None` when it is: any replica may be lost then, and the others are a
