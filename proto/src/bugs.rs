@@ -643,6 +643,30 @@ bugs! {
         BroadcastOvertakesReply,
         /// SCAN, SRANDMEMBER and HRANDFIELD copy as many elements as they are asked for.
         PicksCopyAll,
+        /// A proxy that has stood still beyond the hold deadline gives its requests up before it looks for a primary.
+        GivenUpOnWaking,
+        /// A script may hold 128 MiB, however small the nodes are.
+        ScriptsOutgrowNodes,
+        /// An element that moves to and fro has all waiters of its lists run again each time.
+        WaitersRunInCircles,
+        /// A command's field of 1,024 bytes is not deleted when it is due.
+        NameTakenForAbbreviation,
+        /// Scripts pay nothing for going through fields that are due.
+        DueFieldsFree,
+        /// Few random picks are copied however long they are.
+        LongPicksFree,
+        /// A move is begun with a shard that has missed earlier ones.
+        MoveHidesMissedOnes,
+        /// A waiter of which a former primary tells late is never sent to the next one.
+        FormerPrimaryKeepsWaiter,
+        /// Any number of waiters that one record wakes go through a wide entry.
+        WideEntriesFreeForWaiters,
+        /// A long string that grows by a byte counts twice its length.
+        LongStringsDouble,
+        /// A learner that never catches up, on a node that lives, keeps the others from being taught.
+        StuckLearnerBlocksOthers,
+        /// One of several copies that comes back after its shard was restored from backups is deleted.
+        RestoredShardCostsFormerCopy,
     }
 }
 

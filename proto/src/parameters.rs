@@ -239,6 +239,8 @@ settings! {
     replace_copy_after: u64 = operator("replace-copy-after", Integer(1, INT_MAX), "30");
     /// Seconds without a node after which those copies take the places of its own.
     replace_vote_after: u64 = operator("replace-vote-after", Integer(1, INT_MAX), "120");
+    /// Bytes that a script may hold; 0: by the smallest node.
+    script_memory_max: usize = operator("script-memory-max", Memory(0, 128 * MIB), "0");
     /// Whether clients may run scripts.
     scripting: bool = operator("scripting", Kind::Bool, "yes");
     /// Proxies that have a TLS port take no clients on their plain one.

@@ -46,6 +46,20 @@ impl v1::Topology {
         self.rank() > former.rank() && !self.founding().differs_from(former.founding())
     }
 
+    /// Bytes of memory that a node has to itself; 0: it has not said.
+    pub fn memory_share(&self, node: &v1::NodeInfo) -> u64 {
+        let shares =
+            |it: &&v1::NodeInfo| !it.link_addr.is_empty() && it.memory_pool == node.memory_pool;
+        node.memory_bytes / self.nodes.iter().filter(shares).count().max(1) as u64
+    }
+
+    /// The least [share](Self::memory_share) of the nodes that have a copy of a shard.
+    pub fn smallest_copy_holder(&self) -> Option<u64> {
+        let replicas = || self.shards.iter().flat_map(|shard| &shard.replicas);
+        let holders = self.nodes.iter().filter(|node| replicas().any(|it| it.node == node.id));
+        holders.map(|node| self.memory_share(node)).filter(|bytes| *bytes > 0).min()
+    }
+
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();
@@ -83,6 +97,20 @@ mod tests {
             rank(REFOUNDING + 10, &[0]),
         ];
         assert!(ascending.is_sorted());
+    }
+
+    #[test]
+    fn the_smallest_node_is_one_with_a_copy_and_shares_its_machine() {
+        let node = |(id, memory_bytes, memory_pool)| {
+            let link_addr = "a:1".to_owned();
+            v1::NodeInfo { id, memory_bytes, memory_pool, link_addr, ..Default::default() }
+        };
+        let nodes =
+            [(1, 900, 1), (2, 900, 1), (3, 500, 2), (4, 100, 3), (5, 0, 4)].map(node).into();
+        let replicas = [1, 3, 5].map(|node| v1::ReplicaInfo { node, ..Default::default() }).into();
+        let shards = vec![v1::ShardInfo { replicas, ..Default::default() }];
+        let topology = v1::Topology { nodes, shards, ..Default::default() };
+        assert_eq!(topology.smallest_copy_holder(), Some(450));
     }
 
     #[test]

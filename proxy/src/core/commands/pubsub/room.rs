@@ -33,14 +33,11 @@ impl Room {
     }
 
     pub(super) fn follow(&mut self, topology: &v1::Topology) {
-        let nodes = || topology.nodes.iter().filter(|node| !node.link_addr.is_empty());
-        let of_node = |node: &v1::NodeInfo| {
-            let users = nodes().filter(|other| other.memory_pool == node.memory_pool).count();
-            node.memory_bytes / users as u64
-        };
+        let nodes = topology.nodes.iter().filter(|node| !node.link_addr.is_empty());
         // One that has crashed is still listed when it is back.
         let proxies: BTreeSet<_> = topology.proxies.iter().map(|proxy| &proxy.admin_addr).collect();
-        let smallest = nodes().map(of_node).filter(|bytes| *bytes > 0).min();
+        let smallest =
+            nodes.map(|node| topology.memory_share(node)).filter(|bytes| *bytes > 0).min();
         self.share_bytes =
             smallest.map(|bytes| (bytes / MEMORY_PART) as usize / proxies.len().max(1));
     }
