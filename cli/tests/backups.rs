@@ -452,6 +452,33 @@ async fn an_only_copy_that_was_not_mounted_is_kept_when_its_shard_went_on_withou
 }
 
 #[tokio::test]
+async fn one_of_three_copies_that_was_not_mounted_is_kept_when_its_shard_was_restored() {
+    use crate::losses::{holdfast, lose_disks, recoverable};
+    let folder = tempfile::tempdir().unwrap();
+    let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 3)).await.unwrap();
+    json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=0"]).await;
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "in a backup", "1"]).await;
+    json(&cluster.folder, &["backup", "create"]).await;
+    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+    cluster.signal("node-1", Signal::STOP).unwrap();
+    lose_disks(&cluster, &["node-2".to_owned(), "node-3".to_owned()]);
+    change_folder(&cluster, &volume, &empty);
+    recoverable(&cluster, "1").await;
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]).status.success() {
+        assert!(Instant::now() < deadline);
+    }
+    until_it_serves(&cluster, "meanwhile").await;
+    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+    change_folder(&cluster, &empty, &volume);
+    let text = event(&cluster, "only-copy-kept").await;
+    let file = text.split([' ', ',']).find(|word| word.ends_with(".rdb")).unwrap();
+    assert!(cluster.folder.join(file).exists(), "{text}");
+}
+
+#[tokio::test]
 async fn an_only_copy_that_comes_back_damaged_does_not_hold_its_shard_up() {
     let folder = tempfile::tempdir().unwrap();
     let (volume, empty) = (folder.path().join("volume"), folder.path().join("empty"));

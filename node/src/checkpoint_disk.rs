@@ -288,14 +288,16 @@ pub(crate) fn load_checkpoint(
     });
     file.and_then(|file| load_described(folder, shard, file, config.clone())).or_else(|error| {
         // It may be the description that is damaged. The checkpoint has a checksum of its own.
-        let Ok(Some(file)) = checkpoint_files::misdescribed(folder, index) else {
-            return Err(error);
+        let file = match checkpoint_files::misdescribed(folder, index) {
+            Ok(Some(file)) => file,
+            Err(unread) if unread.kind() != std::io::ErrorKind::NotFound => return Err(unread.into()),
+            _ => return Err(error),
         };
         // Any RDB file would load.
         if CheckpointSummary::read(std::fs::File::open(checkpoint_files::rdb_path(folder, index))?).is_err() {
             return Err(error);
         }
-        let engine = load_described(folder, shard, file, config).map_err(|_| error)?;
+        let engine = load_described(folder, shard, file, config)?;
         let described = checkpoint_files::describe(folder, file);
         tracing::warn!(%shard, %index, ?described, "the checkpoint is whole, and is described again");
         Ok(engine)

@@ -3,7 +3,8 @@
 //! A node that is started on an empty folder, as when its volume is not mounted, counts as lost, and its shards are
 //! restored from the backups. When the right folder is back, it may have writes that exist nowhere else. They are kept
 //! as a checkpoint in `kept/shard-<id>-term-<term>/`, which is a plain RDB file. Only an operator removes it.
-//! So is any former copy that a node finds at its start while most of the shard's voters are away: they may never return.
+//! So is any former copy while most of the shard's voters are away, which may never return, and one that a node finds at its start
+//! when the shard was restored meanwhile.
 
 use crate::checkpoint_files::{self, Writer};
 use holdfast_consensus::log::{has_data, visit_after_checkpoint};

@@ -1,5 +1,7 @@
 //! Opening a replica from what is on disk: the checkpoint that the log records, and the log.
 
+mod keeping;
+
 use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
@@ -7,10 +9,10 @@ use crate::consensus_loop::{Arrears, Trail};
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::damaged_log::{self, LogVisitor};
-use crate::executor::{self, EXECUTOR_STACK_BYTES, Executor};
+use crate::executor::{self, Executor};
 use crate::gate::Gate;
 use crate::identity::DataDir;
-use crate::kept::{self, Kept};
+use crate::kept::Kept;
 use crate::loads::{Advice, Loads};
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
@@ -24,7 +26,7 @@ use crate::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_consensus::log::{is_only_voter, is_surely_only_voter, newest_data};
+use holdfast_consensus::log::{is_surely_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
@@ -166,107 +168,7 @@ pub(crate) struct DataDisk {
     pub(crate) began: Instant,
 }
 
-/// Whether the shard is known to be able to do without a copy that it has given up.
-fn has_live_majority(topology: &v1::Topology, info: &v1::ShardInfo) -> bool {
-    let is_live = |replica: &&v1::ReplicaInfo| {
-        let node = topology.nodes.iter().find(|node| node.id == replica.node);
-        node.is_some_and(|node| !node.peer_addr.is_empty() && node.health() == v1::NodeHealth::Up)
-    };
-    let voters = info.replicas.iter().filter(|replica| replica.role() == v1::ReplicaRole::Voter);
-    voters.clone().filter(is_live).count() * 2 > voters.count()
-}
-
 impl DataDisk {
-    /// Before a replica is removed: see [`crate::kept`].
-    fn keep_only_copy(&self, shard: ShardId) -> anyhow::Result<()> {
-        let topology = self.topology.borrow().clone();
-        let info = topology.shards.iter().find(|info| info.id() == shard);
-        let was_open = lock(&self.opened).contains(&shard);
-        if info.is_none() && was_open {
-            // It has handed its slots over itself.
-            return Ok(());
-        }
-        let (Some(stored), mut log) = self.load_log(shard)? else { return Ok(()) };
-        let mut is_only = Ok(false);
-        alone_on_a_thread(&self.going_through, &mut || {
-            let log = &mut log;
-            is_only = is_only_voter(&**log, shard, &stored);
-        });
-        let is_only = is_only.context("read who votes")?;
-        let may_be_last = !was_open && info.is_some_and(|info| !has_live_majority(&topology, info));
-        if !is_only && !may_be_last {
-            return Ok(());
-        }
-        let own_seed = info.is_some_and(|info| !info.common_seed);
-        let spec = topology.spec.clone().unwrap_or_default();
-        let seeded_as = if own_seed { shard } else { ShardId(1) };
-        let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
-        let node = self.node.node;
-        let fate = match self.replay_to_keep(shard, &stored, log, config) {
-            Ok(None) => return Ok(()),
-            Ok(Some(kept)) => format!(
-                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
-                kept.file().display()
-            ),
-            Err(error)
-                if may_pass(&error) || error.is::<Later>() || restore::is_too_new(&error) =>
-            {
-                if lock(&self.waiting).insert(shard) {
-                    let text = format!(
-                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}. If it serves elsewhere by now, the node tries again at its next start"
-                    );
-                    self.report(shard, "only-copy-waits", text);
-                }
-                return Err(error);
-            }
-            Err(error) => {
-                let aside = kept::put_aside(&self.data.kept_dir(), &stored, &self.folder(shard))?;
-                format!(
-                    "That copy cannot be read ({error:#}); its checkpoints are kept on node {node:#} in {}",
-                    aside.display()
-                )
-            }
-        };
-        let text = if is_only {
-            format!("shard {shard:#} was given up while its only copy was away. {fate}")
-        } else {
-            format!(
-                "a former copy of shard {shard:#} is back while most present ones are away. {fate}"
-            )
-        };
-        self.report(shard, "only-copy-kept", text);
-        Ok(())
-    }
-
-    /// On a thread like an executor's, and counting the processes that it ends.
-    fn replay_to_keep(
-        &self,
-        shard: ShardId,
-        stored: &StoredState,
-        log: Box<dyn LogReader>,
-        config: EngineConfig,
-    ) -> anyhow::Result<Option<Kept>> {
-        let name = format!("keeping-{shard:#}");
-        std::fs::create_dir_all(self.folder(shard))?;
-        let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
-        let advice = tries.advice(stored.raft_id, Duration::ZERO);
-        anyhow::ensure!(advice == Advice::Load, "its log ends processes");
-        let keep = move || {
-            let engine = match stored.checkpoint.index {
-                index if index <= StoredState::GENESIS => Engine::new(config),
-                index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
-            };
-            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine)
-        };
-        let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
-        tries.watch(|| {
-            std::thread::scope(|scope| {
-                thread.spawn_scoped(scope, keep).map(|thread| thread.join())
-            })?
-            .unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
-        })
-    }
-
     fn report(&self, shard: ShardId, kind: &'static str, text: String) {
         tracing::warn!(%shard, text);
         self.node.consensus.send(ToConsensus::Tell(HostEvent::Report { shard, kind, text }));
@@ -278,7 +180,8 @@ fn may_pass(error: &anyhow::Error) -> bool {
     let is_passing = |error: &std::io::Error| match error.kind() {
         std::io::ErrorKind::StorageFull => true,
         std::io::ErrorKind::NotFound => false,
-        _ => error.raw_os_error().is_some(),
+        // One that names its file has the number only in its text.
+        _ => error.raw_os_error().is_some() || error.to_string().contains("(os error "),
     };
     error.chain().filter_map(|cause| cause.downcast_ref()).any(is_passing)
 }
@@ -862,25 +765,12 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_whose_voters_are_displaced_or_down_may_need_a_former_copy() {
-        let node = |id, peer_addr: &str, health: v1::NodeHealth| v1::NodeInfo {
-            id,
-            peer_addr: peer_addr.to_owned(),
-            health: health.into(),
-            ..Default::default()
-        };
-        let voter = |node| v1::ReplicaInfo {
-            node,
-            role: v1::ReplicaRole::Voter.into(),
-            ..Default::default()
-        };
-        let info = v1::ShardInfo { replicas: [1, 2, 3].map(voter).into(), ..Default::default() };
-        let with = |second| {
-            let nodes = vec![node(1, "a:1", v1::NodeHealth::Up), second];
-            has_live_majority(&v1::Topology { nodes, ..Default::default() }, &info)
-        };
-        assert!(with(node(2, "b:1", v1::NodeHealth::Up)));
-        assert!(!with(node(2, "", v1::NodeHealth::Up)));
-        assert!(!with(node(2, "b:1", v1::NodeHealth::ObjectivelyDown)));
+    fn nor_is_one_whose_description_was_not_read_either() {
+        let folder = tempfile::tempdir().unwrap();
+        for file in ["checkpoint-9.json", "checkpoint-9.rdb"] {
+            std::fs::create_dir(folder.path().join(file)).unwrap();
+        }
+        let loaded = load_checkpoint(folder.path(), SHARD, LogIndex(9), EngineConfig::default());
+        assert!(loaded.is_err_and(|error| may_pass(&error)));
     }
 }

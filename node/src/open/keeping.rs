@@ -1,0 +1,160 @@
+//! Whether a replica that is to be removed may have the last copy of its data, which are then [kept](crate::kept).
+
+use super::{DataDisk, Deadly, Later, ReplicaDisk, alone_on_a_thread, engine_config, may_pass};
+use crate::executor::EXECUTOR_STACK_BYTES;
+use crate::kept::{self, Kept};
+use crate::loads::{Advice, Loads};
+use crate::lock::lock;
+use crate::mark::Life;
+use crate::restore;
+use anyhow::Context;
+use holdfast_consensus::log::is_only_voter;
+use holdfast_consensus::{LogReader, StoredState};
+use holdfast_engine::{Engine, EngineConfig};
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::{RaftId, ShardId};
+use holdfast_proto::v1;
+use std::time::Duration;
+
+/// Whether the shard is known to be able to do without a copy that it has given up.
+fn has_live_majority(topology: &v1::Topology, info: &v1::ShardInfo) -> bool {
+    let is_live = |replica: &&v1::ReplicaInfo| {
+        let node = topology.nodes.iter().find(|node| node.id == replica.node);
+        node.is_some_and(|node| !node.peer_addr.is_empty() && node.health() == v1::NodeHealth::Up)
+    };
+    let voters = info.replicas.iter().filter(|replica| replica.role() == v1::ReplicaRole::Voter);
+    voters.clone().filter(is_live).count() * 2 > voters.count()
+}
+
+/// Whether the shard has gone on from its backups after this replica's time.
+fn was_restored_since(info: &v1::ShardInfo, former: RaftId) -> bool {
+    let is_restored = |it: &v1::ReplicaInfo| it.origin.is_some_and(|origin| origin.raft_id == 0);
+    info.replicas.iter().any(|it| it.raft_id() > former && is_restored(it))
+        && !bugs::active(Bug::RestoredShardCostsFormerCopy)
+}
+
+impl DataDisk {
+    /// Before a replica is removed: see [`crate::kept`].
+    pub(super) fn keep_only_copy(&self, shard: ShardId) -> anyhow::Result<()> {
+        let topology = self.topology.borrow().clone();
+        let info = topology.shards.iter().find(|info| info.id() == shard);
+        let was_open = lock(&self.opened).contains(&shard);
+        if info.is_none() && was_open {
+            // It has handed its slots over itself.
+            return Ok(());
+        }
+        let (Some(stored), mut log) = self.load_log(shard)? else { return Ok(()) };
+        let mut is_only = Ok(false);
+        alone_on_a_thread(&self.going_through, &mut || {
+            let log = &mut log;
+            is_only = is_only_voter(&**log, shard, &stored);
+        });
+        let is_only = is_only.context("read who votes")?;
+        let may_be_last = is_only || info.is_some_and(|info| !has_live_majority(&topology, info));
+        // Not one that was open when an operator chose the backups: it may be what ends processes.
+        let may_have_more =
+            !was_open && info.is_some_and(|info| was_restored_since(info, stored.raft_id));
+        if !may_be_last && !may_have_more {
+            return Ok(());
+        }
+        let own_seed = info.is_some_and(|info| !info.common_seed);
+        let spec = topology.spec.clone().unwrap_or_default();
+        let seeded_as = if own_seed { shard } else { ShardId(1) };
+        let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
+        let node = self.node.node;
+        let fate = match self.replay_to_keep(shard, &stored, log, config) {
+            Ok(None) => return Ok(()),
+            Ok(Some(kept)) => format!(
+                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
+                kept.file().display()
+            ),
+            Err(error) if may_be_last && may_be_read_later(&error) => {
+                if lock(&self.waiting).insert(shard) {
+                    let text = format!(
+                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}. If it serves elsewhere by now, the node tries again at its next start"
+                    );
+                    self.report(shard, "only-copy-waits", text);
+                }
+                return Err(error);
+            }
+            Err(error) => {
+                let aside = kept::put_aside(&self.data.kept_dir(), &stored, &self.folder(shard))?;
+                format!(
+                    "That copy cannot be read ({error:#}); its checkpoints are kept on node {node:#} in {}",
+                    aside.display()
+                )
+            }
+        };
+        let text = if is_only {
+            format!("shard {shard:#} was given up while its only copy was away. {fate}")
+        } else {
+            format!(
+                "a former copy of shard {shard:#} is back while most present ones are away, or were made of backups. {fate}"
+            )
+        };
+        self.report(shard, "only-copy-kept", text);
+        Ok(())
+    }
+
+    /// On a thread like an executor's, and counting the processes that it ends.
+    fn replay_to_keep(
+        &self,
+        shard: ShardId,
+        stored: &StoredState,
+        log: Box<dyn LogReader>,
+        config: EngineConfig,
+    ) -> anyhow::Result<Option<Kept>> {
+        let name = format!("keeping-{shard:#}");
+        std::fs::create_dir_all(self.folder(shard))?;
+        let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
+        let advice = tries.advice(stored.raft_id, Duration::ZERO);
+        anyhow::ensure!(advice == Advice::Load, "its log ends processes");
+        let keep = move || {
+            let engine = match stored.checkpoint.index {
+                index if index <= StoredState::GENESIS => Engine::new(config),
+                index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
+            };
+            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine)
+        };
+        let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
+        tries.watch(|| {
+            std::thread::scope(|scope| {
+                thread.spawn_scoped(scope, keep).map(|thread| thread.join())
+            })?
+            .unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
+        })
+    }
+}
+
+/// It may be whole; its checkpoint may not even have been tried.
+fn may_be_read_later(error: &anyhow::Error) -> bool {
+    may_pass(error) || error.is::<Later>() || error.is::<Deadly>() || restore::is_too_new(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_whose_voters_are_displaced_or_down_may_need_a_former_copy() {
+        let node = |id, peer_addr: &str, health: v1::NodeHealth| v1::NodeInfo {
+            id,
+            peer_addr: peer_addr.to_owned(),
+            health: health.into(),
+            ..Default::default()
+        };
+        let voter = |node| v1::ReplicaInfo {
+            node,
+            role: v1::ReplicaRole::Voter.into(),
+            ..Default::default()
+        };
+        let info = v1::ShardInfo { replicas: [1, 2, 3].map(voter).into(), ..Default::default() };
+        let with = |second| {
+            let nodes = vec![node(1, "a:1", v1::NodeHealth::Up), second];
+            has_live_majority(&v1::Topology { nodes, ..Default::default() }, &info)
+        };
+        assert!(with(node(2, "b:1", v1::NodeHealth::Up)));
+        assert!(!with(node(2, "", v1::NodeHealth::Up)));
+        assert!(!with(node(2, "b:1", v1::NodeHealth::ObjectivelyDown)));
+    }
+}
