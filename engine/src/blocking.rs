@@ -89,7 +89,8 @@ pub(crate) struct Waiter {
 impl Waiter {
     /// It has the names of its keys three times.
     pub(crate) fn memory(&self) -> usize {
-        self.counted() + self.request.keys.iter().map(|key| key.len()).sum::<usize>()
+        let of_key = |len| len + size_of::<OfKey>();
+        self.counted() + self.request.keys.iter().map(|key| of_key(key.len())).sum::<usize>()
     }
 
     /// What its texts take, if they are long.
@@ -104,13 +105,23 @@ impl Waiter {
     }
 }
 
+/// Those of one key.
+#[derive(Debug, Default)]
+struct OfKey {
+    orders: BTreeSet<u64>,
+    /// So many of them read for a group, and end when the key goes.
+    group_readers: u32,
+    /// It is known to be among those that have changed: to look that up compares its name, which may be long.
+    is_ready: bool,
+}
+
 /// All waiters of the shard.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     /// By the order in which they blocked.
     waiters: BTreeMap<u64, Waiter>,
     by_name: BTreeMap<WaiterName, u64>,
-    by_key: BTreeMap<(u16, Box<[u8]>), BTreeSet<u64>>,
+    by_key: BTreeMap<(u16, Box<[u8]>), OfKey>,
     deadlines: BTreeSet<(u64, u64)>,
     next_order: u64,
     /// Approximate bytes.
@@ -126,6 +137,8 @@ pub(crate) struct Waiters {
     looking: Vec<u64>,
     /// While a waiter runs: the bytes that those of this record may still claim, or get for their groups.
     pub(crate) claims_left: Option<usize>,
+    /// When one has run: the elements of wide entries of streams that it went through.
+    pub(crate) passed: usize,
 }
 
 impl Waiters {
@@ -151,7 +164,10 @@ impl Waiters {
         let order = self.next_order;
         self.next_order += 1;
         for key in &waiter.request.keys {
-            self.by_key.entry((waiter.db, key.clone())).or_default().insert(order);
+            let of_key = self.by_key.entry((waiter.db, key.clone())).or_default();
+            if of_key.orders.insert(order) && waiter.request.kind == BlockKind::StreamGroup {
+                of_key.group_readers += 1;
+            }
         }
         if let Some(at) = waiter.request.wake_ms() {
             self.deadlines.insert((at, order));
@@ -212,9 +228,11 @@ impl Waiters {
         let waiter = self.waiters.remove(&order)?;
         for key in &waiter.request.keys {
             let place = (waiter.db, key.clone());
-            if let Some(orders) = self.by_key.get_mut(&place) {
-                orders.remove(&order);
-                if orders.is_empty() {
+            if let Some(of_key) = self.by_key.get_mut(&place) {
+                if of_key.orders.remove(&order) && waiter.request.kind == BlockKind::StreamGroup {
+                    of_key.group_readers -= 1;
+                }
+                if of_key.orders.is_empty() {
                     self.by_key.remove(&place);
                 }
             }
@@ -324,29 +342,29 @@ impl Waiters {
     /// Notes that a key is gone, which matters only to commands that end then.
     pub(crate) fn key_removed(&mut self, db: u16, key: &[u8]) {
         let place = (db, Box::from(key));
-        let ends = |order| {
-            self.waiters.get(order).is_some_and(|w| w.request.kind == BlockKind::StreamGroup)
-        };
-        if self.by_key.get(&place).is_some_and(|orders| orders.iter().any(ends)) {
+        if self.by_key.get(&place).is_some_and(|of_key| of_key.group_readers > 0) {
             self.key_changed(db, key);
         }
     }
 
     /// As [`Waiters::key_removed`] for every key of a database.
     pub(crate) fn database_flushed(&mut self, db: u16) {
-        let keys: Vec<_> =
-            self.by_key.keys().filter(|(of, _)| *of == db).map(|(_, key)| key.clone()).collect();
-        for key in keys {
-            self.key_removed(db, &key);
-        }
+        self.keys_changed(|of, of_key| of == db && of_key.group_readers > 0);
     }
 
     /// Every key of two databases that somebody waits for is looked at again: SWAPDB.
     pub(crate) fn databases_changed(&mut self, dbs: [u16; 2]) {
-        let places: Vec<_> =
-            self.by_key.keys().filter(|(db, _)| dbs.contains(db)).cloned().collect();
-        for (db, key) in places {
-            self.key_changed(db, &key);
+        self.keys_changed(|db, _| dbs.contains(&db));
+    }
+
+    fn keys_changed(&mut self, has_changed: impl Fn(u16, &OfKey) -> bool) {
+        for (place, of_key) in &mut self.by_key {
+            if has_changed(place.0, of_key)
+                && !std::mem::replace(&mut of_key.is_ready, true)
+                && self.is_ready.insert(place.clone())
+            {
+                self.ready.push_back(place.clone());
+            }
         }
     }
 
@@ -357,12 +375,15 @@ impl Waiters {
     pub(crate) fn take_ready(&mut self) -> Option<(u16, Box<[u8]>)> {
         self.ready.pop_front().inspect(|place| {
             self.is_ready.remove(place);
+            if let Some(of_key) = self.by_key.get_mut(place) {
+                of_key.is_ready = false;
+            }
         })
     }
 
     /// Who waits for a key, in order.
     pub(crate) fn waiting_for(&self, place: &(u16, Box<[u8]>)) -> Vec<u64> {
-        self.by_key.get(place).map(|orders| orders.iter().copied().collect()).unwrap_or_default()
+        self.by_key.get(place).map(|it| it.orders.iter().copied().collect()).unwrap_or_default()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {

@@ -14,15 +14,15 @@ pub struct EngineConfig {
     /// Instructions after which a script is stopped. All replicas count alike; a figure that differs
     /// between them would let their states differ. Larger lets one client hold up a shard for longer.
     pub script_budget: u64,
-    /// When the packed encodings give way to the big ones, until a record or a checkpoint says otherwise.
-    pub limits: EncodingLimits,
+    /// When the packed encodings give way to the big ones, and what scripts may hold, until a record or a checkpoint says otherwise.
+    pub limits: EngineLimits,
 }
 
-/// Thresholds between the packed and the big encodings, named after Redis's options. Scripts can see
+/// Thresholds between the packed and the big encodings, named after Redis's options, and the memory of scripts. These can see
 /// encodings, and trimming goes by whole nodes of a stream, so the limits are replicated state: a record
 /// changes them ([`RecordOp::SetLimits`](holdfast_proto::frame::RecordOp)).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EncodingLimits {
+pub struct EngineLimits {
     /// `list-max-listpack-size` when negative: bytes per node; Redis's default -2 means 8 KiB.
     pub list_max_listpack_bytes: usize,
     /// The same when positive: elements per node.
@@ -37,7 +37,17 @@ pub struct EncodingLimits {
     pub stream_node_max_bytes: usize,
     pub stream_node_max_entries: usize,
     pub hll_sparse_max_bytes: usize,
+    /// What a script may hold, bytes: strings, tables, functions and all that makes them up.
+    pub script_memory_max: usize,
 }
+
+/// The most that a script may ever hold, and what it may below [`SCRIPT_MEMORY_LEVEL`].
+pub(crate) const SCRIPT_MEMORY_MAX: usize = 128 << 20;
+/// A library may hold half of it while it is loaded.
+const SCRIPT_MEMORY_MIN: usize = 8 << 20;
+/// A script takes up to four times its bound for a moment, and `maxmemory` leaves two fifths of a node for everything else.
+const SCRIPT_PART_OF_NODE: u64 = 16;
+const SCRIPT_MEMORY_LEVEL: u16 = 28;
 
 /// About five seconds of a core of today (1e8 instructions per second), like the five seconds after
 /// which Redis calls itself busy.
@@ -47,10 +57,10 @@ pub const SCRIPT_BUDGET_DEFAULT: u64 = 500_000_000;
 pub(crate) const LIST_ENTRIES_MAX: usize = u32::MAX as usize;
 /// Each look-up goes through a node from its front, and one of 65,535 elements is counted anew at each change.
 const STREAM_NODE_BYTES_MAX: usize = 32 * 1024;
-/// Bytes of encoded limits.
+/// Bytes of the limits of encodings.
 pub(crate) const LIMITS_LEN: usize = 12 * 4;
 
-impl EncodingLimits {
+impl EngineLimits {
     /// The defaults of Redis 7.2.
     pub const REDIS: Self = Self {
         list_max_listpack_bytes: 8 * 1024,
@@ -65,10 +75,12 @@ impl EncodingLimits {
         stream_node_max_bytes: 4096,
         stream_node_max_entries: 100,
         hll_sparse_max_bytes: 3000,
+        script_memory_max: SCRIPT_MEMORY_MAX,
     };
 
-    /// What the cluster's settings ask for.
-    pub fn of_settings(settings: &ClusterSettings) -> Self {
+    /// What the cluster's settings ask for. `smallest_node`: its bytes of memory, if that is known.
+    pub fn of_settings(settings: &ClusterSettings, smallest_node: Option<u64>) -> Self {
+        let of_node = |bytes: u64| ((bytes / SCRIPT_PART_OF_NODE) >> 20 << 20) as usize;
         let (list_max_listpack_bytes, list_max_listpack_entries) =
             list_limits(settings.list_max_listpack_size);
         let limits = Self {
@@ -88,24 +100,38 @@ impl EncodingLimits {
             },
             stream_node_max_entries: settings.stream_node_max_entries,
             hll_sparse_max_bytes: settings.hll_sparse_max_bytes,
+            script_memory_max: match (settings.script_memory_max, smallest_node) {
+                (0, Some(bytes)) if !bugs::active(Bug::ScriptsOutgrowNodes) => of_node(bytes),
+                (0, _) => SCRIPT_MEMORY_MAX,
+                (bytes, _) => bytes,
+            },
         };
         // As the log will have them.
-        Self::from_bytes(&limits.to_bytes())
+        Self::from_bytes(&limits.to_bytes()).expect("they were just written")
     }
 
-    /// As records and checkpoints have them.
-    pub fn to_bytes(&self) -> [u8; LIMITS_LEN] {
-        let mut bytes = [0; LIMITS_LEN];
-        for (place, limit) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(self.clone().fields()) {
-            *place = u32::try_from(*limit).unwrap_or(u32::MAX).to_le_bytes();
-        }
-        bytes
+    /// What of them holds at a behaviour level.
+    pub fn at_level(self, level: u16) -> Self {
+        let is_known = level >= SCRIPT_MEMORY_LEVEL;
+        if is_known { self } else { Self { script_memory_max: SCRIPT_MEMORY_MAX, ..self } }
     }
 
-    pub(crate) fn from_bytes(bytes: &[u8; LIMITS_LEN]) -> Self {
+    /// As records, checkpoints and digests have them. The memory of scripts is left out unless it is lower than it ever was.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let lower = Some(self.script_memory_max).filter(|bytes| *bytes < SCRIPT_MEMORY_MAX);
+        let limits = self.clone().fields().map(|limit| *limit).into_iter().chain(lower);
+        limits.flat_map(|limit| u32::try_from(limit).unwrap_or(u32::MAX).to_le_bytes()).collect()
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (bytes, rest) = bytes.split_first_chunk::<LIMITS_LEN>()?;
         let mut limits = Self::REDIS;
         for (place, limit) in bytes.as_chunks::<4>().0.iter().zip(limits.fields()) {
             *limit = u32::from_le_bytes(*place) as usize;
+        }
+        if let Some(place) = rest.first_chunk() {
+            let bytes = u32::from_le_bytes(*place) as usize;
+            limits.script_memory_max = bytes.clamp(SCRIPT_MEMORY_MIN, SCRIPT_MEMORY_MAX);
         }
         for entries in [
             &mut limits.hash_max_listpack_entries,
@@ -115,7 +141,7 @@ impl EncodingLimits {
         ] {
             *entries = (*entries).min(PACKED_MAX);
         }
-        limits
+        Some(limits)
     }
 
     /// In the order in which they are declared and written.
@@ -147,7 +173,7 @@ fn list_limits(size: i64) -> (usize, usize) {
     }
 }
 
-impl Default for EncodingLimits {
+impl Default for EngineLimits {
     fn default() -> Self {
         Self::REDIS
     }
@@ -159,7 +185,7 @@ impl Default for EngineConfig {
             databases: 16,
             hash_seed: 0x9e37_79b9_7f4a_7c15,
             script_budget: SCRIPT_BUDGET_DEFAULT,
-            limits: EncodingLimits::REDIS,
+            limits: EngineLimits::REDIS,
         }
     }
 }
@@ -168,10 +194,10 @@ impl Default for EngineConfig {
 mod tests {
     use super::*;
 
-    fn of(change: impl Fn(&mut ClusterSettings)) -> EncodingLimits {
+    fn of(change: impl Fn(&mut ClusterSettings)) -> EngineLimits {
         let mut settings = ClusterSettings::default();
         change(&mut settings);
-        EncodingLimits::of_settings(&settings)
+        EngineLimits::of_settings(&settings, None)
     }
 
     #[test]
@@ -181,23 +207,33 @@ mod tests {
     }
 
     #[test]
+    fn scripts_may_hold_a_sixteenth_of_the_smallest_node_unless_somebody_says_otherwise() {
+        let mib = |(set, node): (usize, u64)| {
+            let settings = ClusterSettings { script_memory_max: set << 20, ..Default::default() };
+            EngineLimits::of_settings(&settings, Some(node << 20)).script_memory_max >> 20
+        };
+        let cases = [(0, 512), (0, 64), (0, 1 << 20), (100, 512), (1, 4096)];
+        assert_eq!(cases.map(mib), [32, 8, 128, 100, 8]);
+    }
+
+    #[test]
     fn limits_follow_the_settings_and_survive_the_log() {
-        assert_eq!(of(|_| {}), EncodingLimits::REDIS);
+        assert_eq!(of(|_| {}), EngineLimits::REDIS);
         let limits = of(|settings| {
             settings.hash_max_listpack_entries = 7;
             settings.zset_max_listpack_value = 9;
             settings.hll_sparse_max_bytes = 11;
             settings.list_max_listpack_size = -1;
         });
-        let wanted = EncodingLimits {
+        let wanted = EngineLimits {
             hash_max_listpack_entries: 7,
             zset_max_listpack_value: 9,
             hll_sparse_max_bytes: 11,
             list_max_listpack_bytes: 4096,
-            ..EncodingLimits::REDIS
+            ..EngineLimits::REDIS
         };
         assert_eq!(limits, wanted);
-        assert_eq!(EncodingLimits::from_bytes(&limits.to_bytes()), wanted);
+        assert_eq!(EngineLimits::from_bytes(&limits.to_bytes()), Some(wanted));
         let lists = |size| {
             let limits = of(|settings| settings.list_max_listpack_size = size);
             (limits.list_max_listpack_bytes, limits.list_max_listpack_entries)

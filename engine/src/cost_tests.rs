@@ -304,7 +304,7 @@ fn a_copy_of_a_stream_counts_its_groups() {
     let copy = holdfast_proto::command::lookup(b"copy").unwrap();
     assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
     let value = keys.peek_live(b"s").unwrap().value().to_value();
-    let counted = |level| crate::growth::of_copy((&value).into(), level, &EncodingLimits::REDIS);
+    let counted = |level| crate::growth::of_copy((&value).into(), level, &EngineLimits::REDIS);
     assert!(counted(4) < 5_000 && counted(5) > 5_000);
 }
 
@@ -555,11 +555,11 @@ fn a_value_is_packed_again_under_the_name_that_its_record_has_given_it() {
 fn a_value_is_packed_again_though_the_limits_were_lowered() {
     for (key, lookups) in [("h", "HMGET"), ("s", "SMISMEMBER"), ("z", "ZMSCORE")] {
         let mut client = with_packed_values();
-        client.engine.cfg.limits = EncodingLimits {
+        client.engine.cfg.limits = EngineLimits {
             hash_max_listpack_value: 1,
             set_max_listpack_entries: 8,
             zset_max_listpack_entries: 8,
-            ..EncodingLimits::REDIS
+            ..EngineLimits::REDIS
         };
         client.read(0, &format!("{lookups} {key}{}", " none".repeat(20_000)));
         assert!(is_packed(&mut client, key), "{key}");
@@ -750,4 +750,27 @@ fn a_record_that_takes_far_more_than_it_counts_is_broken_off() {
     assert!(!is_torn(100 << 20, &each("SADD k# x")), "there is room");
     assert!(!is_torn(0, &each("SETRANGE s# 25000 x")), "that is counted");
     assert!(!is_torn(0, &each(&format!("SET s# {}", "x".repeat(25_000)))), "and that beforehand");
+}
+
+#[test]
+fn scripts_pay_for_fields_that_are_due() {
+    let mut client = Client::new();
+    client.engine = Engine::new(EngineConfig { script_budget: 1_000_000, ..Default::default() });
+    let fields: String = (0..2000).map(|number| format!(" f{number} v")).collect();
+    client.run(&format!("HSETEX h PX 1 FIELDS 2000{fields}"));
+    client.run("HSET h lasting v");
+    client.time_ms += 10;
+    for call in ["'hkeys','h'", "'hrandfield','h'", "'hrandfield','h',1"] {
+        let reply = client.run(&format!("EVAL for\ti=1,600\tdo\tredis.call({call})end 0"));
+        assert!(reply.contains("stopped"), "{call}: {reply}");
+    }
+}
+
+/// With the member hashed for each operand this is 3 TB of work, and does not end.
+#[test]
+fn a_long_member_is_not_looked_for_in_each_small_operand() {
+    let mut client = Client::new();
+    client.run(&format!("ZADD a 1 {}", "m".repeat(30 << 20)));
+    client.run(&format!("ZADD b 1 {}", "m".repeat(65)));
+    assert_eq!(client.run(&format!("ZDIFFSTORE d 100001 a{}", " b".repeat(100_000))), ":1\r\n");
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::checkpoint::CheckpointStep;
 use crate::command;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::effect::Effect;
 use crate::keyspace::Clock;
 use crate::reply::TOO_LONG;
@@ -445,11 +445,11 @@ fn limits_of_encodings_are_replicated() {
     client.run("HSET h a 1 b 2 c 3");
     client.run("SADD s 1 2 3");
     assert_eq!(encoding(&mut client, "h"), "listpack");
-    let limits = EncodingLimits {
+    let limits = EngineLimits {
         hash_max_listpack_entries: 2,
         set_max_intset_entries: 2,
         stream_node_max_entries: 2,
-        ..EncodingLimits::REDIS
+        ..EngineLimits::REDIS
     };
     client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
     client.restart();
@@ -460,7 +460,7 @@ fn limits_of_encodings_are_replicated() {
     }
     // Whole nodes go.
     assert_eq!(client.run("XTRIM x MAXLEN ~ 2"), ":2\r\n");
-    client.own(RecordOp::SetLimits, 0, &EncodingLimits::REDIS.to_bytes());
+    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
     assert_eq!(encoding(&mut client, "h"), "listpack");
 }
 

@@ -211,7 +211,7 @@ fn long_names_are_abbreviated_in_the_log() {
 fn long_fields_of_long_keys_expire_in_any_encoding() {
     for hash_max_listpack_value in [64, 1 << 20] {
         let mut client = Client::new();
-        let limits = crate::EncodingLimits { hash_max_listpack_value, ..Default::default() };
+        let limits = crate::EngineLimits { hash_max_listpack_value, ..Default::default() };
         client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
         let [key, due, other, kept] = [1, 2, 3, 4].map(|at| format!("{at:0>5000}"));
         client.run(&format!("HSETEX {key} PX 1000 FIELDS 3 {due} v {other} v short v"));

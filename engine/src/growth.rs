@@ -11,7 +11,7 @@
 //! Some commands add memory and are not refused by Redis when it is short: consumers must be able to work a full shard off.
 //! They overdraw as well ([`Growth::tolerate`]), and end only far beyond the limit.
 
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::error::CommandError;
 use crate::keyspace::Keys;
 use crate::overhead;
@@ -175,7 +175,7 @@ impl Growth {
 }
 
 /// What a copy of a value of any type counts.
-pub(crate) fn of_copy(value: ValueRef<'_>, level: u16, limits: &EncodingLimits) -> usize {
+pub(crate) fn of_copy(value: ValueRef<'_>, level: u16, limits: &EngineLimits) -> usize {
     let beside = match value {
         // A replica that has restarted keeps it as a number.
         ValueRef::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return 0,
@@ -195,7 +195,7 @@ pub(crate) fn add_value(
     keys: &mut Keys<'_>,
     key: &[u8],
     value: &Value,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<(), CommandError> {
     // To look through it costs something, and without a limit nobody wants to know.
     if keys.space().growth.limit == 0 {
@@ -207,14 +207,14 @@ pub(crate) fn add_value(
 }
 
 /// [`add_value`] refuses a collection whose [`content_len`] is more than this. It need not be made then.
-pub(crate) fn room_for_value(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) -> usize {
+pub(crate) fn room_for_value(keys: &mut Keys<'_>, key: &[u8], limits: &EngineLimits) -> usize {
     match keys.space().growth.room() {
         usize::MAX => usize::MAX,
         room => room.saturating_add(freed_by_storing(keys, key, limits)),
     }
 }
 
-fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EncodingLimits) -> usize {
+fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EngineLimits) -> usize {
     let level = keys.level();
     let former = if level >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
     // Replicas keep strings in different ways.
@@ -260,19 +260,6 @@ impl Scratch {
         if is_free { Self::ANY } else { Self::of_command(keys) }
     }
 
-    /// Before so many are picked at random of `len` elements: for a large part all are copied, and distinct ones are held twice.
-    pub(crate) fn bear_picks<'a>(
-        self,
-        (count, are_distinct): (usize, bool),
-        len: usize,
-        elements: impl Iterator<Item = Item<'a>>,
-    ) -> Result<(), CommandError> {
-        match count <= (len / 3).max(16) {
-            true => self.bear_bytes(usize::from(are_distinct) * count * 2 * Self::ELEMENT_BYTES),
-            false => self.bear(elements),
-        }
-    }
-
     /// How many elements a scan may gather, and put into its reply.
     pub(crate) fn elements_max(self) -> usize {
         (self.0 / Self::ELEMENT_BYTES).max(1)
@@ -300,6 +287,41 @@ impl Scratch {
     ) -> Result<(), CommandError> {
         _ = self.0 == usize::MAX || elements.all(|element| self.take(element));
         self.check()
+    }
+}
+
+/// The [`Scratch`] of random picks: for a large part all elements are copied, and distinct ones are held twice.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PickScratch {
+    many: Scratch,
+    /// For the bytes of few, from level 28 on.
+    few: Scratch,
+}
+
+impl PickScratch {
+    pub(crate) fn of(keys: &mut Keys<'_>) -> Self {
+        let many = Scratch::of_picks(keys);
+        let is_free = keys.clock().apply && keys.level() < 28 || bugs::active(Bug::LongPicksFree);
+        Self { many, few: if is_free { Scratch::ANY } else { many } }
+    }
+
+    /// Before so many are picked of `len` elements.
+    pub(crate) fn bear<'a>(
+        self,
+        (count, are_distinct): (usize, bool),
+        len: usize,
+        elements: impl Iterator<Item = Item<'a>>,
+    ) -> Result<(), CommandError> {
+        if count > (len / 3).max(16) {
+            return self.many.bear(elements);
+        }
+        self.many.bear_bytes(usize::from(are_distinct) * count * 2 * Scratch::ELEMENT_BYTES)?;
+        if count * 3 > len { self.few.bear(elements) } else { Ok(()) }
+    }
+
+    /// Once distinct picks of so many bytes are drawn.
+    pub(crate) fn bear_drawn(self, bytes: usize) -> Result<(), CommandError> {
+        self.few.bear_bytes(2 * bytes)
     }
 }
 
@@ -344,7 +366,7 @@ pub(crate) fn beside_entries(stream: &Stream) -> usize {
     groups.chain(producers).sum()
 }
 
-fn stored_len(value: ValueRef<'_>, level: u16, limits: &EncodingLimits) -> usize {
+fn stored_len(value: ValueRef<'_>, level: u16, limits: &EngineLimits) -> usize {
     content_len(value)
         + if level >= overhead::LEVEL { overhead::of_value(value, limits) } else { 0 }
 }

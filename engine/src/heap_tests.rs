@@ -267,6 +267,49 @@ fn what_functions_make_for_a_script_ends_at_its_bound() {
 }
 
 #[test]
+fn a_long_string_that_grows_counts_little_more_than_its_length() {
+    for command in ["APPEND s x", "SETRANGE s 20000000 x", "SETBIT s 160000000 1"] {
+        let mut client = Client::new();
+        client.run("SETRANGE s 19999999 x");
+        client.run(command);
+        let usage = client.read(0, "MEMORY USAGE s").1;
+        let bytes: usize = usage.trim_start_matches(':').trim().parse().unwrap();
+        assert!((20_000_000..22_000_000).contains(&bytes), "{command}: {bytes}");
+    }
+}
+
+#[test]
+fn what_a_script_takes_goes_by_its_bound() {
+    let mut client = Client::new();
+    let limits = EngineLimits { script_memory_max: 16 << 20, ..EngineLimits::REDIS };
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    client.restart();
+    client.run("SETRANGE s 20000000 x");
+    let tiny_functions = "f=function()end\t".repeat(300_000);
+    for code in [
+        r"string.format('%q',('\0'):rep(3e7))",
+        r"string.format('%q',('\0'):rep(8e6))",
+        "error(('x'):rep(12e7))",
+        "error(('x'):rep(16e6))",
+        "return\t_G[('x'):rep(16e6)]",
+        "local\ts=('x'):rep(1e7)return{s,s,s,s,s,s}",
+        "local\ts=('x'):rep(1e7)cjson.encode{s,s,s,s,s,s}",
+        "local\ts=('x'):rep(1e7)cmsgpack.pack{s,s,s,s,s,s}",
+        "local\ts=('x'):rep(1e7)struct.pack('ssssssss',s,s,s,s,s,s,s,s)",
+        "redis.call('get','s')",
+        &tiny_functions,
+    ] {
+        let (command, before) = (format!("EVAL {code} 1 s"), HELD.get());
+        PEAK.set(before);
+        let reply = client.exec(&[], &[&command]).remove(0).2;
+        let peak = (PEAK.get() - before) >> 20;
+        println!("{peak} MiB: {reply:.150}");
+        assert!(reply.starts_with("*1\r\n-ERR") && peak < 90, "{code:.80}");
+    }
+    assert_eq!(client.run("EVAL return#('x'):rep(1e7) 0"), ":10000000\r\n");
+}
+
+#[test]
 fn nor_is_a_result_built_that_has_no_room() {
     let mut client = Client::new();
     let long = "x".repeat(1 << 20);
@@ -318,10 +361,13 @@ fn scans_and_random_picks_copy_no_more_than_there_is_room_for() {
     let long = "x".repeat(1 << 20);
     let fill = format!("60*SADD s# ${long}; 60*HSET h# ${long} 1; 60*SET ${long} 1");
     run_for_key(&mut client, 0, &fill);
+    run_for_key(&mut client, 0, &format!("5*HSET few# ${} 1", long.repeat(10)));
     for (left_mib, is_short) in [(40, true), (1000, false)] {
         client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
         let mut read = |command| client.read(0, &expanded(command, 0)).1;
-        for command in ["SRANDMEMBER s# 60", "HRANDFIELD h# 30"] {
+        for command in
+            ["SRANDMEMBER s# 60", "HRANDFIELD h# 30", "SRANDMEMBER s# 20", "HRANDFIELD few# 4"]
+        {
             assert_eq!(read(command).starts_with("-OOM"), is_short, "{command}");
         }
         assert!(read("SRANDMEMBER s# 2").starts_with("*2"));
@@ -400,7 +446,7 @@ fn nor_is_a_payload_that_no_reply_has_room_for() {
     let (mut list, mut rng) = (crate::value::list::List::new(), crate::random::Rng::new(1, 0, 0));
     for _ in 0..100 {
         let noise: Vec<u8> = (0..1 << 13).flat_map(|_| rng.next().to_le_bytes()).collect();
-        list.push(crate::value::list::End::Back, &noise, &crate::config::EncodingLimits::REDIS);
+        list.push(crate::value::list::End::Back, &noise, &crate::config::EngineLimits::REDIS);
     }
     let value = crate::value::ValueRef::List(&list);
     let whole = write(value, 0, false);
@@ -413,15 +459,15 @@ fn nor_is_a_payload_that_no_reply_has_room_for() {
 
 #[test]
 fn lists_of_short_nodes_take_what_their_content_counts_once_loaded_or_copied() {
-    use crate::config::EncodingLimits;
+    use crate::config::EngineLimits;
     use crate::value::list::{End, List};
     use crate::value::{Value, ValueRef};
-    let limits = EncodingLimits { list_max_listpack_entries: 1, ..EncodingLimits::REDIS };
+    let limits = EngineLimits { list_max_listpack_entries: 1, ..EngineLimits::REDIS };
     let mut list = List::new();
     (0..10_000).for_each(|_| list.push(End::Back, b"x", &limits));
     let value = ValueRef::List(&list);
     let payload = crate::rdb::payload::write(value, 0, false);
-    let load = || crate::rdb::payload::read(&payload, 0, &EncodingLimits::REDIS).unwrap();
+    let load = || crate::rdb::payload::read(&payload, 0, &EngineLimits::REDIS).unwrap();
     for make in [&load as &dyn Fn() -> Value, &|| value.to_value()] {
         let before = HELD.get();
         let Value::List(made) = make() else { unreachable!() };

@@ -67,6 +67,8 @@
 //! | 27 | errors about a setting of `cjson`, or a name that a library misses while it loads, do not quote over 16 KiB, nor tracebacks a long name |
 //! | 27 | `cjson.encode`, `cmsgpack.pack`, `gsub`, `format`, `loadstring`, a script's result and the values of a command's reply end at their bounds, not behind them; moving a result's bytes is paid for |
 //! | 27 | scans, `SRANDMEMBER`, `HRANDFIELD`, and in scripts `SMEMBERS`, `HGETALL` and their kin, copy no more than there is room for; a command's error has 64 KiB |
+//! | 28 | a script may hold less than 128 MiB, and have a shorter source, if the limits of its shard say so (`script-memory-max`) |
+//! | 28 | scripts pay for fields of hashes that are due; a command's field of 1,024 bytes is no abbreviation; few random picks count their bytes; waiters are left over when a record has looked at two million |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -79,7 +81,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 27;
+pub const LEVEL: u16 = 28;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -53,7 +53,7 @@ pub mod value;
 
 pub use audit::AuditPosition;
 pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
-pub use config::{EncodingLimits, EngineConfig, SCRIPT_BUDGET_DEFAULT};
+pub use config::{EngineConfig, EngineLimits, SCRIPT_BUDGET_DEFAULT};
 pub use effect::{Effect, Watched};
 pub use engine::{Engine, ReadOutcome, Stats, visit_loaded_code};
 pub use evict::{EvictionConfig, Victim};

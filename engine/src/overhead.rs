@@ -7,7 +7,7 @@
 //! overdraw the count, and what comes behind it is put off. What could overdraw it by too much is not begun ([`Estimate`]).
 
 use crate::command::is_option;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::keyspace::Keys;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
@@ -58,7 +58,7 @@ impl Before {
     pub(crate) fn of<'a>(
         value: ValueRef<'_>,
         mut texts: impl Iterator<Item = &'a [u8]>,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) -> Self {
         let len = value.aggregate_len().unwrap_or(0);
         let Some(Packing { per_element, packed_lens, text_max }) = Packing::of(value, limits)
@@ -99,7 +99,7 @@ struct Packing {
 
 impl Packing {
     #[inline]
-    fn of(value: ValueRef<'_>, limits: &EncodingLimits) -> Option<Self> {
+    fn of(value: ValueRef<'_>, limits: &EngineLimits) -> Option<Self> {
         let (per_element, packed_lens, text_max) = match value {
             ValueRef::Set(_) => (
                 IN_TABLE,
@@ -128,7 +128,7 @@ fn has_any(value: ValueRef<'_>, is_such: impl Fn(Item<'_>) -> bool) -> bool {
 }
 
 /// What a whole value takes beyond its [`content_len`](crate::growth::content_len).
-pub(crate) fn of_value(value: ValueRef<'_>, limits: &EncodingLimits) -> usize {
+pub(crate) fn of_value(value: ValueRef<'_>, limits: &EngineLimits) -> usize {
     let Some(Packing { per_element, packed_lens, text_max }) = Packing::of(value, limits) else {
         return 0;
     };
@@ -181,7 +181,7 @@ impl<'a> Estimate<'a> {
         keys: &mut Keys<'_>,
         spec: &CommandSpec,
         args: &[&'a [u8]],
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) {
         let (set, hash, zset) = (Set::new(), Hash::new(), ZSet::new());
         let (set, hash, zset) = (ValueRef::Set(&set), ValueRef::Hash(&hash), ValueRef::ZSet(&zset));
@@ -244,7 +244,7 @@ impl<'a> Estimate<'a> {
         (key, empty): (&'a [u8], ValueRef<'_>),
         texts: &[&[u8]],
         count: usize,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) {
         let expected = self.value(keys, key, KEY + COLLECTION);
         let value = keys.peek_live(key).map_or(empty, |entry| entry.value());
@@ -270,7 +270,7 @@ impl<'a> Estimate<'a> {
         keys: &mut Keys<'_>,
         key: &'a [u8],
         bytes: usize,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) {
         let expected = self.value(keys, key, KEY);
         let len = match keys.peek_live(key).map(|entry| entry.value()) {

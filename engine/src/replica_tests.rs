@@ -34,6 +34,25 @@ fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
     }
 }
 
+/// The numbers are those of a build of level 27. A script may store them, so they depend on how tables and leaves grow.
+#[test]
+fn scripts_are_told_the_same_sizes_as_by_earlier_builds() {
+    for (len, sizes) in [(200, [10716, 25820, 14268]), (400, [26204, 51612, 33228])] {
+        let mut client = Client { level: 27, ..Client::new() };
+        for at in 0..len {
+            client.run(&format!("SADD s m{at}"));
+            client.run(&format!("HSET h m{at} {}", "v".repeat(70)));
+            client.run(&format!("ZADD z {at} m{at}"));
+        }
+        for (key, bytes) in ["s", "h", "z"].into_iter().zip(sizes) {
+            let reply = client.run(&format!("EVAL return\tredis.call('memory','usage','{key}') 0"));
+            let told: usize = reply.trim_start_matches(':').trim().parse().unwrap();
+            // Chains go by the cluster's seed.
+            assert!(told.abs_diff(bytes) < 1500, "{key} of {len}: {told}");
+        }
+    }
+}
+
 #[test]
 fn a_replica_holds_no_more_replies_than_its_node_has_room_for() {
     let value = "x".repeat(1 << 20);

@@ -357,3 +357,61 @@ fn scripts_of_earlier_levels_see_the_memory_that_they_saw() {
     // As a build of that level has answered.
     assert_eq!(client.run(script), ":4044\r\n");
 }
+
+/// With the name compared for each id this is 6 TB of work, and does not end.
+#[test]
+fn xackdel_looks_for_its_group_once() {
+    let (mut client, name) = (Client::new(), "g".repeat(32 << 20));
+    client.run(&format!("XGROUP CREATE s {name} $ MKSTREAM"));
+    let reply = client.run(&format!("XACKDEL s {name} IDS 200000{}", " 1-1".repeat(200_000)));
+    assert!(reply.starts_with("*200000\r\n:-1\r\n"), "{reply:.40}");
+}
+
+#[test]
+fn nodes_that_stay_in_front_of_what_is_trimmed_keep_their_order() {
+    let mut client = Client::new();
+    let limits = EngineLimits { stream_node_max_entries: 1, ..EngineLimits::REDIS };
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    (1..=6).for_each(|id| drop(client.run(&format!("XADD s {id} f v"))));
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    client.run("XACK s g 3 5 6");
+    assert_eq!(client.run("XTRIM s MINID 6 ACKED"), ":2\r\n");
+    let range = client.run("XRANGE s - +");
+    let ids: Vec<_> = range.lines().filter(|line| line.ends_with("-0")).collect();
+    assert_eq!(ids, ["1-0", "2-0", "4-0", "6-0"]);
+}
+
+#[test]
+fn any_number_of_nodes_go_with_their_entries() {
+    for command in ["XDEL s", "XDELEX s IDS 201", "XACKDEL s g IDS 201"] {
+        let mut client = Client::new();
+        let limits = EngineLimits { stream_node_max_entries: 1, ..EngineLimits::REDIS };
+        client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+        (1..=400).for_each(|id| drop(client.run(&format!("XADD s {id} f v"))));
+        client.run("XGROUP CREATE s g 0");
+        client.run("XREADGROUP GROUP g c STREAMS s >");
+        let odd: String = (0..200).rev().map(|at| format!(" {}", 2 * at + 1)).collect();
+        client.run(&format!("{command}{odd} 3"));
+        client.restart();
+        let range = client.run("XRANGE s - +");
+        let ids = range.lines().filter_map(|line| line.strip_suffix("-0")?.parse::<u32>().ok());
+        assert!(ids.eq((2..=400).step_by(2)), "{command}");
+    }
+}
+
+/// With the wide entry gone through for each id this is 10^11 steps, and does not end.
+#[test]
+fn entries_that_are_gone_are_not_looked_for_in_a_wide_one() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s 1{}", " f v".repeat(500_000)));
+    client.run("XGROUP CREATE s g $");
+    (2..20_002).for_each(|id| drop(client.run(&format!("XADD s {id} f v"))));
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    for ids in Vec::from_iter((2..20_002).rev()).chunks(1000) {
+        let ids: String = ids.iter().map(|id| format!(" {id}")).collect();
+        assert_eq!(client.run(&format!("XDEL s{ids}")), ":1000\r\n");
+    }
+    assert!(client.run("XREADGROUP GROUP g c STREAMS s 0").contains("*20000\r\n"));
+    assert!(client.run("XAUTOCLAIM s g c 0 0 COUNT 20000").contains("*20000\r\n"));
+}

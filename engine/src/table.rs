@@ -434,6 +434,7 @@ impl<E: Keyed> Table<E> {
 
     fn move_buckets(&mut self) {
         let [from, to] = &self.tables;
+        // Scripts see the pace of growing, by `MEMORY USAGE`: another one would be a new behaviour level.
         let most = if to.bits < from.bits { SHRINK_STEP } else { 1 };
         for _ in 0..most.min(from.count() - self.rehash_next) {
             self.move_bucket();

@@ -329,6 +329,63 @@ fn a_wait_for_many_streams_is_run_once_when_all_change() {
 }
 
 #[test]
+fn an_element_that_moves_to_and_fro_has_few_waiters_run_in_vain() {
+    let mut client = Client::new();
+    let waits = [
+        "BLMOVEM a z LEFT LEFT 0 EXACTLY 2 BULK",
+        "BLMOVE a b LEFT LEFT 0",
+        "BLMOVE b a LEFT LEFT 0",
+    ];
+    for wait in waits {
+        (0..600).for_each(|_| drop(client.all(wait)));
+    }
+    let before = client.engine.stats().commands;
+    let served = client.all("RPUSH a x").len() - 1;
+    assert!(client.engine.stats().commands - before < 120_000);
+    assert!((100..1200).contains(&served), "{served}");
+    for _ in 0..1000 {
+        let Some((.., seq)) = client.engine.due_unblocks(client.time_ms, |_| true).next() else {
+            break;
+        };
+        client.unblock(seq, UnblockReason::Timeout);
+    }
+    assert_eq!(client.engine.stats().blocked_commands, 600, "the others are served later");
+}
+
+#[test]
+fn few_waiters_of_a_record_go_through_a_wide_entry() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s 1-1{}", " f v".repeat(500_000)));
+    (0..40).for_each(|_| drop(client.all("XREAD BLOCK 0 STREAMS s $")));
+    assert!((2..30).contains(&client.all("XADD s 2-1 f v").len()));
+    assert!(client.engine.next_unblock_at().is_some(), "the others are left over");
+}
+
+/// With the name copied for each call this is 3 TB of work, and does not end.
+#[test]
+fn a_flush_does_not_copy_the_keys_that_are_waited_for() {
+    let mut client = Client::new();
+    assert_eq!(client.all(&format!("BLPOP {} 0", "k".repeat(32 << 20))), blocked(1));
+    let calls = "redis.call('flushdb')redis.call('swapdb',0,1)redis.call('swapdb',0,1)";
+    for _ in 0..3 {
+        client.run(&format!("EVAL for\ti=1,1e4\tdo\t{calls}end 0"));
+    }
+}
+
+#[test]
+fn a_key_that_goes_ends_the_readers_of_groups_that_are_still_there() {
+    let mut client = Client::new();
+    client.run("XGROUP CREATE s g $ MKSTREAM");
+    client.all("XREAD BLOCK 0 STREAMS s 9-9");
+    for _ in 0..2 {
+        client.all("XREADGROUP GROUP g c BLOCK 0 STREAMS s s > >");
+    }
+    assert_eq!(client.all("XADD s 1 f v").len(), 2);
+    assert_eq!(client.all("DEL s").len(), 2);
+    assert_eq!(client.engine.stats().blocked_commands, 1);
+}
+
+#[test]
 fn a_wait_that_is_resumed_has_no_others_run_again() {
     let (mut client, wait) = (Client::new(), "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
     client.run("XGROUP CREATE s g $ MKSTREAM");

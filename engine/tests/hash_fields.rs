@@ -253,6 +253,15 @@ fn a_huge_name_waits_its_turn_and_holds_no_other_up() {
 }
 
 #[test]
+fn a_field_that_is_as_long_as_an_abbreviation_ends_like_any() {
+    let (mut target, field) = (Local::new(), "f".repeat(1024));
+    target.run(&format!("HSETEX h PX 10 FIELDS 1 {field} 5"));
+    target.time_ms += 2000;
+    target.run(&format!("HINCRBY h {field} 1"));
+    assert_eq!((target.expire_fields(), target.engine.key_count(0)), (0, 1));
+}
+
+#[test]
 fn a_key_may_move_while_its_fields_expire() {
     let mut target = Local::new();
     target.run("HSETEX a PX 1000 FIELDS 2 f 1 g 2");

@@ -23,7 +23,7 @@ use crate::{hearsay, topology_cache};
 use anyhow::Context;
 use holdfast_consensus::StoredState;
 use holdfast_consensus::transport::TransportHandle;
-use holdfast_engine::EncodingLimits;
+use holdfast_engine::EngineLimits;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::{clock, random};
 use holdfast_proto::bugs::{self, Bug};
@@ -215,14 +215,13 @@ impl Host {
 
     /// Ahead of whatever clients send once they know that the settings hold. Only a primary proposes it.
     fn bring_limits_to_the_log(&mut self, topology: &v1::Topology) {
-        let former = EncodingLimits::of_settings(&self.settings);
         // The executors say what they do not understand.
         let _ = self.settings.take(&topology.spec.clone().unwrap_or_default());
-        let limits = EncodingLimits::of_settings(&self.settings);
-        if limits == former {
+        let limits = EngineLimits::of_settings(&self.settings, topology.smallest_copy_holder());
+        let mut newest = lock(&self.node.limits);
+        if limits == newest.clone().unwrap_or_default() {
             return;
         }
-        let mut newest = lock(&self.node.limits);
         *newest = Some(limits.clone());
         for handle in self.node.shards.all() {
             let records = vec![InternalRecord::set_limits(&limits)];

@@ -3,7 +3,7 @@
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, Engine, visit_loaded_code};
+use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits, visit_loaded_code};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, EVICT_VOLATILE, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
@@ -57,8 +57,8 @@ impl InternalRecord {
         Self::new(RecordOp::SetClock, 0, Slot::default(), 0, &ahead_ms.to_le_bytes())
     }
 
-    /// Encodings have these limits from now on.
-    pub(crate) fn set_limits(limits: &EncodingLimits) -> Self {
+    /// Encodings and scripts have these limits from now on.
+    pub(crate) fn set_limits(limits: &EngineLimits) -> Self {
         Self::new(RecordOp::SetLimits, 0, Slot::default(), 0, &limits.to_bytes())
     }
 

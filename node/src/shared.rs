@@ -7,7 +7,7 @@ use crate::lock::lock;
 use crate::loops::Loops;
 use crate::messages::ShardHandle;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_engine::EncodingLimits;
+use holdfast_engine::EngineLimits;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
@@ -49,7 +49,7 @@ pub(crate) struct NodeShared {
     pub(crate) persistence: AtomicI32,
     /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones
     /// never follow newer ones into a log.
-    pub(crate) limits: Mutex<Option<EncodingLimits>>,
+    pub(crate) limits: Mutex<Option<EngineLimits>>,
     pub(crate) room: Arc<Room>,
     pub(crate) stop: Stop,
 }

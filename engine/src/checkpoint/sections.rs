@@ -5,7 +5,7 @@
 
 use super::load::LoadError;
 use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::engine::Engine;
 use crate::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
 use crate::level::LEVEL;
@@ -58,7 +58,7 @@ pub(super) struct Head {
     pub(super) level: u16,
     pub(super) hash_seed: u64,
     pub(super) databases: u16,
-    pub(super) limits: EncodingLimits,
+    pub(super) limits: EngineLimits,
     pub(super) growth: u64,
 }
 
@@ -284,9 +284,7 @@ impl<'a> Section<'a> {
             databases: self.narrow()?,
             clock_ahead_ms: self.number()? as i64,
             level: self.narrow()?,
-            limits: EncodingLimits::from_bytes(
-                self.bytes()?.first_chunk().ok_or(LoadError::Section)?,
-            ),
+            limits: EngineLimits::from_bytes(&self.bytes()?).ok_or(LoadError::Section)?,
             growth: self.number()?,
         };
         if head.level > LEVEL {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
-use crate::config::{EncodingLimits, EngineConfig};
+use crate::config::{EngineConfig, EngineLimits};
 use crate::entry::Deadline;
 use crate::keyspace::{Clock, Keys, NewExpiry};
 use crate::lane::Lane;
@@ -125,13 +125,13 @@ impl World {
                 match keys.get_mut(&name(key)) {
                     Some(ValueMut::List(list)) => list.remove_run(3, 1),
                     Some(ValueMut::Set(set)) => {
-                        set.add(b"new", &EncodingLimits::REDIS);
+                        set.add(b"new", &EngineLimits::REDIS);
                     }
                     Some(ValueMut::ZSet(zset)) => {
-                        zset.insert(b"new", 1.25, &EncodingLimits::REDIS);
+                        zset.insert(b"new", 1.25, &EngineLimits::REDIS);
                     }
                     Some(ValueMut::Hash(hash)) => {
-                        hash.set(b"new", b"value", &EncodingLimits::REDIS);
+                        hash.set(b"new", b"value", &EngineLimits::REDIS);
                     }
                     Some(ValueMut::Stream(stream)) => {
                         let first = stream.log.first_id;
@@ -222,7 +222,7 @@ fn name(key: u8) -> Vec<u8> {
 }
 
 fn large(kind: u8) -> Value {
-    let limits = EncodingLimits { list_max_listpack_bytes: 64, ..EncodingLimits::REDIS };
+    let limits = EngineLimits { list_max_listpack_bytes: 64, ..EngineLimits::REDIS };
     let texts = (0..1200).map(|i| format!("element {i}").into_bytes());
     match kind {
         0 => Value::Str(vec![b's'; 200_000]),
@@ -265,7 +265,7 @@ fn large_stream() -> Stream {
     // Six entries to a node.
     for n in 1..600 {
         let id = StreamId::new(n, n % 3);
-        stream.log.append(id, &[b"field", format!("{n:0600}").as_bytes()], &EncodingLimits::REDIS);
+        stream.log.append(id, &[b"field", format!("{n:0600}").as_bytes()], &EngineLimits::REDIS);
         if n % 5 == 0 {
             group.set_pending(Pending {
                 id,
@@ -456,12 +456,12 @@ fn large_values_that_change_are_not_held_twice_where_memory_is_short() {
         let mut world = World::new();
         let (mut list, mut hash) = (List::new(), Hash::new());
         for number in 0..40u8 {
-            list.push(End::Back, &[number; ELEMENT_BYTES], &EncodingLimits::REDIS);
-            hash.set(&[number], &[number; ELEMENT_BYTES], &EncodingLimits::REDIS);
+            list.push(End::Back, &[number; ELEMENT_BYTES], &EngineLimits::REDIS);
+            hash.set(&[number], &[number; ELEMENT_BYTES], &EngineLimits::REDIS);
         }
         let mut zset = ZSet::new();
         (0..40).for_each(|number| {
-            _ = zset.insert(&[number; ELEMENT_BYTES], 1.0, &EncodingLimits::REDIS)
+            _ = zset.insert(&[number; ELEMENT_BYTES], 1.0, &EngineLimits::REDIS)
         });
         world.keys(0).insert(&name(3), Value::ZSet(zset), None);
         world.keys(0).insert(&name(1), Value::List(list), None);

@@ -2,6 +2,7 @@
 
 use super::{Ctx, is_option};
 use crate::error::CommandError;
+use crate::growth::PickScratch;
 use crate::hash;
 use crate::num::parse_i64;
 use crate::random::Rng;
@@ -185,22 +186,25 @@ pub(super) fn distinct(
     count: usize,
     len: usize,
     rng: &mut Rng,
+    scratch: PickScratch,
     mut draw: impl FnMut(&mut Rng) -> Vec<u8>,
     all: impl FnOnce() -> Candidates,
-) -> Vec<Vec<u8>> {
+) -> Result<Vec<Vec<u8>>, CommandError> {
     if count.saturating_mul(3) > len {
-        return all().sample(count, rng);
+        return Ok(all().sample(count, rng));
     }
     let mut seen =
         HashSet::with_hasher(foldhash::fast::FixedState::with_seed(hash::current_seed()));
-    let mut drawn = Vec::with_capacity(count);
+    let (mut drawn, mut bytes) = (Vec::with_capacity(count), 0);
     while drawn.len() < count {
         let member = draw(rng);
         if seen.insert(member.clone()) {
+            bytes += member.len();
+            scratch.bear_drawn(bytes)?;
             drawn.push(member);
         }
     }
-    drawn
+    Ok(drawn)
 }
 
 /// So many different random numbers below `len`, fewer than `len`.

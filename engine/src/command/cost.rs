@@ -8,7 +8,7 @@
 
 use super::is_option;
 use super::stream::{id_arg, references_option, trim_of};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::growth;
 use crate::hyperloglog as hll;
 use crate::keyspace::Keys;
@@ -165,7 +165,7 @@ pub(crate) fn of_packed(
     keys: &mut Keys<'_>,
     spec: &CommandSpec,
     args: &[&[u8]],
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> u64 {
     /// So many elements are passed for the price of the call.
     const FREE: usize = 16;
@@ -389,7 +389,7 @@ pub(crate) fn of_lookups(
     keys: &mut Keys<'_>,
     spec: &CommandSpec,
     args: &[&[u8]],
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> u64 {
     match spec.name {
         _ if bugs::active(Bug::LookupsFreeForScripts) => 0,
@@ -439,7 +439,7 @@ fn of_trim(
     keys: &mut Keys<'_>,
     spec: &CommandSpec,
     args: &[&[u8]],
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Option<u64> {
     let (trim, references) = trim_of(args, spec.name == "xadd", limits)?;
     let groups = group_count(keys, args[1]);

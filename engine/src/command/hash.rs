@@ -4,7 +4,7 @@ use super::collection::{Picks, are_many_draws, picks_args, repeated, scan_bucket
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
-use crate::growth::Scratch;
+use crate::growth::{PickScratch, Scratch};
 use crate::keyspace::LiveHash;
 use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
 use crate::overhead::Before;
@@ -14,6 +14,7 @@ use crate::value::ValueRef;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -213,10 +214,12 @@ enum Parts {
 fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
     let by_content = ctx.keys.clock().shows_content_only();
     let scratch = if by_content { Scratch::of_picks(&mut ctx.keys) } else { Scratch::ANY };
+    let counts_due = counts_due(ctx);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
+    let visited = if counts_due { hash.stored_len() } else { len };
     // The list that puts them in order.
-    scratch.bear_bytes(len * 48)?;
+    scratch.bear_bytes(visited * 48)?;
     match parts {
         Parts::Both => ctx.reply.map(len),
         Parts::Fields | Parts::Values => ctx.reply.array(len),
@@ -229,8 +232,13 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
             ctx.reply.item(value);
         }
     }
-    ctx.keys.charge(len);
+    ctx.keys.charge(visited);
     Ok(())
+}
+
+/// Fields that are due are gone through until the primary has them deleted, and none is while a script runs.
+fn counts_due(ctx: &Ctx<'_>) -> bool {
+    ctx.keys.level() >= 28 && !bugs::active(Bug::DueFieldsFree)
 }
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
@@ -279,17 +287,19 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if let Some((Picks::Repeated(count), true)) = picks {
         ctx.keys.expect_lookups(args[1], count);
     }
-    let scratch = Scratch::of_picks(&mut ctx.keys);
+    let (scratch, counts_due) = (PickScratch::of(&mut ctx.keys), counts_due(ctx));
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
+    let due = if counts_due { hash.stored_len() - len } else { 0 };
     let Some((picks, with_values)) = picks else {
         match len {
             0 => ctx.reply.null(),
             _ => ctx.reply.bulk(&Draw::new(hash, len, 1).one(&mut ctx.rng)),
         }
+        ctx.keys.charge(due);
         return Ok(());
     };
-    scratch.bear_picks(picks.count(), len, hash.names())?;
+    scratch.bear(picks.count(), len, hash.names())?;
     let nested = with_values && ctx.reply.is_resp3();
     let width = if with_values && !nested { 2 } else { 1 };
     let write = |reply: &mut Reply<'_>, field: &[u8]| {
@@ -312,25 +322,31 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             })
         }
         Picks::Distinct(count) | Picks::Repeated(count) => {
-            let fields = distinct_fields(hash, len, count, &mut ctx.rng);
+            let fields = distinct_fields(hash, len, count, &mut ctx.rng, scratch)?;
             ctx.reply.array(fields.len() * width);
             fields.iter().for_each(|field| write(&mut ctx.reply, field));
             fields.len()
         }
     };
-    ctx.keys.charge(picked);
+    ctx.keys.charge(picked + due);
     Ok(())
 }
 
-fn distinct_fields(hash: LiveHash<'_>, len: usize, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
+fn distinct_fields(
+    hash: LiveHash<'_>,
+    len: usize,
+    count: usize,
+    rng: &mut Rng,
+    scratch: PickScratch,
+) -> Result<Vec<Vec<u8>>, CommandError> {
     if len == 0 {
-        return Vec::new();
+        return Ok(Vec::new());
     }
     if count >= len {
-        return hash.pairs().map(|(field, _)| field.to_vec()).collect();
+        return Ok(hash.pairs().map(|(field, _)| field.to_vec()).collect());
     }
     let draw = Draw::new(hash, len, count);
-    super::collection::distinct(count, len, rng, |rng| draw.one(rng), || candidates(hash))
+    super::collection::distinct(count, len, rng, scratch, |rng| draw.one(rng), || candidates(hash))
 }
 
 fn candidates(hash: LiveHash<'_>) -> Candidates {

@@ -49,7 +49,7 @@
 //! not call `*_mut`: it may run on the read path.
 
 use crate::blocking::{BlockKind, BlockRequest};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::error::CommandError;
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::Keys;
@@ -116,7 +116,7 @@ pub(crate) struct Ctx<'a> {
     pub(crate) keys: Keys<'a>,
     pub(crate) reply: Reply<'a>,
     pub(crate) rng: Rng,
-    pub(crate) limits: &'a EncodingLimits,
+    pub(crate) limits: &'a EngineLimits,
     /// Inside EXEC, where nothing blocks.
     pub(crate) in_exec: bool,
     /// The record says that memory is short: what a script may do then is up to the script.

@@ -1,7 +1,7 @@
 //! OBJECT, MEMORY and DEBUG OBJECT: what is known about a key's storage.
 
 use super::{Command, CommandResult, Ctx, is_option};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::entry::{ACCOUNT_UNIT, Entry};
 use crate::error::CommandError;
 use crate::evict::Access;
@@ -81,7 +81,7 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 /// An equal entry that shows its content only.
-fn made_anew(key: &[u8], entry: &Entry, limits: &EncodingLimits) -> Entry {
+fn made_anew(key: &[u8], entry: &Entry, limits: &EngineLimits) -> Entry {
     Entry::new(key, entry.value().made_anew(limits), entry.expire_at())
 }
 

@@ -7,7 +7,7 @@ use super::collection::{
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
-use crate::growth::Scratch;
+use crate::growth::{PickScratch, Scratch};
 use crate::hyperloglog;
 use crate::overhead::Before;
 use crate::random::Rng;
@@ -222,7 +222,7 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let by_content = ctx.keys.clock().shows_content_only();
-    let scratch = Scratch::of_picks(&mut ctx.keys);
+    let scratch = PickScratch::of(&mut ctx.keys);
     let Some(set) = ctx.keys.set(args[1])? else {
         match picks {
             Some(_) => ctx.reply.array(0),
@@ -234,8 +234,8 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.bulk(&set.random(&mut ctx.rng));
         return Ok(());
     };
-    scratch.bear_picks(picks.count(), set.len(), set.iter())?;
-    let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content);
+    scratch.bear(picks.count(), set.len(), set.iter())?;
+    let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content, scratch)?;
     ctx.keys.charge(picked);
     Ok(())
 }
@@ -247,30 +247,28 @@ fn reply_random(
     picks: Picks,
     rng: &mut Rng,
     by_content: bool,
-) -> usize {
+    scratch: PickScratch,
+) -> Result<usize, CommandError> {
     let count = match picks {
         Picks::Distinct(count) => {
-            let members = distinct_members(set, count, rng, by_content);
+            let members = if count >= set.len() {
+                set.members(by_content).map(Item::to_vec).collect()
+            } else {
+                distinct(count, set.len(), rng, scratch, drawing(set, count), || set.candidates())?
+            };
             reply.array(members.len());
             members.iter().for_each(|member| reply.bulk(member));
-            return members.len();
+            return Ok(members.len());
         }
         Picks::Repeated(count) => count,
     };
     let draw = drawing(set, count);
     reply.array(count);
-    repeated(count, || {
+    Ok(repeated(count, || {
         let member = draw(rng);
         reply.bulk(&member);
         member.len()
-    })
-}
-
-fn distinct_members(set: &Set, count: usize, rng: &mut Rng, by_content: bool) -> Vec<Vec<u8>> {
-    if count >= set.len() {
-        return set.members(by_content).map(Item::to_vec).collect();
-    }
-    distinct(count, set.len(), rng, drawing(set, count), || set.candidates())
+    }))
 }
 
 /// What draws a member, so many times.

@@ -1,7 +1,7 @@
 //! The stream commands that need no consumer group.
 
 use super::{Command, CommandResult, Ctx, is_option};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::error::CommandError;
 use crate::num::{int_arg, parse_i64};
@@ -203,7 +203,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &[&[u8]], xadd: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
+    fn parse(args: &[&[u8]], xadd: bool, limits: &EngineLimits) -> Result<Self, CommandError> {
         let mut until = None;
         let mut approximate = false;
         let mut limit = None;
@@ -309,7 +309,7 @@ impl Options {
         approximate: bool,
         limit: Option<u64>,
         xadd: bool,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) -> Result<Option<Trim>, CommandError> {
         if until.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(CommandError::Text(
@@ -404,7 +404,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 pub(super) fn trim_of(
     args: &[&[u8]],
     xadd: bool,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Option<(Trim, References)> {
     let Options { trim, references, .. } = Options::parse(args, xadd, limits).ok()?;
     Some((trim?, references))

@@ -74,14 +74,9 @@ fn xdelex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         reply_missing(ctx, ids.len());
         return Ok(());
     };
-    let ids = id_args(ids)?;
-    let answers = ids.iter().map(|id| match stream.delete(*id, references) {
-        None => STAYS,
-        Some(true) => DELETED,
-        Some(false) => NO_ENTRY,
-    });
-    let answers: Vec<i64> = answers.collect();
-    let deleted = answers.contains(&DELETED);
+    let len = stream.log.len();
+    let answers = stream.delete(&id_args(ids)?, references, None);
+    let deleted = stream.log.len() < len;
     finish(ctx, args[1], deleted, &answers);
     Ok(())
 }
@@ -91,27 +86,15 @@ fn xackdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.stream_mut(args[1])?;
     let (references, ids) = parse(&args[3..])?;
     admit(ctx, args[1], references, ids.len())?;
-    let group = ctx.keys.stream_mut(args[1])?.filter(|stream| stream.group(args[2]).is_some());
-    let Some(stream) = group else {
+    let stream = ctx.keys.stream_mut(args[1])?;
+    let place = stream.as_ref().and_then(|stream| stream.groups()?.place_of(args[2]).ok());
+    let Some((stream, place)) = stream.zip(place) else {
         reply_missing(ctx, ids.len());
         return Ok(());
     };
-    let ids: Vec<StreamId> = id_args(ids)?;
-    let mut deleted = false;
-    let answers = ids.iter().map(|id| {
-        let group = stream.groups_mut().get_mut(args[2]);
-        if !group.is_some_and(|mut group| group.remove_pending(*id)) {
-            return NO_ENTRY;
-        }
-        match stream.delete(*id, references) {
-            None => STAYS,
-            Some(was_there) => {
-                deleted |= was_there;
-                DELETED
-            }
-        }
-    });
-    let answers: Vec<i64> = answers.collect();
+    let len = stream.log.len();
+    let answers = stream.delete(&id_args(ids)?, references, Some(place));
+    let deleted = stream.log.len() < len;
     finish(ctx, args[1], deleted, &answers);
     Ok(())
 }
@@ -121,7 +104,7 @@ fn reply_missing(ctx: &mut Ctx<'_>, count: usize) {
     (0..count).for_each(|_| ctx.reply.int(NO_ENTRY));
 }
 
-fn finish(ctx: &mut Ctx<'_>, key: &[u8], deleted: bool, answers: &[i64]) {
+fn finish(ctx: &mut Ctx<'_>, key: &[u8], deleted: bool, answers: &[Option<bool>]) {
     if deleted {
         ctx.keys.modified_quietly(key);
         ctx.keys.notify(EventClasses::STREAM, "xdel", key);
@@ -129,7 +112,9 @@ fn finish(ctx: &mut Ctx<'_>, key: &[u8], deleted: bool, answers: &[i64]) {
         ctx.keys.account(key);
     }
     ctx.reply.array(answers.len());
-    answers.iter().for_each(|answer| ctx.reply.int(*answer));
+    for answer in answers {
+        ctx.reply.int(answer.map_or(STAYS, |was_there| if was_there { DELETED } else { NO_ENTRY }));
+    }
 }
 
 /// What XNACK does to the number of deliveries.

@@ -490,7 +490,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (consumer, created) = group.see_consumer(args[3], now_ms);
     let (mut claimed, mut gone) = (Vec::new(), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS_FACTOR);
-    let (mut next, mut passed) = (Some(start), 0);
+    let (mut next, mut passed, mut is_there) = (Some(start), 0, log.finder());
     let cursor = loop {
         let Some(pending) = next.and_then(|next| group.next_pending(next)) else {
             break StreamId::MIN;
@@ -501,18 +501,19 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         attempts -= 1;
         next = pending.id.next();
         passed += cost::of_way(log, pending.id);
-        if !log.contains(pending.id) {
+        if !is_there(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);
         } else if claim.take(&mut group, consumer, pending.id, level) {
             claimed.push(pending.id);
         }
     };
+    drop(is_there);
     ctx.reply.array(3);
     ctx.reply.stream_id(cursor);
     ctx.reply.array(claimed.len());
     for id in claimed {
-        match log.get(id).filter(|_| !just_id) {
+        match (!just_id).then(|| log.get(id)).flatten() {
             Some(entry) => ctx.reply.stream_entry(&entry),
             None => ctx.reply.stream_id(id),
         }

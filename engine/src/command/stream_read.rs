@@ -293,12 +293,13 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         });
     }
     let whole = ctx.reply.deferred();
-    let mut served = 0;
+    let (mut served, mut passed) = (0, 0);
     for (key, &after) in request.keys.iter().zip(&after) {
         if request.allowance.is_spent(&ctx.reply) {
             break;
         }
         let Some(stream) = ctx.keys.stream(key)? else { continue };
+        passed += wide_ways(&stream.log, after);
         if !stream.log.has_live_after(after) {
             continue;
         }
@@ -314,6 +315,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.finish_array(array, request.allowance.taken - before);
         served += 1;
     }
+    ctx.keys.space().waiters.passed = passed;
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);
         return Ok(());
@@ -403,7 +405,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     allowance.claims_left = ctx.keys.space().waiters.claims_left;
     let whole = ctx.reply.deferred();
-    let mut served = 0;
+    let (mut served, mut passed) = (0, 0);
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
         // A waiter that has got something leaves its other streams to the next call.
@@ -424,6 +426,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                     None => (Vec::new(), None),
                 };
                 look_again_ms = look_again_ms.into_iter().chain(next_ms).min();
+                passed += wide_ways(log, group.last_id);
                 let has_new = log.has_live_after(group.last_id);
                 if has_new || !claimed.is_empty() {
                     stream_header(&mut ctx.reply, key);
@@ -444,6 +447,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     ctx.keys.space().waiters.claims_left = allowance.claims_left;
+    ctx.keys.space().waiters.passed = passed;
     if adds_pending {
         growth::tolerate(&mut ctx.keys, allowance.taken.saturating_sub(1) * PENDING)
             .expect("no more are delivered than there is room for");
@@ -457,6 +461,19 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     Ok(())
+}
+
+/// Elements of a node from which on going through it matters.
+const WIDE: usize = 4096;
+
+fn is_behind_wide(log: &Log, id: StreamId) -> bool {
+    super::cost::of_way(log, id) >= WIDE
+}
+
+/// Elements of wide nodes that are gone through for the entries after an id.
+fn wide_ways(log: &Log, after: StreamId) -> usize {
+    let ids = [after, StreamId::MAX].into_iter().filter(|_| after < log.last_id);
+    ids.map(|id| super::cost::of_way(log, id)).filter(|way| *way >= WIDE).sum()
 }
 
 /// A command that waits for entries to become claimable is looked at no more often than this.
@@ -564,11 +581,14 @@ impl Delivery<'_> {
         let start = after.next().expect("the last id means new entries");
         let ids = group.consumer(self.consumer).pending_from(start, self.count);
         let (array, before) = (reply.deferred(), self.allowance.taken);
+        let mut is_there = log.finder();
         for id in ids {
             if !self.allowance.take(reply) {
                 break;
             }
-            match log.get(id) {
+            // What was deleted behind a wide entry would be looked for in that.
+            let is_found = !is_behind_wide(log, id) || is_there(id);
+            match is_found.then(|| log.get(id)).flatten() {
                 Some(entry) => {
                     reply.stream_entry(&entry);
                     if let Some(pending) = group.pending(id) {

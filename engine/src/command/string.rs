@@ -7,6 +7,7 @@ use crate::error::CommandError;
 use crate::keyspace::NewExpiry;
 use crate::num::{self, LongDouble, int_arg};
 use crate::value::{StrRef, ValueRef};
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -331,6 +332,16 @@ fn pairs<'a>(
 
 // ---- changing ----------------------------------------------------------------------------------
 
+/// Before a string grows to `len` bytes. Its spare room counts towards `maxmemory`, so a long one is not doubled.
+pub(super) fn make_room(bytes: &mut Vec<u8>, len: usize) {
+    const STEP: usize = 1 << 20;
+    if len > bytes.capacity().max(STEP) && !bugs::active(Bug::LongStringsDouble) {
+        // One that is made at a stroke may never grow again.
+        let spare = if len / 2 > bytes.len() { 0 } else { STEP.max(len / 64) };
+        bytes.reserve_exact(len + spare - bytes.len());
+    }
+}
+
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (key, tail) = (args[1], args[2]);
     let len = match ctx.keys.string(key)? {
@@ -341,7 +352,9 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         Some(value) => {
             let len = value.len() + tail.len();
             check_len(len)?;
-            ctx.keys.string_mut(key)?.extend_from_slice(tail);
+            let bytes = ctx.keys.string_mut(key)?;
+            make_room(bytes, bytes.len() + tail.len());
+            bytes.extend_from_slice(tail);
             ctx.keys.modified(key);
             len
         }
@@ -365,6 +378,7 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.space().growth.add(end.saturating_sub(old_len))?;
     let bytes = ctx.keys.string_mut(key)?;
     if bytes.len() < end {
+        make_room(bytes, end);
         bytes.resize(end, 0);
     }
     bytes[offset..end].copy_from_slice(patch);

@@ -219,14 +219,18 @@ impl<'a> Request<'a> {
         let mut members = source(ctx, self.sources[0].0)?.members_within(self.scratch)?;
         // As for sets: much smaller ones are taken away together.
         let mut small = std::collections::BTreeSet::new();
+        let bytes_of =
+            |members: &[(Vec<u8>, f64)]| members.iter().map(|it| it.0.len()).sum::<usize>();
+        let mut bytes = bytes_of(&members);
         for (key, _) in &self.sources[1..] {
             ctx.keys.expect_lookups_in_operand(key, members.len());
             let source = source(ctx, key)?;
-            if source.len() < members.len() / 4 {
+            if source.len() < members.len() / 4 || source.memory() < bytes / 4 {
                 source.visit(|member, _| _ = small.insert(member.to_vec()));
             } else {
                 let score_of = source.scores(members.len());
                 members.retain(|(member, _)| score_of(member).is_none());
+                bytes = bytes_of(&members);
             }
         }
         members.retain(|(member, _)| !small.contains(member));
@@ -274,6 +278,15 @@ impl Source<'_> {
             Self::Missing => 0,
             Self::Set(set) => set.len(),
             Self::ZSet(zset) => zset.len(),
+        }
+    }
+
+    fn memory(&self) -> usize {
+        use crate::value::Aggregate as _;
+        match self {
+            Self::Missing => 0,
+            Self::Set(set) => set.memory(),
+            Self::ZSet(zset) => zset.memory(),
         }
     }
 

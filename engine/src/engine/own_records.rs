@@ -2,7 +2,7 @@
 
 use super::{Engine, Place};
 use crate::abbreviation::{Abbreviation, abbreviate};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
 use holdfast_proto::events::EventClasses;
@@ -35,8 +35,8 @@ impl Engine {
                 }
             }
             RecordOp::SetLimits => {
-                if let Some(limits) = body.first_chunk() {
-                    self.cfg.limits = EncodingLimits::from_bytes(limits);
+                if let Some(limits) = EngineLimits::from_bytes(body) {
+                    self.cfg.limits = limits.at_level(self.space.level);
                 }
             }
             RecordOp::Unblock => {
@@ -156,7 +156,7 @@ impl Engine {
             // Nobody used the key.
             self.space.no_touch = true;
             for key in self.keys_meant(header, key) {
-                self.space.keys(header.db, clock).forget_due(&key, fields);
+                self.space.keys(header.db, clock).forget_named(&key, fields, true);
             }
         }
     }

@@ -22,7 +22,16 @@ struct Turn {
     replied: usize,
     /// See [`crate::blocking::Waiters::claims_left`].
     claims_left: Option<usize>,
+    /// How often waiters were looked at, with what it is worth that they were run for a list in vain, or went through wide entries.
+    looks: usize,
 }
+
+/// Beyond so many, from level 28 on, waiters are left over. An element that moves to and fro has all of its lists' looked at each time.
+const LOOKS_MAX: usize = 2_000_000;
+/// Of a command that is run again.
+const BYTES_PER_LOOK: usize = 32;
+/// Of a stream's node that is gone through.
+const ELEMENTS_PER_LOOK: usize = 8;
 
 /// Of all waiters that a record runs. Each may have a group of its own, in which a whole stream is pending.
 const CLAIMED_BYTES_MAX: usize = 16 << 20;
@@ -132,7 +141,7 @@ impl Engine {
     ) {
         let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
         let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
-        let turn = &mut Turn { seed, index, replied: 0, claims_left };
+        let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
         if let Some(order) = self.space.waiters.take_resumed() {
             self.serve_by_any_key(order, turn, position, out);
         }
@@ -209,12 +218,16 @@ impl Engine {
     ) -> bool {
         let Some(waiter) = self.space.waiters.get(order) else { return false };
         let wanted = waiter.request.kind;
+        turn.looks += 1;
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
         }
         if self.space.level >= 25 && !bugs::active(Bug::WaitersServedAtOnce) {
             // It would take its element, and its reply might not be held.
-            if !self.space.scripting.queue.may_serve() {
+            let is_late = turn.looks > LOOKS_MAX
+                && self.space.level >= 28
+                && !bugs::active(Bug::WaitersRunInCircles);
+            if is_late || !self.space.scripting.queue.may_serve() {
                 self.space.waiters.leave_over(order);
                 return true;
             }
@@ -241,6 +254,9 @@ impl Engine {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
             out.buf.truncate(start);
+            if wanted == BlockKind::List {
+                turn.looks += waiter.counted() / BYTES_PER_LOOK;
+            }
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
         let len = out.buf.len() - start + self.holding.skipped;
@@ -260,9 +276,12 @@ impl Engine {
         turn: &mut Turn,
         out: &mut Outcomes,
     ) -> Option<BlockRequest> {
-        self.space.waiters.claims_left = turn.claims_left;
+        (self.space.waiters.claims_left, self.space.waiters.passed) = (turn.claims_left, 0);
         let request = self.execute_command(place, &waiter.command, &mut out.buf);
         turn.claims_left = self.space.waiters.claims_left.take();
+        if !bugs::active(Bug::WideEntriesFreeForWaiters) {
+            turn.looks += self.space.waiters.passed / ELEMENTS_PER_LOOK;
+        }
         request
     }
 

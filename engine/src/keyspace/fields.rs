@@ -10,6 +10,7 @@ use crate::table::Keyed;
 use crate::value::bounds::NEVER;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::slot::Slot;
 use std::cell::Cell;
@@ -145,8 +146,20 @@ impl Keyspace {
 }
 
 impl Keys<'_> {
-    /// Deletes those of the fields that are due, named as in a record; `true` if any was.
+    /// Deletes those of a command's fields that are due; `true` if any was. Below level 28 a name that is as long as
+    /// an abbreviation is taken for one.
     pub(crate) fn forget_due(&mut self, key: &[u8], fields: &[&[u8]]) -> bool {
+        let are_abbreviated = self.space.level < 28 || bugs::active(Bug::NameTakenForAbbreviation);
+        self.forget_named(key, fields, are_abbreviated)
+    }
+
+    /// The same for fields that are named as in a record of the shard's own, if they `are_abbreviated`.
+    pub(crate) fn forget_named(
+        &mut self,
+        key: &[u8],
+        fields: &[&[u8]],
+        are_abbreviated: bool,
+    ) -> bool {
         let (now_ms, level, seed) = (self.clock.now_ms, self.space.level, self.space.seed);
         let Ok(Some(hash)) = self.hash_mut(key) else { return false };
         if !hash.is_dated() {
@@ -161,7 +174,7 @@ impl Keys<'_> {
             }
         };
         for field in fields {
-            match Abbreviation::parse(level, seed, field) {
+            match Abbreviation::parse(level, seed, field).filter(|_| are_abbreviated) {
                 Some(long) => hash.fields_meant_by(&long).iter().for_each(|it| forget(hash, it)),
                 None => forget(hash, field),
             }
@@ -248,6 +261,11 @@ impl<'a> LiveHash<'a> {
             });
         }
         hash.len() - due
+    }
+
+    /// Number of fields with those that are due.
+    pub(crate) fn stored_len(&self) -> usize {
+        self.hash.map_or(0, Hash::len)
     }
 
     /// Of the fields, in any order.

@@ -5,7 +5,7 @@
 //! by then. That is each replica's own affair, like all encodings, and a read may do it. Scripts pay for their look-ups instead.
 
 use super::{Keys, Keyspace};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::entry::Entry;
 use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Value, ValueRef};
 use holdfast_proto::bugs::{self, Bug};
@@ -63,7 +63,7 @@ impl Extent {
         Some(Self { len: value.aggregate_len()?, element_len: element_len.unwrap_or(0) })
     }
 
-    fn widen(self, limits: &EncodingLimits) -> EncodingLimits {
+    fn widen(self, limits: &EngineLimits) -> EngineLimits {
         let mut wide = limits.clone();
         if bugs::active(Bug::RepackedByLoweredLimits) {
             return wide;
@@ -118,7 +118,7 @@ impl Keys<'_> {
     }
 
     /// A copy of the key's value. What could be packed counts as if it were, so only a record's first copies of it stay tables.
-    pub(crate) fn copy_of(&mut self, key: &[u8], limits: &EncodingLimits) -> Option<Value> {
+    pub(crate) fn copy_of(&mut self, key: &[u8], limits: &EngineLimits) -> Option<Value> {
         let has_copied_many = self.space.lookups.copied > FREE;
         let entry = self.peek_live(key)?;
         let value = entry.value();
@@ -182,7 +182,7 @@ impl Keys<'_> {
 impl Keyspace {
     /// A record or read has ended. Tables take six times the memory: a client that may only read could fill the shard with them.
     #[inline]
-    pub(crate) fn end_lookups(&mut self, limits: &EncodingLimits) {
+    pub(crate) fn end_lookups(&mut self, limits: &EngineLimits) {
         self.lookups.copied = 0;
         if std::mem::take(&mut self.lookups.count) > FREE {
             self.pack_all(limits);
@@ -192,7 +192,7 @@ impl Keyspace {
 
     /// A command has ended.
     #[inline]
-    pub(crate) fn end_command(&mut self, limits: &EncodingLimits) {
+    pub(crate) fn end_command(&mut self, limits: &EngineLimits) {
         self.lookups.is_wide = false;
         if self.lookups.held >= HELD_MAX {
             self.pack_all(limits);
@@ -200,14 +200,14 @@ impl Keyspace {
     }
 
     #[cold]
-    fn pack_all(&mut self, limits: &EncodingLimits) {
+    fn pack_all(&mut self, limits: &EngineLimits) {
         self.lookups.held = 0;
         for (db, keys) in std::mem::take(&mut self.lookups.unpacked) {
             keys.iter().for_each(|(key, extent)| self.pack(db, key, &extent.widen(limits)));
         }
     }
 
-    fn pack(&mut self, db: u16, key: &[u8], limits: &EncodingLimits) {
+    fn pack(&mut self, db: u16, key: &[u8], limits: &EngineLimits) {
         let (slot, hash) = (Slot::of_key(key).index(), crate::hash::hash(self.seed, key));
         let data = &mut self.dbs[usize::from(db)];
         let Some(keys) = data.slots.get_mut(slot).and_then(Option::as_deref_mut) else { return };
@@ -223,7 +223,7 @@ impl Keyspace {
 }
 
 /// The length of a collection that may fit into its packed form.
-fn len_if_small(entry: &Entry, limits: &EncodingLimits) -> Option<usize> {
+fn len_if_small(entry: &Entry, limits: &EngineLimits) -> Option<usize> {
     let element_max = limits
         .hash_max_listpack_value
         .max(limits.set_max_listpack_value)

@@ -229,16 +229,21 @@ fn parse_decimal(text: &[u8]) -> Option<LongDouble> {
     let mut scale = exponent?;
     let mut any = false;
     let mut after_point = false;
-    for &byte in digits {
-        match byte {
-            b'.' if !after_point => after_point = true,
-            b'0'..=b'9' => {
-                any = true;
-                number.multiply_add(10, u32::from(byte - b'0'));
-                scale -= i64::from(after_point);
+    // Each multiplication goes through all digits so far.
+    for chunk in digits.chunks(9) {
+        let (mut factor, mut value) = (1, 0);
+        for &byte in chunk {
+            match byte {
+                b'.' if !after_point => after_point = true,
+                b'0'..=b'9' => {
+                    any = true;
+                    (factor, value) = (factor * 10, value * 10 + u32::from(byte - b'0'));
+                    scale -= i64::from(after_point);
+                }
+                _ => return None,
             }
-            _ => return None,
         }
+        number.multiply_add(factor, value);
     }
     if !any {
         return None;

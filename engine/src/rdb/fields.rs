@@ -6,7 +6,7 @@ use super::decode::{Decoder, Source};
 use super::encode::{StringWriter, length};
 use super::value::{item_number, listpack, write_item};
 use super::{Error, kind};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::overhead::IN_TABLE;
 use crate::value::hash::Hash;
 use crate::value::packed::{IntText, Item};
@@ -48,7 +48,7 @@ pub(super) fn write_field(
 pub(super) fn read<S: Source>(
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Hash, Error> {
     let counts_from = match kind {
         kind::HASH_METADATA | kind::HASH_LISTPACK_EX => u64::from_le_bytes(input.source.array()?),
@@ -104,7 +104,7 @@ pub(super) fn read<S: Source>(
 struct Reading<'a> {
     hash: Hash,
     seen: Seen,
-    limits: &'a EncodingLimits,
+    limits: &'a EngineLimits,
     ahead_ms: i64,
     /// Later moments are taken for this one.
     latest_ms: u64,

@@ -4,7 +4,7 @@ use super::decode::{Decoder, Source, Stream};
 use super::encode::StringWriter;
 use super::foreign::{self, Dialect};
 use super::{Error, kind, opcode, payload, value};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::entry::Entry;
 use crate::table::Keyed;
 use std::io::Read;
@@ -167,7 +167,7 @@ impl<R: Read> FileReader<R> {
                 let module = foreign::skip_module(&mut self.input)?;
                 return Ok(self.without_key(format!("a value of the module {module}")));
             }
-            kind => value::read(kind, &mut self.input, &EncodingLimits::REDIS)?,
+            kind => value::read(kind, &mut self.input, &EngineLimits::REDIS)?,
         };
         let entry = Entry::new(&self.key, value, None);
         Ok(FileItem::Key(FileKey { database: self.database, expires_ms, entry }))

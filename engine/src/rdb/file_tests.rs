@@ -33,7 +33,7 @@ const AFTER: &[u8] = &[0, 1, b'z', 1, b'1'];
 fn deadline(file: &[u8], later_ms: u64) -> Option<u64> {
     let Some(FileItem::Key(mut key)) = items(file).unwrap().into_iter().next() else { panic!() };
     key.prolong(later_ms);
-    match payload::read(&key.dump(), 0, &EncodingLimits::REDIS).unwrap() {
+    match payload::read(&key.dump(), 0, &EngineLimits::REDIS).unwrap() {
         Value::Hash(hash) => hash.get_dated(b"f").unwrap().1,
         other => panic!("{other:?}"),
     }
@@ -60,7 +60,7 @@ fn fields_expire_as_they_would_have() {
 #[test]
 fn checkpoints_are_whole() {
     let mut hash = Hash::new();
-    hash.set(b"f", b"v", &EncodingLimits::REDIS);
+    hash.set(b"f", b"v", &EngineLimits::REDIS);
     hash.set_deadline(b"f", Some(77));
     let mut stream = crate::value::stream::Stream::default();
     stream.producers.get_or_insert_default().add(b"p", b"e", StreamId::new(5, 0));

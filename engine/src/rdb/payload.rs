@@ -5,7 +5,7 @@ use super::encode::StringWriter;
 use super::{
     DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known, kind, value,
 };
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::value::{Value, ValueRef};
 use std::io::Read;
 
@@ -55,7 +55,7 @@ pub(crate) fn write_with(value: ValueRef<'_>, strings: &mut StringWriter) -> Vec
 pub(crate) fn read(
     payload: &[u8],
     clock_ahead_ms: i64,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Value, Error> {
     read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL, usize::MAX)
 }
@@ -64,7 +64,7 @@ pub(crate) fn read(
 pub(crate) fn read_at_level(
     payload: &[u8],
     clock_ahead_ms: i64,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
     level: u16,
     room: usize,
 ) -> Result<Value, Error> {
@@ -121,7 +121,7 @@ impl Body {
         self,
         payload: impl Read,
         clock_ahead_ms: i64,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
         level: u16,
         room: usize,
     ) -> Result<Value, Error> {
@@ -133,7 +133,7 @@ impl Body {
         self,
         body: impl Source,
         clock_ahead_ms: i64,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
         level: u16,
         room: usize,
     ) -> Result<Value, Error> {

@@ -1,7 +1,7 @@
 //! Whether two servers hold the same, however they store it.
 
 use super::{Error, payload};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::entry::Entry;
 use crate::value::ValueRef;
@@ -12,7 +12,7 @@ use crate::value::stream::id::StreamId;
 /// A digest of what a DUMP payload holds: equal for equal content in whatever encoding and of whatever server.
 /// Times that servers note for themselves (when a consumer was last seen) do not count.
 pub fn content_digest(dump: &[u8]) -> Result<[u8; 16], Error> {
-    let entry = Entry::new(&[], payload::read(dump, 0, &EncodingLimits::REDIS)?, None);
+    let entry = Entry::new(&[], payload::read(dump, 0, &EngineLimits::REDIS)?, None);
     let mut digest = Digest::new();
     match entry.value() {
         ValueRef::Stream(stream) => digest_stream(stream, &mut digest),

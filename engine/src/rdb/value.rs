@@ -9,7 +9,7 @@ use super::intset::Intset;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{Error, container, fields, kind, stream};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::growth::ELEMENT;
 use crate::overhead::{IN_ORDER, IN_TABLE};
 use crate::value::hash::Hash;
@@ -270,7 +270,7 @@ pub(crate) fn read_own<S: Source>(
     kind: u8,
     told: Stored,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Value, Error> {
     let stored = match kind {
         kind::HASH | kind::ZSET_2 => Stored::Table,
@@ -282,7 +282,7 @@ pub(crate) fn read_own<S: Source>(
         Stored::Packed if !bugs::active(Bug::PackedLoadedAsTables) => crate::value::PACKED_MAX,
         _ => return read(kind, input, limits),
     };
-    let limits = EncodingLimits {
+    let limits = EngineLimits {
         hash_max_listpack_entries: entries,
         set_max_intset_entries: entries,
         set_max_listpack_entries: entries,
@@ -306,7 +306,7 @@ const EMPTY: Error = Error::Corrupt("empty collection");
 pub(crate) fn read<S: Source>(
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Value, Error> {
     let value = match kind {
         kind::STRING => {
@@ -355,7 +355,7 @@ pub(crate) fn read<S: Source>(
 fn read_list<S: Source>(
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<List, Error> {
     let mut list = List::new();
     match kind {
@@ -384,7 +384,7 @@ fn read_list<S: Source>(
 }
 
 /// A node that no server makes is taken apart: each command would walk through all of it.
-fn append_node(list: &mut List, node: &[u8], limits: &EncodingLimits) -> Result<(), Error> {
+fn append_node(list: &mut List, node: &[u8], limits: &EngineLimits) -> Result<(), Error> {
     let (elements, len) = listpack(node)?;
     if len < usize::from(u16::MAX) && (len <= 64 || node.len() <= 128 << 10) {
         list.append_packed(elements.to_packed());
@@ -396,7 +396,7 @@ fn append_node(list: &mut List, node: &[u8], limits: &EncodingLimits) -> Result<
     Ok(())
 }
 
-fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EncodingLimits) -> Result<(), Error> {
+fn push_ziplist(list: &mut List, bytes: &[u8], limits: &EngineLimits) -> Result<(), Error> {
     for element in Ziplist::parse(bytes)?.iter() {
         list.push(End::Back, element.bytes(&mut itoa::Buffer::new()), limits);
     }
@@ -407,7 +407,7 @@ fn read_set<S: Source>(
     mut set: Set,
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Set, Error> {
     let mut seen = Seen::new();
     let mut add = |member: &[u8]| set.load(member, &mut seen, limits).then_some(()).ok_or(TWICE);
@@ -443,7 +443,7 @@ pub(super) const TWICE: Error = Error::Corrupt("an element stands twice");
 fn read_zset<S: Source>(
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<ZSet, Error> {
     let mut zset = ZSet::new();
     let mut member = Vec::new();
@@ -489,7 +489,7 @@ fn add_scored(
     zset: &mut ZSet,
     member: &[u8],
     score: f64,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<(), Error> {
     if score.is_nan() {
         return Err(Error::Corrupt("a score is not a number"));
@@ -513,7 +513,7 @@ fn score_of(element: Item<'_>) -> Result<f64, Error> {
 fn read_hash<S: Source>(
     kind: u8,
     input: &mut Decoder<S>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<Hash, Error> {
     let mut hash = Hash::new();
     match kind {
@@ -558,7 +558,7 @@ fn read_hash<S: Source>(
 fn set_pairs<'a>(
     hash: &mut Hash,
     pairs: impl Iterator<Item = (Item<'a>, Item<'a>)>,
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<(), Error> {
     let (mut field_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     for (field, value) in pairs {
@@ -572,7 +572,7 @@ fn set_field(
     hash: &mut Hash,
     field: &[u8],
     value: &[u8],
-    limits: &EncodingLimits,
+    limits: &EngineLimits,
 ) -> Result<(), Error> {
     if hash.set(field, value, limits) { Ok(()) } else { Err(TWICE) }
 }

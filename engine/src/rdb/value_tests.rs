@@ -5,9 +5,9 @@ use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::{Stream, StreamId};
 use proptest::prelude::*;
 
-const REDIS: EncodingLimits = EncodingLimits::REDIS;
+const REDIS: EngineLimits = EngineLimits::REDIS;
 /// Nothing is small.
-const BIG: EncodingLimits = EncodingLimits {
+const BIG: EngineLimits = EngineLimits {
     list_max_listpack_bytes: 64,
     hash_max_listpack_entries: 0,
     set_max_intset_entries: 0,

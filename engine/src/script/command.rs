@@ -10,6 +10,7 @@ use super::shebang::{self, Flags};
 use super::vm::{Code, Vm};
 use crate::command::scan::Search;
 use crate::command::{Command, CommandResult, Ctx, is_option};
+use crate::config::SCRIPT_MEMORY_MAX;
 use crate::error::CommandError;
 use crate::num::int_arg;
 use holdfast_proto::bugs::{self, Bug};
@@ -66,10 +67,9 @@ fn run_script(
     read_only: bool,
 ) -> CommandResult {
     let (flags, code) = shebang::of_script(body).map_err(error)?;
-    const SOURCE: &str = "@user_script";
     let known = ctx.keys.space().scripting.cache.contains(sha);
     if !known {
-        with_vm(ctx, |vm, _| vm.compile(sha, code, SOURCE).map(drop)).map_err(compile_error)?;
+        compile(ctx, sha, code)?;
         // It would push keys out: for a user who may only read, or with no bound but that of a command.
         let is_passing = (read_only || body.len() > EVALUATED_BYTES_MAX) && ctx.keys.level() >= 10;
         if ctx.keys.clock().apply && !is_passing {
@@ -91,8 +91,17 @@ fn run_script(
     run(ctx, &sha1::to_hex(sha), Code::Script(sha, code), flags, keys, args, read_only)
 }
 
-fn compile_error(text: String) -> CommandError {
-    CommandError::Owned(format!("ERR Error compiling script (new function): {text}"))
+/// Of a script that the shard does not know yet.
+fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
+    // Compiling takes up to fourteen times the length, and cannot be counted: it depends on the replica. With the highest
+    // bound its time ends it soon enough.
+    let memory = ctx.limits.script_memory_max;
+    let compiled = if memory < SCRIPT_MEMORY_MAX && code.len() > memory / 4 {
+        Err(format!("it is longer than {} bytes, a quarter of script-memory-max", memory / 4))
+    } else {
+        with_vm(ctx, |vm, _| vm.compile(sha, code, "@user_script").map(drop))
+    };
+    compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
 }
 
 fn error(text: String) -> CommandError {
@@ -395,8 +404,7 @@ fn script(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         (b"LOAD", [body]) => {
             let (_, code) = shebang::of_script(body).map_err(error)?;
             let sha = sha1::digest(body);
-            with_vm(ctx, |vm, _| vm.compile(&sha, code, "@user_script").map(drop))
-                .map_err(compile_error)?;
+            compile(ctx, &sha, code)?;
             ctx.keys.space().scripting.cache.insert(body, true);
             ctx.reply.bulk(sha1::to_hex(&sha).as_bytes());
         }

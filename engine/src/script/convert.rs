@@ -140,11 +140,13 @@ impl Writer<'_> {
     pub(super) fn value(&mut self, value: &Value, depth: usize) {
         let cost = if value.is_table() { TABLE_COST } else { FETCH_COST };
         self.overflow |= self.meter.charge_from(7, cost).is_err();
-        self.overflow |= self.out.len() > RESULT_MAX || self.meter.stopped().is_some();
+        self.overflow |=
+            self.out.len() > self.meter.at_most(RESULT_MAX) || self.meter.stopped().is_some();
         // One string may be longer than that, but not beside so much else.
         let text = value.as_string().filter(|_| self.meter.level() >= 27);
-        self.overflow |=
-            text.is_some_and(|it| self.out.len() + it.as_bytes().len() > 2 * RESULT_MAX);
+        self.overflow |= text.is_some_and(|it| {
+            self.out.len() + it.as_bytes().len() > self.meter.at_most(2 * RESULT_MAX)
+        });
         if self.overflow {
             return;
         }

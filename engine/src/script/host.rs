@@ -5,9 +5,9 @@ use super::busy::BusyScript;
 use super::library;
 use super::meter::{Meter, Stop};
 use super::shebang::Flags;
-use super::vm::{Bounds, MEMORY_MAX, Raised};
+use super::vm::{Bounds, Raised};
 use crate::command::{self, Ctx, cost};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::engine::NO_REPLICAS;
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
@@ -66,7 +66,7 @@ pub(super) struct Host {
     /// The shard's data, lent for the run.
     pub(super) space: Option<Keyspace>,
     pub(super) clock: Clock,
-    pub(super) limits: EncodingLimits,
+    pub(super) limits: EngineLimits,
     pub(super) rng: Rng,
     pub(super) db: u16,
     /// What redis.setresp asked for.
@@ -116,7 +116,7 @@ impl Default for Host {
         Self {
             space: None,
             clock: Clock { now_ms: 0, applied_ms: 0, apply: false, script: true },
-            limits: EncodingLimits::REDIS,
+            limits: EngineLimits::REDIS,
             rng: Rng::new(0, 0, 0),
             db: 0,
             resp3: false,
@@ -303,7 +303,7 @@ impl Host {
             return Err(refused("script stopped"));
         }
         let is_bounded = meter.level() >= 21 && !bugs::active(Bug::ResultsGathered);
-        let room = if is_bounded { MEMORY_MAX } else { REPLY_BYTES_MAX };
+        let room = if is_bounded { self.limits.script_memory_max } else { REPLY_BYTES_MAX };
         let mut ctx = Ctx {
             keys,
             reply: Reply::new(&mut self.reply, self.resp3).within(room).held_until(room),

@@ -250,7 +250,7 @@ impl Encoder<'_> {
     }
 
     fn check_len(&self) -> mlua::Result<()> {
-        if self.out.len() > OUTPUT_MAX {
+        if self.out.len() > self.shared.meter.at_most(OUTPUT_MAX) {
             return Err(error_at_caller(self.lua, "Cannot serialise, the result is too large"));
         }
         Ok(())

@@ -196,6 +196,11 @@ impl Meter {
         self.raw().held_max
     }
 
+    /// A bound for what code of ours makes for the script: `bytes`, unless the script may hold less.
+    pub(super) fn at_most(&self, bytes: usize) -> usize {
+        if self.level() >= 28 { bytes.min(self.held_max()) } else { bytes }
+    }
+
     /// Instructions used since the script began.
     pub(super) fn used(&self) -> u64 {
         self.budget.load(Ordering::Relaxed).saturating_sub(self.left())

@@ -76,7 +76,8 @@ impl Packer<'_> {
         self.shared.meter.charge(1)?;
         self.shared.charge_from(7, FETCH_COST)?;
         let text = value.as_string().filter(|_| self.shared.meter.level() >= 27);
-        if self.out.len() + text.map_or(0, |text| text.as_bytes().len()) > OUTPUT_MAX {
+        let len = self.out.len() + text.map_or(0, |text| text.as_bytes().len());
+        if len > self.shared.meter.at_most(OUTPUT_MAX) {
             return Err(error_at_caller(self.lua, "the packed value is too large"));
         }
         match value {

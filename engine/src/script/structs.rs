@@ -168,7 +168,9 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Str
                 let Some(part) = string.get(..size) else {
                     return Err(bad_argument(lua, position, "pack", "string too short"));
                 };
-                if out.len() + size > OUTPUT_MAX && shared.meter_from(3).is_some() {
+                if out.len() + size > shared.meter.at_most(OUTPUT_MAX)
+                    && shared.meter_from(3).is_some()
+                {
                     return Err(error_at_caller(lua, "the result is too long"));
                 }
                 out.extend_from_slice(part);

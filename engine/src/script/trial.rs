@@ -12,7 +12,7 @@
 use super::busy::BusyScript;
 use super::host::Host;
 use crate::command::{self, Ctx};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::engine::Engine;
 use crate::growth::Scratch;
 use crate::hash;
@@ -92,7 +92,7 @@ pub struct Trial {
     own_slots: bool,
     now_ms: u64,
     applied_ms: u64,
-    limits: EncodingLimits,
+    limits: EngineLimits,
     hash_seed: u64,
     budget: u64,
     scratch: Scratch,

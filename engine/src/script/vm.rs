@@ -8,15 +8,13 @@ use super::kept::{InterpreterBounds, Kept};
 use super::library;
 use super::meter::{self, Meter, Stop};
 use super::trial::{self, Turns};
+use crate::config::SCRIPT_MEMORY_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
 use mlua::{ChunkMode, Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// What a script may hold, bytes: strings, tables, functions and all that makes them up. The process takes
-/// up to twice as much for a moment.
-pub(super) const MEMORY_MAX: usize = 128 * 1024 * 1024;
 /// Instructions that compiling a script may take. It is not charged to the script: whether it has to be
 /// compiled depends on the replica.
 const COMPILE_BUDGET: u64 = 100_000_000;
@@ -302,7 +300,7 @@ impl Vm {
         super::json::reset(&self.shared.json);
         let is_bounded =
             self.shared.meter.level() >= 21 && !bugs::active(Bug::LibraryHoldsAnything);
-        let memory = if is_bounded { memory_to_load(code.len()) } else { MEMORY_MAX };
+        let memory = if is_bounded { memory_to_load(code.len()) } else { SCRIPT_MEMORY_MAX };
         self.shared.meter.begin(budget, memory, None, None);
         self.shared.host().registering_room = room;
         let registered = self.run_library(sha, code);
@@ -395,13 +393,14 @@ impl Vm {
             turns.set_host(&self.shared.host);
         }
         let work = turns.as_ref().map_or(budget - promised, |_| trial::TURN);
-        self.shared.meter.begin(work, MEMORY_MAX, order, turns);
+        let memory = self.shared.host().limits.script_memory_max;
+        self.shared.meter.begin(work, memory, order, turns);
         let outcome = self.try_run(code, keys, args, reply);
         let place = self.shared.meter.place();
         self.used = self.shared.meter.used();
         if let Some(stop) = self.shared.meter.end() {
             self.spoiled = true;
-            let text = stopped_text(stop, budget, function).into();
+            let text = stopped_text(stop, budget, memory, function).into();
             return Err(Failure { text, place, stopped: Some(stop) });
         }
         self.spoiled |= outcome.is_err();
@@ -468,19 +467,20 @@ impl Vm {
 
 /// What a library of so many bytes may hold while it registers its functions: all shards of a node do that at once.
 fn memory_to_load(code_len: usize) -> usize {
-    ((4 << 20) + 2 * code_len).min(MEMORY_MAX)
+    ((4 << 20) + 2 * code_len).min(SCRIPT_MEMORY_MAX)
 }
 
 /// The error of a script that was ended.
-fn stopped_text(stop: Stop, budget: u64, function: bool) -> String {
+fn stopped_text(stop: Stop, budget: u64, memory: usize, function: bool) -> String {
     match stop {
         Stop::Work => format!(
             "ERR Script stopped after {budget} instructions (script-instructions-max); what it \
              wrote until then stays."
         ),
         Stop::Memory => format!(
-            "ERR Script stopped: it may hold {MEMORY_MAX} bytes of memory; what it wrote until then \
-             stays."
+            "ERR Script stopped: it may hold {memory} bytes of memory{}; what it wrote until then \
+             stays.",
+            if memory < SCRIPT_MEMORY_MAX { " (script-memory-max)" } else { "" }
         ),
         Stop::Order => {
             let command = if function { "FUNCTION" } else { "SCRIPT" };

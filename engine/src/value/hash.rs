@@ -11,7 +11,7 @@ use super::record::Field;
 use super::seen::Seen;
 use super::{Aggregate, PACKED_MAX};
 use crate::abbreviation::Abbreviation;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
 use crate::random::Rng;
@@ -80,7 +80,7 @@ impl Hash {
 
     /// Takes over packed pairs: for loading. `None` if they are not pairs, if a field comes twice,
     /// or if they are over the limits.
-    pub(crate) fn from_packed(packed: Packed, limits: &EncodingLimits) -> Option<Self> {
+    pub(crate) fn from_packed(packed: Packed, limits: &EngineLimits) -> Option<Self> {
         let mut fields: Vec<_> = packed.pairs().map(|(field, _)| field.to_vec()).collect();
         let count = fields.len();
         fields.sort_unstable();
@@ -105,7 +105,7 @@ impl Hash {
     }
 
     /// An equal hash whose encoding and order follow from the fields alone.
-    pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
+    pub(crate) fn made_anew(&self, limits: &EngineLimits) -> Self {
         let mut fields: Vec<_> =
             self.iter_dated().map(|(f, v, at)| (f.to_vec(), v.to_vec(), at)).collect();
         fields.sort_unstable();
@@ -121,7 +121,7 @@ impl Hash {
         &mut self,
         (field, value, deadline): (&[u8], &[u8], Option<u64>),
         seen: &mut Seen,
-        limits: &EncodingLimits,
+        limits: &EngineLimits,
     ) -> bool {
         let fits = self.len() < limits.hash_max_listpack_entries
             && field.len().max(value.len()) <= limits.hash_max_listpack_value;
@@ -197,7 +197,7 @@ impl Hash {
     }
 
     /// Sets a field, which then has no deadline; `true` if it is new.
-    pub(crate) fn set(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
+    pub(crate) fn set(&mut self, field: &[u8], value: &[u8], limits: &EngineLimits) -> bool {
         let max = limits.hash_max_listpack_value;
         if let Some((packed, deadlines)) = self.small() {
             if field.len() <= max && value.len() <= max {

@@ -3,10 +3,9 @@ use crate::random::Rng;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const PACKED: EncodingLimits =
-    EncodingLimits { hash_max_listpack_entries: 1000, ..EncodingLimits::REDIS };
-const TABLE: EncodingLimits =
-    EncodingLimits { hash_max_listpack_entries: 0, ..EncodingLimits::REDIS };
+const PACKED: EngineLimits =
+    EngineLimits { hash_max_listpack_entries: 1000, ..EngineLimits::REDIS };
+const TABLE: EngineLimits = EngineLimits { hash_max_listpack_entries: 0, ..EngineLimits::REDIS };
 
 fn contents(hash: &Hash) -> BTreeMap<Vec<u8>, Vec<u8>> {
     hash.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
@@ -27,7 +26,7 @@ proptest! {
         ]), 0..200,
     )) {
         crate::hash::enter(3);
-        let limits = [&PACKED, &EncodingLimits::REDIS, &TABLE];
+        let limits = [&PACKED, &EngineLimits::REDIS, &TABLE];
         let mut hashes = [(); 3].map(|()| Hash::new());
         let mut model = BTreeMap::new();
         for (op, field, value) in ops {
@@ -74,7 +73,7 @@ proptest! {
         (0u8..8, 0u16..300, prop::option::of(0u64..1000), 0usize..70), 0..400,
     )) {
         crate::hash::enter(3);
-        let limits = [&PACKED, &EncodingLimits::REDIS, &TABLE];
+        let limits = [&PACKED, &EngineLimits::REDIS, &TABLE];
         let mut hashes = [(); 3].map(|()| Hash::new());
         let mut model = Dated::new();
         for (op, number, deadline, len) in ops {
@@ -145,8 +144,8 @@ fn a_deadline_costs_at_most_16_bytes_more() {
         let (mut plain, mut dated) = (Hash::new(), Hash::new());
         for number in 0..FIELDS {
             let (name, value) = (format!("{number:0name$}"), "x".repeat(value));
-            plain.set(name.as_bytes(), value.as_bytes(), &EncodingLimits::REDIS);
-            dated.set(name.as_bytes(), value.as_bytes(), &EncodingLimits::REDIS);
+            plain.set(name.as_bytes(), value.as_bytes(), &EngineLimits::REDIS);
+            dated.set(name.as_bytes(), value.as_bytes(), &EngineLimits::REDIS);
             dated.set_deadline(name.as_bytes(), Some(1_000_000 + number));
         }
         let more = (dated.memory() - plain.memory()) as f64 / FIELDS as f64;
@@ -160,7 +159,7 @@ fn accounts_for_every_byte() {
     for round in 0..3 {
         for field in 0..1000usize {
             let value = vec![b'x'; (field * 7 + round * 31) % 300];
-            hash.set(field.to_string().as_bytes(), &value, &EncodingLimits::REDIS);
+            hash.set(field.to_string().as_bytes(), &value, &EngineLimits::REDIS);
         }
     }
     for field in 0..500 {

@@ -3,7 +3,7 @@
 
 use super::Aggregate;
 use super::packed::{IntText, Item, Packed};
-use crate::config::{EncodingLimits, LIST_ENTRIES_MAX};
+use crate::config::{EngineLimits, LIST_ENTRIES_MAX};
 use crate::digest::Digest;
 use crate::memory::allocated;
 use holdfast_proto::bugs::{self, Bug};
@@ -55,7 +55,7 @@ impl List {
     }
 
     /// An equal list whose encoding follows from the elements alone.
-    pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
+    pub(crate) fn made_anew(&self, limits: &EngineLimits) -> Self {
         let mut list = Self::new();
         self.iter().for_each(|item| list.push(End::Back, item.bytes(&mut IntText::new()), limits));
         list
@@ -73,7 +73,7 @@ impl List {
         self.len() == 0
     }
 
-    pub(crate) fn push(&mut self, end: End, bytes: &[u8], limits: &EncodingLimits) {
+    pub(crate) fn push(&mut self, end: End, bytes: &[u8], limits: &EngineLimits) {
         if let Repr::Packed(packed) = &mut self.0 {
             if fits(packed, bytes, limits) {
                 return packed.push(end, bytes);
@@ -137,7 +137,7 @@ impl List {
     }
 
     /// Replaces the element with this index, which exists.
-    pub(crate) fn set(&mut self, index: usize, bytes: &[u8], limits: &EncodingLimits) {
+    pub(crate) fn set(&mut self, index: usize, bytes: &[u8], limits: &EngineLimits) {
         match &mut self.0 {
             Repr::Packed(packed) if packed.len() == 1 || fits_bytes(packed, bytes, limits) => {
                 let at = packed.seek(index as i64).expect("the caller checked the index");
@@ -161,7 +161,7 @@ impl List {
     }
 
     /// Inserts in front of the element with this index, or at the end.
-    pub(crate) fn insert(&mut self, index: usize, bytes: &[u8], limits: &EncodingLimits) {
+    pub(crate) fn insert(&mut self, index: usize, bytes: &[u8], limits: &EngineLimits) {
         if index == self.len() {
             return self.push(End::Back, bytes, limits);
         }
@@ -328,7 +328,7 @@ impl Nodes {
         None
     }
 
-    fn push(&mut self, end: End, bytes: &[u8], limits: &EncodingLimits) {
+    fn push(&mut self, end: End, bytes: &[u8], limits: &EngineLimits) {
         let node = match end {
             End::Front => 0,
             End::Back => self.nodes.len().saturating_sub(1),
@@ -341,7 +341,7 @@ impl Nodes {
         }
     }
 
-    fn insert(&mut self, index: usize, bytes: &[u8], limits: &EncodingLimits) {
+    fn insert(&mut self, index: usize, bytes: &[u8], limits: &EngineLimits) {
         let (node, at) = self.locate(index).expect("the caller checked the index");
         let position = |packed: &Packed| packed.seek(at as i64).expect("located above");
         if fits(&self.nodes[node].packed, bytes, limits) {
@@ -398,7 +398,7 @@ impl Nodes {
             return;
         }
         let (left, right) = (&self.nodes[boundary - 1].packed, &self.nodes[boundary].packed);
-        if left.byte_len() + right.byte_len() > EncodingLimits::REDIS.list_max_listpack_bytes / 4 {
+        if left.byte_len() + right.byte_len() > EngineLimits::REDIS.list_max_listpack_bytes / 4 {
             return;
         }
         let right = self.remove_node(boundary);
@@ -531,13 +531,13 @@ impl Aggregate for List {
 }
 
 /// Is there room for one more element?
-fn fits(packed: &Packed, bytes: &[u8], limits: &EncodingLimits) -> bool {
+fn fits(packed: &Packed, bytes: &[u8], limits: &EngineLimits) -> bool {
     fits_bytes(packed, bytes, limits)
         && (limits.list_max_listpack_entries == LIST_ENTRIES_MAX
             || packed.len() < limits.list_max_listpack_entries)
 }
 
-fn fits_bytes(packed: &Packed, bytes: &[u8], limits: &EncodingLimits) -> bool {
+fn fits_bytes(packed: &Packed, bytes: &[u8], limits: &EngineLimits) -> bool {
     packed.byte_len() + Packed::cost(bytes) <= limits.list_max_listpack_bytes
 }
 
@@ -548,32 +548,20 @@ fn single(bytes: &[u8]) -> Packed {
 }
 
 fn remove_equal(packed: &mut Packed, item: Item<'_>, limit: usize, end: End) -> usize {
-    let mut removed = 0;
-    match end {
+    let mut found: smallvec::SmallVec<[usize; 8]> = match end {
         End::Front => {
             let mut from = packed.first();
-            while removed < limit
-                && let Some(at) = from.and_then(|from| packed.find(from, item, 1))
-            {
-                packed.remove(at);
-                removed += 1;
-                from = Some(at);
-            }
+            let next = || packed.find(from?, item, 1).inspect(|at| from = packed.next(*at));
+            std::iter::from_fn(next).take(limit).collect()
         }
         End::Back => {
-            let mut from = packed.last();
-            while removed < limit
-                && let Some(at) = from
-            {
-                from = packed.prev(at);
-                if packed.get(at) == item {
-                    packed.remove(at);
-                    removed += 1;
-                }
-            }
+            let all = std::iter::successors(packed.last(), |at| packed.prev(*at));
+            all.filter(|at| packed.get(*at) == item).take(limit).collect()
         }
-    }
-    removed
+    };
+    found.sort_unstable();
+    packed.remove_each(&found);
+    found.len()
 }
 
 #[cfg(test)]
@@ -611,7 +599,7 @@ mod tests {
         fn equals_a_vector(ops in prop::collection::vec(
             (0u8..9, any::<usize>(), 0usize..12, element()), 0..150,
         )) {
-            let limits = EncodingLimits { list_max_listpack_bytes: 200, ..EncodingLimits::REDIS };
+            let limits = EngineLimits { list_max_listpack_bytes: 200, ..EngineLimits::REDIS };
             let mut list = List::new();
             let mut model: Vec<Vec<u8>> = Vec::new();
             for (op, at, count, bytes) in ops {

@@ -6,9 +6,9 @@ use super::hash::Hash;
 use super::list::{End, List};
 use super::set::Set;
 use super::zset::ZSet;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 
-const LIMITS: &EncodingLimits = &EncodingLimits::REDIS;
+const LIMITS: &EngineLimits = &EngineLimits::REDIS;
 const BIG: usize = 100_000;
 
 fn per_element(name: &str, memory: usize, count: usize, redis: f64) {

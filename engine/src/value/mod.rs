@@ -24,7 +24,7 @@ pub mod zset;
 #[cfg(test)]
 mod memory_tests;
 
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use hash::Hash;
 use holdfast_proto::parameters::PACKED_ENTRIES_MAX;
@@ -118,7 +118,7 @@ impl ValueMut<'_> {
     }
 
     /// Gives a hash, set or sorted set the encoding that follows from its content.
-    pub(crate) fn pack(&mut self, limits: &EncodingLimits) {
+    pub(crate) fn pack(&mut self, limits: &EngineLimits) {
         match self {
             Self::Hash(hash) => **hash = hash.made_anew(limits),
             Self::Set(set) => **set = set.made_anew(limits),
@@ -176,7 +176,7 @@ impl ValueRef<'_> {
     }
 
     /// An equal value whose encoding and order follow from its content alone.
-    pub(crate) fn made_anew(self, limits: &EncodingLimits) -> Value {
+    pub(crate) fn made_anew(self, limits: &EngineLimits) -> Value {
         match self {
             Self::List(list) => Value::List(list.made_anew(limits)),
             Self::Set(set) => Value::Set(set.made_anew(limits)),

@@ -87,7 +87,7 @@ impl<K: Copy> Ordered<K> {
         assert!(rank <= self.len);
         let before = self.root.own_memory();
         let mut added = 0isize;
-        let split = self.root.insert(rank, key, &mut added);
+        let split = self.root.insert(rank, key, rank == self.len, &mut added);
         self.len += 1;
         if let Some(right) = split {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(2)));
@@ -192,7 +192,13 @@ impl<K: Copy> Ordered<K> {
 impl<K: Copy> Node<K> {
     /// Inserts at `rank`; returns the right half if the node had to be split. `added` grows by the
     /// memory of nodes other than this one.
-    fn insert(&mut self, mut rank: usize, key: K, added: &mut isize) -> Option<Child<K>> {
+    fn insert(
+        &mut self,
+        mut rank: usize,
+        key: K,
+        is_last: bool,
+        added: &mut isize,
+    ) -> Option<Child<K>> {
         match self {
             Self::Leaf(keys) => {
                 if keys.len() < FANOUT {
@@ -202,7 +208,7 @@ impl<K: Copy> Node<K> {
                     keys.insert(rank, key);
                     return None;
                 }
-                let mut right = split(keys, rank);
+                let mut right = split(keys, is_last);
                 if rank > keys.len() || (rank == keys.len() && right.is_empty()) {
                     right.insert(rank - keys.len(), key);
                 } else {
@@ -217,7 +223,7 @@ impl<K: Copy> Node<K> {
                 let index = child_of(children, &mut rank, true);
                 let child = &mut children[index];
                 *added -= child.node.own_memory() as isize;
-                let new = child.node.insert(rank, key, added);
+                let new = child.node.insert(rank, key, is_last, added);
                 *added += child.node.own_memory() as isize;
                 child.first = child.node.first_key();
                 child.count += 1;
@@ -227,7 +233,7 @@ impl<K: Copy> Node<K> {
                     children.insert(index + 1, new);
                     return None;
                 }
-                let mut right = split(children, index + 1);
+                let mut right = split(children, is_last);
                 if index + 1 > children.len() || right.is_empty() {
                     right.insert(index + 1 - children.len(), new);
                 } else {
@@ -305,10 +311,10 @@ fn child_of<K>(children: &[Child<K>], rank: &mut usize, insertion: bool) -> usiz
     unreachable!("a rank is below the count of its node")
 }
 
-/// Takes the right half of a full node; nothing if the insertion is at its end, so that appending
-/// leaves full nodes behind.
-fn split<T>(full: &mut Vec<T>, at: usize) -> Vec<T> {
-    let keep = if at == full.len() { full.len() } else { full.len() / 2 };
+/// Takes the right half of a full node; nothing for what `is_last` of the whole sequence, so that appending
+/// leaves full nodes behind. Elsewhere the next key may come to the same place, and would get a node of its own too.
+fn split<T>(full: &mut Vec<T>, is_last: bool) -> Vec<T> {
+    let keep = if is_last { full.len() } else { full.len() / 2 };
     let mut right = Vec::with_capacity((full.len() - keep + GROWTH).min(FANOUT));
     right.extend(full.drain(keep..));
     full.shrink_to(keep + GROWTH);
@@ -417,6 +423,13 @@ mod tests {
         assert_eq!(ordered.len(), 100_000);
         let per_key = ordered.memory() as f64 / 100_000.0;
         assert!(per_key < 18.0, "{per_key} bytes per 16-byte key");
+    }
+
+    #[test]
+    fn keys_that_come_one_in_front_of_the_other_behind_a_full_leaf_share_leaves() {
+        let mut ordered = Ordered::from_sorted((0..2 * FANOUT).map(|key| (key, key)));
+        (0..100_000).for_each(|_| ordered.insert_at(FANOUT, (FANOUT, 0)));
+        assert!(ordered.memory() < 100_000 * 30, "{}", ordered.memory());
     }
 
     #[test]

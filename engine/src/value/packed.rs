@@ -235,6 +235,19 @@ impl Packed {
         self.add_to_count(-(removed as i64));
     }
 
+    /// Removes the elements at these ascending positions, in one pass.
+    pub(crate) fn remove_each(&mut self, positions: &[usize]) {
+        let Some(&first) = positions.first() else { return };
+        let (mut to, mut from) = (first, first);
+        for &at in positions {
+            let after = self.skip(at);
+            self.0.copy_within(from..at, to);
+            (to, from) = (to + at - from, after);
+        }
+        self.0.splice(to, from - to, 0);
+        self.add_to_count(-(positions.len() as i64));
+    }
+
     /// Moves all elements from `at` on into a new sequence.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let mut tail = Self::new();

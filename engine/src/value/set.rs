@@ -7,7 +7,7 @@ use super::pick::{self, Candidates};
 use super::record::Member;
 use super::seen::Seen;
 use super::{Aggregate, PACKED_MAX};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
 use crate::num::parse_i64;
@@ -57,7 +57,7 @@ impl Set {
     }
 
     /// An equal set whose encoding and order follow from the members alone.
-    pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
+    pub(crate) fn made_anew(&self, limits: &EngineLimits) -> Self {
         let mut members: Vec<_> = self.iter().map(Item::to_vec).collect();
         members.sort_unstable();
         let (mut set, mut seen) = (Self::new(), Seen::new());
@@ -68,7 +68,7 @@ impl Set {
     }
 
     /// As [`Set::add`], for a set all of whose members came so.
-    pub(crate) fn load(&mut self, member: &[u8], seen: &mut Seen, limits: &EncodingLimits) -> bool {
+    pub(crate) fn load(&mut self, member: &[u8], seen: &mut Seen, limits: &EngineLimits) -> bool {
         if !self.is_table()
             && seen.is_new(member)
             && let Repr::Packed(packed) = &mut self.0
@@ -124,7 +124,7 @@ impl Set {
     }
 
     /// Adds a member; `false` if it was there.
-    pub(crate) fn add(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
+    pub(crate) fn add(&mut self, member: &[u8], limits: &EngineLimits) -> bool {
         loop {
             match &mut self.0 {
                 Repr::Ints(ints) => match parse_i64(member) {
@@ -248,7 +248,7 @@ impl Set {
     }
 
     /// The integers get company that is none.
-    fn leave_ints(&mut self, member: &[u8], limits: &EncodingLimits) {
+    fn leave_ints(&mut self, member: &[u8], limits: &EngineLimits) {
         let Repr::Ints(ints) = &self.0 else { return };
         let fits = ints.len() < limits.set_max_listpack_entries
             && member.len() <= limits.set_max_listpack_value
@@ -345,17 +345,17 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    const TABLE: EncodingLimits = EncodingLimits {
+    const TABLE: EngineLimits = EngineLimits {
         set_max_intset_entries: 0,
         set_max_listpack_entries: 0,
-        ..EncodingLimits::REDIS
+        ..EngineLimits::REDIS
     };
-    const PACKED: EncodingLimits =
-        EncodingLimits { set_max_listpack_entries: 5000, ..EncodingLimits::REDIS };
-    const SMALL: EncodingLimits = EncodingLimits {
+    const PACKED: EngineLimits =
+        EngineLimits { set_max_listpack_entries: 5000, ..EngineLimits::REDIS };
+    const SMALL: EngineLimits = EngineLimits {
         set_max_intset_entries: 20,
         set_max_listpack_entries: 30,
-        ..EncodingLimits::REDIS
+        ..EngineLimits::REDIS
     };
 
     fn contents(set: &Set) -> BTreeSet<Vec<u8>> {
@@ -378,7 +378,7 @@ mod tests {
             take in 0usize..20,
         ) {
             crate::hash::enter(3);
-            let limits = [&EncodingLimits::REDIS, &PACKED, &SMALL, &TABLE];
+            let limits = [&EngineLimits::REDIS, &PACKED, &SMALL, &TABLE];
             let mut sets = [(); 4].map(|()| Set::new());
             let mut model = BTreeSet::new();
             for (op, member) in ops {
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn encodings_follow_redis() {
-        let limits = &EncodingLimits::REDIS;
+        let limits = &EngineLimits::REDIS;
         let mut set = Set::new();
         for member in 0..512 {
             set.add(member.to_string().as_bytes(), limits);

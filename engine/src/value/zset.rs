@@ -9,7 +9,7 @@ use super::ordered::Ordered;
 use super::packed::{IntText, Item, Packed};
 use super::record::{Scored, ScoredPointer};
 use super::{Aggregate, PACKED_MAX};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
 use crate::num;
@@ -82,7 +82,7 @@ impl ZSet {
 
     /// Takes over packed pairs: for loading. `None` if they are not pairs of members and scores in
     /// order, if a member comes twice, or if they are over the limits.
-    pub(crate) fn from_packed(packed: Packed, limits: &EncodingLimits) -> Option<Self> {
+    pub(crate) fn from_packed(packed: Packed, limits: &EngineLimits) -> Option<Self> {
         /// Scores count nothing towards what a command may add.
         const SCORE_LEN_MAX: usize = 64;
         if !packed.len().is_multiple_of(2) || packed.len() / 2 > limits.zset_max_listpack_entries {
@@ -121,7 +121,7 @@ impl ZSet {
     }
 
     /// An equal sorted set whose encoding follows from the members alone.
-    pub(crate) fn made_anew(&self, limits: &EncodingLimits) -> Self {
+    pub(crate) fn made_anew(&self, limits: &EngineLimits) -> Self {
         let mut zset = Self::new();
         for (member, score) in self.iter() {
             zset.append(member.bytes(&mut IntText::new()), score, limits);
@@ -149,12 +149,7 @@ impl ZSet {
     }
 
     /// Sets the score of a member, which is not NaN.
-    pub(crate) fn insert(
-        &mut self,
-        member: &[u8],
-        score: f64,
-        limits: &EncodingLimits,
-    ) -> Inserted {
+    pub(crate) fn insert(&mut self, member: &[u8], score: f64, limits: &EngineLimits) -> Inserted {
         debug_assert!(!score.is_nan());
         let score = if score == 0.0 { 0.0 } else { score };
         if let Repr::Packed(packed) = &mut self.0 {
@@ -177,7 +172,7 @@ impl ZSet {
     }
 
     /// As [`ZSet::insert`] for a new member that comes after all others, without a look at those.
-    pub(crate) fn append(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) {
+    pub(crate) fn append(&mut self, member: &[u8], score: f64, limits: &EngineLimits) {
         let score = if score == 0.0 { 0.0 } else { score };
         match &mut self.0 {
             Repr::Packed(packed)

@@ -2,10 +2,9 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const PACKED: EncodingLimits =
-    EncodingLimits { zset_max_listpack_entries: 5000, ..EncodingLimits::REDIS };
-const BIG: EncodingLimits =
-    EncodingLimits { zset_max_listpack_entries: 0, ..EncodingLimits::REDIS };
+const PACKED: EngineLimits =
+    EngineLimits { zset_max_listpack_entries: 5000, ..EngineLimits::REDIS };
+const BIG: EngineLimits = EngineLimits { zset_max_listpack_entries: 0, ..EngineLimits::REDIS };
 
 type Model = BTreeMap<Vec<u8>, f64>;
 
@@ -79,7 +78,7 @@ proptest! {
         (from, count, reverse) in (0usize..80, 0usize..80, any::<bool>()),
     ) {
         crate::hash::enter(3);
-        let limits = [&EncodingLimits::REDIS, &PACKED, &BIG];
+        let limits = [&EngineLimits::REDIS, &PACKED, &BIG];
         let mut zsets = [(); 3].map(|()| ZSet::new());
         let mut model = Model::new();
         for (op, member, score) in ops {
@@ -170,7 +169,7 @@ proptest! {
 
 #[test]
 fn a_packed_set_is_checked_when_it_is_taken_over() {
-    let limits = &EncodingLimits::REDIS;
+    let limits = &EngineLimits::REDIS;
     let packed = |elements: &[&str]| {
         let mut packed = Packed::new();
         elements.iter().for_each(|element| packed.push_back(element.as_bytes()));

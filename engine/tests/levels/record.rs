@@ -4,7 +4,7 @@
 use super::grammar::{Args, Family, Generator, families};
 use super::rng::Rng;
 use super::{Recording, Replica};
-use holdfast_engine::{AuditPosition, DueFields, EncodingLimits, LEVEL, NO_GROWTH};
+use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LEVEL, NO_GROWTH};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
@@ -267,9 +267,12 @@ impl Primary {
             3 => (RecordOp::Tick, Vec::new()),
             4 => {
                 let hash_max_listpack_entries = self.rng.below(20);
-                let limits =
-                    EncodingLimits { hash_max_listpack_entries, ..EncodingLimits::default() };
-                (RecordOp::SetLimits, limits.to_bytes().to_vec())
+                let limits = EngineLimits {
+                    hash_max_listpack_entries,
+                    script_memory_max: (hash_max_listpack_entries + 1) << 23,
+                    ..EngineLimits::default()
+                };
+                (RecordOp::SetLimits, limits.to_bytes())
             }
             _ => {
                 let position = AuditPosition::default().to_bytes();

@@ -43,7 +43,7 @@ use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind, StoredState};
-use holdfast_engine::{EncodingLimits, Engine, EngineConfig, Lookahead, Outcomes, Watched};
+use holdfast_engine::{Engine, EngineConfig, EngineLimits, Lookahead, Outcomes, Watched};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::bugs;
@@ -135,7 +135,7 @@ pub(crate) struct Executor {
     /// `notify-keyspace-events`, as far as anybody can hear of them.
     events: EventClasses,
     /// Of encodings, by the settings; the log has them when the primary has seen to it.
-    limits: EncodingLimits,
+    limits: EngineLimits,
     /// Who read what, for client tracking.
     tracked: Tracked,
     /// For subscribers' patterns, until the next duties.
@@ -192,7 +192,7 @@ impl Executor {
             slot_usage: SlotUsage::default(),
             settings: ClusterSettings::default(),
             events: EventClasses::default(),
-            limits: EncodingLimits::default(),
+            limits: EngineLimits::default(),
             tracked: Tracked::default(),
             matching: Allowance::default(),
             pile: publish::Pile::default(),
@@ -728,7 +728,7 @@ impl Executor {
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.checkpoint.configure(spec, &self.settings.rdb_save_points);
         self.configure_memory(spec.memory_divisor());
-        self.limits = EncodingLimits::of_settings(&self.settings);
+        self.limits = EngineLimits::of_settings(&self.settings, None);
         self.events = self.settings.notify_keyspace_events.effective();
         self.watch();
     }

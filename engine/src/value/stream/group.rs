@@ -514,7 +514,8 @@ impl Groups {
         self.list.iter()
     }
 
-    fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
+    /// Where the group is, or would be. That holds until one comes or goes.
+    pub(crate) fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
         self.list.binary_search_by(|group| (*group.name).cmp(name))
     }
 
@@ -523,13 +524,17 @@ impl Groups {
     }
 
     pub(crate) fn get_mut(&mut self, name: &[u8]) -> Option<GroupMut<'_>> {
-        let at = self.place_of(name).ok()?;
+        Some(self.at_mut(self.place_of(name).ok()?))
+    }
+
+    /// By [its place](Self::place_of), for what would compare a long name again and again.
+    pub(super) fn at_mut(&mut self, at: usize) -> GroupMut<'_> {
         let group = &mut self.list[at];
         let before = group.memory();
         if std::mem::replace(&mut group.setbacks, self.setbacks) != self.setbacks {
             group.turns = None;
         }
-        Some(GroupMut { before, group, total: &mut self.memory })
+        GroupMut { before, group, total: &mut self.memory }
     }
 
     /// The log may get entries that are pending already.

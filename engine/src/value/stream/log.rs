@@ -2,10 +2,10 @@
 
 use super::id::StreamId;
 use super::node::{Entry, Node};
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How an entry's id is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) enum TrimUntil {
 
 impl Trim {
     /// The limit of `~` without LIMIT: a hundred nodes, within bounds (`streamParseAddOrTrimArgsOrReply`).
-    pub(crate) fn default_limit(limits: &EncodingLimits) -> u64 {
+    pub(crate) fn default_limit(limits: &EngineLimits) -> u64 {
         match 100 * limits.stream_node_max_entries as u64 {
             0 => 10_000,
             limit => limit.min(1_000_000),
@@ -110,7 +110,7 @@ impl Log {
     }
 
     /// Appends an entry of alternating fields and values, with an id from [`Log::next_id`].
-    pub(crate) fn append(&mut self, id: StreamId, pairs: &[&[u8]], limits: &EncodingLimits) {
+    pub(crate) fn append(&mut self, id: StreamId, pairs: &[&[u8]], limits: &EngineLimits) {
         self.forget_deleted_from(id);
         let bytes = pairs.iter().map(|text| text.len()).sum();
         match self.nodes.back_mut().filter(|node| !node.is_full_for(bytes, limits)) {
@@ -152,30 +152,38 @@ impl Log {
 
     /// Removes entries by id; returns how many there were (XDEL).
     pub(crate) fn delete(&mut self, ids: &[StreamId]) -> u64 {
-        let mut deleted = 0;
-        let mut first_gone = false;
-        for &id in ids {
-            if self.delete_one(id) {
-                first_gone |= id == self.first_id;
-                self.max_deleted_id = self.max_deleted_id.max(id);
-                deleted += 1;
-            }
-        }
-        if first_gone || self.len == 0 {
-            self.find_first_id();
-        }
-        deleted
+        self.delete_each(ids).into_iter().map(u64::from).sum()
     }
 
-    fn delete_one(&mut self, id: StreamId) -> bool {
-        let Some(at) = self.node_of(id) else { return false };
+    /// The same; tells of each whether it was there.
+    pub(crate) fn delete_each(&mut self, ids: &[StreamId]) -> Vec<bool> {
+        let (mut emptied, mut first_gone) = (BTreeSet::new(), false);
+        let mut delete = |id| {
+            let was_there = self.delete_one(id, &mut emptied);
+            if was_there {
+                first_gone |= id == self.first_id;
+                self.max_deleted_id = self.max_deleted_id.max(id);
+            }
+            was_there
+        };
+        let found = ids.iter().map(|id| delete(*id)).collect();
+        self.drop_nodes(&emptied);
+        if first_gone || self.len == 0 && !ids.is_empty() {
+            self.find_first_id();
+        }
+        found
+    }
+
+    /// A node goes with its last entry: its place is added to `emptied`, for [`Self::drop_nodes`].
+    fn delete_one(&mut self, id: StreamId, emptied: &mut BTreeSet<usize>) -> bool {
+        let Some(at) = self.node_of(id).filter(|at| !emptied.contains(at)) else { return false };
         let node = &mut self.nodes[at];
         if node.head().live == 1 {
             if !node.entries().any(|entry| entry.id == id && !entry.is_deleted()) {
                 return false;
             }
             self.nodes_memory -= node.memory();
-            self.nodes.remove(at);
+            emptied.insert(at);
         } else {
             self.nodes_memory -= node.memory();
             let deleted = node.delete(id);
@@ -186,6 +194,16 @@ impl Log {
         }
         self.len -= 1;
         true
+    }
+
+    /// Many go in one pass: each would move those in front of it or behind it.
+    fn drop_nodes(&mut self, places: &BTreeSet<usize>) {
+        const FEW: usize = 64;
+        if places.len() <= FEW {
+            return places.iter().rev().for_each(|at| drop(self.nodes.remove(*at)));
+        }
+        let (mut all, mut places) = (0.., places.iter().copied().peekable());
+        self.nodes.retain(|_| all.next().is_some_and(|at| places.next_if_eq(&at).is_none()));
     }
 
     /// Shortens the stream from the front; returns how many entries went.
@@ -241,9 +259,10 @@ impl Log {
         trim: Trim,
         mut may_go: impl FnMut(StreamId) -> bool,
     ) -> u64 {
-        let (mut removed, mut at) = (0, 0);
-        while let Some(node) = self.nodes.get(at) {
-            let (first, live) = (node.first(), node.head().live);
+        let (mut removed, mut emptied) = (0, BTreeSet::new());
+        for at in 0..self.nodes.len() {
+            let node = &self.nodes[at];
+            let live = node.head().live;
             if trim.limit > 0 && removed + live > trim.limit {
                 break;
             }
@@ -260,16 +279,15 @@ impl Log {
                 if enough {
                     break;
                 }
-                if may_go(id) && self.delete_one(id) {
+                if may_go(id) && self.delete_one(id, &mut emptied) {
                     removed += 1;
                 }
             }
             if !to_the_end {
                 break;
             }
-            // A node goes with its last entry.
-            at += usize::from(self.nodes.get(at).is_some_and(|node| node.first() == first));
         }
+        self.drop_nodes(&emptied);
         if removed > 0 {
             self.find_first_id();
         }

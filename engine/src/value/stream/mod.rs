@@ -105,17 +105,39 @@ impl Stream {
         }
     }
 
-    /// Deletes an entry; `None`: it stays. Otherwise whether it was there.
-    pub(crate) fn delete(&mut self, id: StreamId, references: References) -> Option<bool> {
-        if let Some(groups) = &mut self.groups {
-            match references {
-                References::Keep => {}
-                References::Delete => groups.forget(id),
-                References::Heed if groups.refer_to(id) => return None,
-                References::Heed => {}
+    /// Deletes entries. For each `None` if it stays, otherwise whether it was there. `acknowledged`: the place of a group
+    /// that confirms them first; what is not pending there counts as not there, and what is as there.
+    pub(crate) fn delete(
+        &mut self,
+        ids: &[StreamId],
+        references: References,
+        acknowledged: Option<usize>,
+    ) -> Vec<Option<bool>> {
+        let mut going = Vec::new();
+        let mut answers = vec![Some(true); ids.len()];
+        for (at, &id) in ids.iter().enumerate() {
+            if let Some(groups) = &mut self.groups {
+                if acknowledged.is_some_and(|place| !groups.at_mut(place).remove_pending(id)) {
+                    answers[at] = Some(false);
+                    continue;
+                }
+                match references {
+                    References::Keep => {}
+                    References::Delete => groups.forget(id),
+                    References::Heed if groups.refer_to(id) => {
+                        answers[at] = None;
+                        continue;
+                    }
+                    References::Heed => {}
+                }
             }
+            going.push(at);
         }
-        Some(self.log.delete(&[id]) > 0)
+        let found = self.log.delete_each(&going.iter().map(|at| ids[*at]).collect::<Vec<_>>());
+        for (at, was_there) in going.into_iter().zip(found) {
+            answers[at] = Some(was_there || acknowledged.is_some());
+        }
+        answers
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<&group::Group> {

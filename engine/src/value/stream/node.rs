@@ -8,7 +8,7 @@
 //! walking backwards. Deleted entries stay and are flagged.
 
 use super::id::StreamId;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::value::packed::{Item, Packed};
 
 const DELETED: i64 = 1;
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// Whether an entry of so many bytes goes to a new node. A limit of 0 is none.
-    pub(crate) fn is_full_for(&self, bytes: usize, limits: &EncodingLimits) -> bool {
+    pub(crate) fn is_full_for(&self, bytes: usize, limits: &EngineLimits) -> bool {
         /// At the most. Redis goes up to 1 GiB; a node is moved and searched as a whole.
         const BYTES_MAX: usize = 1024 * 1024;
         let bytes_max = match limits.stream_node_max_bytes {

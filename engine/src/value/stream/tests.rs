@@ -4,7 +4,7 @@ use super::group::{Group, Pending};
 use super::log::{Log, Trim, TrimUntil};
 use super::node::Node;
 use super::*;
-use crate::config::EncodingLimits;
+use crate::config::EngineLimits;
 use crate::value::packed::{Item, Packed};
 use proptest::prelude::*;
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ fn contents(log: &Log) -> Model {
 
 fn append(log: &mut Log, at: StreamId, pairs: &[Vec<u8>]) {
     let pairs: Vec<&[u8]> = pairs.iter().map(Vec::as_slice).collect();
-    log.append(at, &pairs, &EncodingLimits::REDIS);
+    log.append(at, &pairs, &EngineLimits::REDIS);
 }
 
 #[derive(Clone, Debug)]
