@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
+use holdfast_proto::frame::UnblockReason;
 use holdfast_proto::frame::push;
 use holdfast_proto::internal;
 use holdfast_proto::resp::{RawRequest, parse_array};
@@ -337,7 +338,7 @@ impl WorkerCore {
         let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
         let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
         if spec.is_some_and(is_forbidden) {
-            self.upstream.release_now_or_when_blocked(handle);
+            self.upstream.unblock_now_or_when_blocked(handle, UnblockReason::Released);
         }
     }
 

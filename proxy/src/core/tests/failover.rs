@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::respond::{ENDS_PRIMARIES, OUTCOME_UNKNOWN, SHARD_DOWN};
-use holdfast_proto::frame::{Predecessor, RecordOp, UnblockReason};
+use holdfast_proto::frame::Predecessor;
 
 /// Error words after which some client library sends the command again by itself.
 const RENEW: Action = Action::RenewSession { expired: WorkerId(9) };
@@ -215,6 +215,65 @@ fn past_the_deadline_errors_say_what_is_known() {
     world.reply(1, &again[0], "+PONG\r\n");
     world.reply(1, &again[1], ":1\r\n");
     assert_eq!(world.told(client), ":1\r\n");
+}
+
+#[test]
+fn a_proxy_that_has_stood_still_looks_before_it_gives_up() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.pass(100, &[0, 1, 2]);
+    world.send(client, "INCR a");
+    world.disconnect(0);
+    world.pass(6_000, &[1, 2]);
+    world.now_ms += 5_000;
+    world.pass(2_900, &[1, 2]);
+    assert_eq!(world.told(client), "");
+    // Not for good.
+    world.now_ms += 2_000;
+    world.pass(20, &[1, 2]);
+    assert_eq!(world.told(client), format!("-{OUTCOME_UNKNOWN}\r\n"));
+}
+
+#[test]
+fn no_write_of_a_client_that_has_left_is_sent_again_without_the_one_before() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "SET a 1\nSET a 2");
+    let sent = world.received(0);
+    world.core.client_gone(client, world.now());
+    world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
+    world.gap(0, &sent[1], 1);
+    world.primary_is(1, 1, 2);
+    assert_eq!(texts(&world.received(1)), ["PING", "PING"]);
+}
+
+#[test]
+fn a_former_primary_does_not_tell_what_the_shard_has_lost() {
+    let mut world = World::new(1);
+    let (first, second) = (world.client(), world.client());
+    world.send(first, "SET a 1");
+    world.send(second, "EVAL x 1 b\nSET a 2");
+    let sent = world.received(0);
+    world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
+    world.answer(0, sent[1].tag(), AnswerStatus::Busy, holdfast_proto::frame::RUNS_LONG);
+    world.primary_is(1, 1, 2);
+    let again = world.received(1);
+    world.reply(1, &again[0], "+OK\r\n");
+    world.gap(0, &sent[2], 1);
+    assert!(!world.take_actions().contains(&RENEW));
+}
+
+#[test]
+fn an_outage_that_is_over_does_not_end_a_long_script() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.primary_is(1, 1, 2);
+    world.pass(20_000, &[0, 1, 2]);
+    world.send(client, "EVAL x 1 a");
+    let sent = world.received_one(1);
+    world.answer(1, sent.tag(), AnswerStatus::Busy, holdfast_proto::frame::RUNS_LONG);
+    world.pass(12_000, &[0, 1, 2]);
+    assert_eq!(world.told(client), "");
 }
 
 /// It leads and cannot commit, or its executor has long to go.
@@ -553,109 +612,6 @@ fn full_disks_of_a_former_term_refuse_no_writes() {
     world.primary_is(0, 1, term);
     world.send(client, "INCR a");
     assert_eq!(texts(&world.received(0)), ["INCR a"]);
-}
-
-#[test]
-fn a_blocked_command_survives_a_failover() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "BLPOP q 0\nPING");
-    let sent = world.received_one(0);
-    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
-    world.pass(20_000, &[0, 1, 2]);
-    assert_eq!(world.told(client), "", "what follows a blocking command waits");
-    world.disconnect(0);
-    world.primary_is(1, 1, 2);
-    let again = world.received_one(1);
-    assert_eq!((again.text().as_str(), again.seq()), ("BLPOP q 0", 1));
-    assert_eq!(again.header().first_unacked, 1);
-    world.answer(1, again.tag(), AnswerStatus::Blocked, b"");
-    // Other writes of the lane acknowledge beyond it.
-    let other = world.client();
-    world.send(other, "LPUSH q x");
-    let push = world.received_one(1);
-    assert_eq!((push.seq(), push.header().first_unacked), (2, 2));
-    world.reply(1, &again, "*2\r\n$1\r\nq\r\n$1\r\nx\r\n");
-    assert_eq!(world.told(client), "*2\r\n$1\r\nq\r\n$1\r\nx\r\n+PONG\r\n");
-    // The kept reply is released.
-    let release = world.received_one(1).header();
-    assert_eq!((release.op, release.seq), (RecordOp::Unblock, 3));
-}
-
-#[test]
-fn a_blocking_command_that_is_given_up_waits_no_more() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "BLPOP q 0");
-    world.received_one(0);
-    world.disconnect(0);
-    world.pass(11_000, &[1, 2]);
-    assert!(world.told(client).starts_with("-OUTCOMEUNKNOWN"));
-    world.primary_is(1, 1, 2);
-    assert_eq!(world.received(1).last().unwrap().header().op, RecordOp::Unblock);
-}
-
-#[test]
-fn a_blocked_client_that_leaves_is_taken_off_the_queue() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "BLPOP q 0");
-    let sent = world.received_one(0);
-    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
-    let now = world.now();
-    world.core.client_gone(client, now);
-    let Received::Write { header, body, .. } = world.received_one(0) else { panic!() };
-    assert_eq!((header.op, header.seq), (RecordOp::Unblock, 2));
-    assert_eq!(&body[..8], 1u64.to_le_bytes());
-    assert_eq!(body[8], UnblockReason::Gone as u8);
-}
-
-#[test]
-fn a_client_that_leaves_before_blocked_is_known_is_taken_off_too() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "BLPOP q 0");
-    world.received_one(0);
-    let now = world.now();
-    world.core.client_gone(client, now);
-    // At once: what is pushed from now on is not for it.
-    let Received::Write { header, body, .. } = world.received_one(0) else { panic!() };
-    assert_eq!((header.op, header.seq, body[8]), (RecordOp::Unblock, 2, UnblockReason::Gone as u8));
-    assert_eq!(&body[..8], 1u64.to_le_bytes());
-    // Both are sent again if the primary dies, in order.
-    world.disconnect(0);
-    world.primary_is(1, 1, 2);
-    let again = world.received(1);
-    assert_eq!(again.iter().map(Received::seq).collect::<Vec<_>>(), [1, 2]);
-    world.answer(1, again[0].tag(), AnswerStatus::Blocked, b"");
-    world.reply(1, &again[1], ":1\r\n");
-    assert_eq!(world.core.stats().requests_unanswered, 0);
-}
-
-#[test]
-fn client_unblock_reaches_the_shard() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "CLIENT ID");
-    let id = world.told(client).trim_start_matches(':').trim().to_owned();
-    world.send(client, "BLPOP q 0");
-    let sent = world.received_one(0);
-    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
-    let other = world.client();
-    world.send(other, &format!("CLIENT UNBLOCK {id} ERROR\nCLIENT UNBLOCK 1"));
-    assert_eq!(world.told(other), ":1\r\n:0\r\n");
-    let Received::Write { body, .. } = world.received_one(0) else { panic!() };
-    assert_eq!(body[8], UnblockReason::Error as u8);
-    world.reply(0, &sent, "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n");
-    assert!(world.told(client).starts_with("-UNBLOCKED"));
-    world.received(0);
-    // As if its time were over, which it is not.
-    world.send(client, "BLPOP q 0");
-    let sent = world.received_one(0);
-    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
-    world.send(other, &format!("CLIENT UNBLOCK {id}"));
-    let Received::Write { body, .. } = world.received_one(0) else { panic!() };
-    assert_eq!(body[8], UnblockReason::Released as u8);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The core against scripted nodes: no sockets, a clock that the test moves.
 
 mod acl;
+mod blocked;
 mod budget;
 mod commands;
 mod failover;

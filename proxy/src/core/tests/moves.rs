@@ -241,6 +241,19 @@ fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
 }
 
 #[test]
+fn a_wait_that_is_under_way_when_a_rule_takes_its_key_elsewhere_is_ended() {
+    let (mut world, client, [key, _]) = resharding();
+    world.send(client, &format!("BLPOP {key} 0"));
+    let sent = world.received_one(0);
+    let mut topology = (*world.core.topology).clone();
+    let rules = ("colocation-rules".to_owned(), "database 0 slot 16383".to_owned());
+    topology.spec.as_mut().unwrap().settings.extend([rules]);
+    world.core.topology(Arc::new(topology), world.now());
+    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
+    assert_eq!(world.received_one(0).header().op, holdfast_proto::frame::RecordOp::Unblock);
+}
+
+#[test]
 fn a_wait_whose_client_has_left_is_not_sent_again_after_a_move() {
     let (mut world, client, [key, _]) = resharding();
     world.send(client, &format!("BLPOP {key} 0"));

@@ -96,11 +96,11 @@ impl Upstream {
             }
             AnswerStatus::Blocked => {
                 let shard = self.requests.get(index).shard;
-                self.note_blocked(index);
+                self.note_blocked(index, link);
                 self.note_alive(shard, link);
             }
             AnswerStatus::NotPrimary => self.handle_not_primary(index, link, payload),
-            AnswerStatus::Gap => self.handle_gap(index, payload),
+            AnswerStatus::Gap => self.handle_gap(index, link, payload),
             AnswerStatus::SessionExpired => self.handle_session_expired(index),
             AnswerStatus::Busy => {
                 if payload == RUNS_LONG
@@ -108,13 +108,15 @@ impl Upstream {
                 {
                     self.long_scripts += 1;
                 }
-                self.drop_if_abandoned_wait(index);
                 self.wait_and_pause(index, BUSY_PAUSE_US);
+                if payload == RUNS_LONG {
+                    // Or an outage that is long over would end it at the hold deadline.
+                    self.note_alive(self.requests.get(index).shard, link);
+                }
             }
             AnswerStatus::Moving => {
                 self.note_alive(self.requests.get(index).shard, link);
                 if self.requests.of_tag(tag).is_some() {
-                    self.drop_if_abandoned_wait(index);
                     self.retry_later(index);
                 }
             }
@@ -177,19 +179,24 @@ impl Upstream {
         }
     }
 
-    fn handle_gap(&mut self, index: RequestIndex, payload: &[u8]) {
+    fn handle_gap(&mut self, index: RequestIndex, link: LinkIndex, payload: &[u8]) {
         let next = words::<1>(payload).map_or(0, |[next]| next);
         let request = self.requests.get_mut(index);
         request.progress = Progress::Waiting;
         let (slot, worker, shard) = (request.slot, request.worker, request.shard);
         let oldest = self.requests.first_unacked(&self.lanes, slot);
-        if worker == self.lanes.worker && next < oldest {
+        if worker == self.lanes.worker && next < oldest && !self.is_former_primary(shard, link) {
             // The shard has forgotten writes that it answered: its lanes are not ours any more.
             tracing::error!(%slot, next, oldest, "shard lost writes that it had answered");
             self.renew_session();
             return;
         }
         self.pause(shard, GAP_PAUSE_US);
+    }
+
+    /// What comes from there may be from before all that the present one has answered.
+    pub(super) fn is_former_primary(&self, shard: ShardIndex, link: LinkIndex) -> bool {
+        self.router.shards[shard].primary.node.is_some_and(|node| node != self.links[link].node)
     }
 
     fn wait_and_pause(&mut self, index: RequestIndex, pause_us: u64) {

@@ -3,7 +3,7 @@
 
 use super::request::{Handle, Kind, Owner, Progress, Request};
 use super::{Draft, REQUEST_OVERHEAD_BYTES, Upstream};
-use crate::core::index::{RequestIndex, ShardIndex};
+use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::bugs::{self, Bug};
@@ -14,26 +14,29 @@ use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
 
 impl Upstream {
-    /// The shard keeps the request and will answer later.
-    pub(super) fn note_blocked(&mut self, index: RequestIndex) {
+    /// The shard keeps the request and will answer later, says the node of `link`.
+    pub(super) fn note_blocked(&mut self, index: RequestIndex, link: LinkIndex) {
         if self.requests.get(index).owner == Owner::Nobody {
             // Its client left; the record that ends the wait is behind it in the lane.
             self.take_out(index);
             return;
         }
+        let shard = self.requests.get(index).shard;
+        // A later primary has suspended it for want of a link, until it comes again.
+        let is_late =
+            self.is_former_primary(shard, link) && !bugs::active(Bug::FormerPrimaryKeepsWaiter);
         let request = self.requests.get_mut(index);
-        request.progress = Progress::Blocked;
-        let shard = request.shard;
+        request.progress = if is_late { Progress::Waiting } else { Progress::Blocked };
         if !std::mem::replace(&mut request.was_blocked, true) {
             self.router.shards[shard].blocked_bytes += blocked_bytes(request);
         }
         // It may wait for hours: the buffer that it came in with others must not.
         request.body = Bytes::copy_from_slice(&request.body);
-        let (slot, seq, must_not_wait) = (request.slot, request.seq, request.must_not_wait);
+        let (slot, seq, ends) = (request.slot, request.seq, request.wait_ends);
         self.leave_lane(index);
         self.offer_room(shard);
-        if must_not_wait {
-            self.submit_unblock(shard, slot, seq, UnblockReason::Released);
+        if let Some(reason) = ends {
+            self.submit_unblock(shard, slot, seq, reason);
         }
     }
 
@@ -89,18 +92,20 @@ impl Upstream {
             return false;
         }
         let (shard, slot, seq) = (request.shard, request.slot, request.seq);
+        // If its session ends first, it begins anew.
+        self.requests.get_mut(handle.index).wait_ends = Some(reason);
         self.submit_unblock(shard, slot, seq, reason);
         true
     }
 
-    /// Ends the wait of a blocking command as if its time were up. One that is not known to wait yet may have taken an element,
+    /// Ends the wait of a blocking command. One that is not known to wait yet may have taken an element,
     /// which must not be lost: its answer is waited for.
-    pub(crate) fn release_now_or_when_blocked(&mut self, handle: Handle) {
+    pub(crate) fn unblock_now_or_when_blocked(&mut self, handle: Handle, reason: UnblockReason) {
         if self.requests.resolve(handle).is_some()
-            && !self.unblock(handle, UnblockReason::Released)
+            && !self.unblock(handle, reason)
             && !bugs::active(Bug::WaitUnderWayKeepsItsRights)
         {
-            self.requests.get_mut(handle.index).must_not_wait = true;
+            self.requests.get_mut(handle.index).wait_ends = Some(reason);
         }
     }
 

@@ -29,6 +29,11 @@ const BLAME_SILENT: u8 = 1;
 const STUCK_US: u64 = 3_000_000;
 const STUCK_LOOK_US: u64 = 500_000;
 
+/// A worker that has had no event for so long, not even a tick, has stood still.
+const STANDSTILL_US: u64 = 1_000_000;
+/// Enough to make links anew, and to hear what has changed.
+const RESPITE_MAX_US: u64 = 3_000_000;
+
 /// A command without effect: takes the place of a given-up write in its lane.
 pub(super) const FILLER: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -126,12 +131,28 @@ impl Upstream {
         self.hurry = true;
     }
 
+    /// A worker that wakes beyond a deadline has not looked for a primary meanwhile, and answers may wait in its sockets.
+    /// One that stands still again and again must come to its errors all the same.
+    #[inline]
+    pub(super) fn note_standstill(&mut self, now_us: u64) {
+        let still_us = now_us.saturating_sub(self.now_us);
+        if still_us > STANDSTILL_US
+            && self.now_us > 0
+            && (self.respite_us == 0 || now_us >= self.respite_us + self.config.hold_deadline_us)
+            && !bugs::active(Bug::GivenUpOnWaking)
+        {
+            self.respite_us = now_us + still_us.min(RESPITE_MAX_US);
+        }
+    }
+
+    pub(super) fn has_respite(&self) -> bool {
+        self.now_us < self.respite_us
+    }
+
     /// Deadlines, pauses, pings, probes. `last_writes`: of all clients.
     pub(crate) fn tick(&mut self, last_writes: impl Iterator<Item = Handle>) {
         self.hurry = false;
-        if !self.departed.is_empty() {
-            self.abandon_later_writes();
-        }
+        self.abandon_later_writes();
         self.tick_session();
         self.confirm_long_replies();
         self.requests.forget_skipped(last_writes);
@@ -230,6 +251,9 @@ impl Upstream {
         shard_index: ShardIndex,
         is_concerned: impl Fn(&Steps, &Request) -> bool,
     ) {
+        if self.has_respite() {
+            return;
+        }
         let deadline_us = self.config.hold_deadline_us;
         let mut index = self.router.shards[shard_index].list.head;
         while index != NONE {
@@ -424,7 +448,10 @@ impl Upstream {
     }
 
     /// Before anything is sent again: no write is to be executed without an abandoned one before it.
-    fn abandon_later_writes(&mut self) {
+    pub(super) fn abandon_later_writes(&mut self) {
+        if self.departed.is_empty() {
+            return;
+        }
         let departed = std::mem::take(&mut self.departed);
         let is_later = |Asker { client, generation, reply }| {
             let first = departed.get(&(client, generation));

@@ -141,6 +141,8 @@ pub(crate) struct Upstream {
     held_lanes: BTreeMap<Slot, u64>,
     /// When writes that are stuck are looked for next.
     stuck_look_us: u64,
+    /// Until when nothing is given up, because this worker has stood still; 0: it never has.
+    respite_us: u64,
     events: Vec<Event>,
     dirty_links: Vec<LinkIndex>,
     actions: Vec<Action>,
@@ -167,6 +169,7 @@ impl Upstream {
             departed: BTreeMap::new(),
             held_lanes: BTreeMap::new(),
             stuck_look_us: 0,
+            respite_us: 0,
             events: Vec::new(),
             dirty_links: Vec::new(),
             actions: Vec::new(),
@@ -175,6 +178,7 @@ impl Upstream {
     }
 
     pub(crate) fn set_now(&mut self, now_us: u64) {
+        self.note_standstill(now_us);
         self.now_us = now_us;
     }
 
@@ -251,7 +255,7 @@ impl Upstream {
             was_blocked: false,
             refused_unexecuted: false,
             outdated: false,
-            must_not_wait: false,
+            wait_ends: None,
             held_back: false,
             body: draft.body,
         });
@@ -338,6 +342,9 @@ impl Upstream {
         let anew = self.requests.get(index).attempts == 0;
         if anew || bugs::active(bugs::Bug::NewSeqOnResend) {
             self.take_seq(index);
+        }
+        if !anew {
+            self.drop_if_abandoned_wait(index);
         }
         let request = self.requests.get(index);
         let shard = &mut self.router.shards[request.shard];
@@ -428,6 +435,7 @@ impl Upstream {
 
     fn flush_where(&mut self, shard_index: ShardIndex, is_concerned: impl Fn(&Request) -> bool) {
         let Some(link) = self.flowing_link(shard_index) else { return };
+        self.abandon_later_writes();
         let shard = &mut self.router.shards[shard_index];
         if !self.links[link].stuck {
             shard.down_since_us = None;
@@ -547,7 +555,7 @@ impl Upstream {
     /// Is the shard without a primary, and has what waits for it since then waited long enough?
     pub(crate) fn is_overdue(&self, shard: ShardIndex, since_us: u64) -> bool {
         let deadline_us = self.config.hold_deadline_us;
-        let silent = self.router.shards[shard].silent_since_us();
+        let silent = self.router.shards[shard].silent_since_us().filter(|_| !self.has_respite());
         silent.is_some_and(|silent_us| self.now_us >= silent_us.max(since_us) + deadline_us)
     }
 

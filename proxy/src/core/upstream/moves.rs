@@ -77,7 +77,7 @@ impl Upstream {
     /// A shard hears of rules only with a move: it would let the command wait where its keys are no longer.
     pub(crate) fn unblock_if_outdated(&mut self, handle: Handle) {
         if self.requests.resolve(handle).is_some_and(|request| request.outdated) {
-            self.unblock(handle, UnblockReason::Error);
+            self.unblock_now_or_when_blocked(handle, UnblockReason::Error);
         }
     }
 

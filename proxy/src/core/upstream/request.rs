@@ -10,7 +10,7 @@
 use super::lane::Lanes;
 use crate::core::index::{ClientIndex, RequestIndex, ShardIndex};
 use bytes::Bytes;
-use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp};
+use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use index_vec::IndexVec;
@@ -133,8 +133,8 @@ pub(crate) struct Request {
     pub(crate) in_lane: bool,
     /// Has it been answered "blocked" ever: its kept reply is to be released by a record.
     pub(crate) was_blocked: bool,
-    /// It is not to wait: if it is answered "blocked", that is ended at once.
-    pub(crate) must_not_wait: bool,
+    /// If it blocks, its wait is to be ended for this reason.
+    pub(crate) wait_ends: Option<UnblockReason>,
     /// The shard refused it because the session expired, at its first sending.
     pub(crate) refused_unexecuted: bool,
     /// Slots have moved so that it must not be executed as it is.
