@@ -99,7 +99,8 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
         status.map(|status| (status.last_term, status.last_index))
     };
-    let apart = || voters().min_by_key(end).filter(|_| view.serving(shard.id()).is_none());
+    let is_apart = || view.serving(shard.id()).is_none() && !only_applies(view, shard);
+    let apart = || voters().min_by_key(end).filter(|_| is_apart());
     // Its node says so itself: to be unheard by this sentinel alone is not enough.
     let is_loading = |replica: &&v1::ReplicaInfo| {
         let node = view.nodes.get(&replica.node()).filter(|node| node.incarnation != 0);
@@ -137,6 +138,17 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
     let counts = members.len() == 2 && members.contains(&left.raft_id) && lost.len() == 1;
     let step = order(NodeId(left.node), Order::VoteFor(v1::VoteFor { lost }));
     counts.then_some(Missing { patience: Duration::ZERO, step })
+}
+
+/// Whether its leader has yet to apply its log, and is followed by the other one, which may come to serve sooner.
+fn only_applies(view: &ClusterView, shard: &v1::ShardInfo) -> bool {
+    view.leading(shard.id()).is_some_and(|(_, leader)| {
+        let follows =
+            |it: &v1::ReplicaStatus| (it.term, it.leader_raft_id) == (leader.term, leader.raft_id);
+        leader.applied_index < leader.commit_index
+            && !leader.stands_still
+            && view.live_voters(shard).filter(|(_, status)| follows(status)).count() == 2
+    })
 }
 
 /// The copy that has everything besides `lost`, of a shard that consists of these two.
@@ -282,6 +294,15 @@ mod tests {
         topology_mut(&mut view).shards[0].recovery = Some(recovery);
         let anew = GoOnAlone { data_lost: true, ..decided };
         assert_eq!(next(&mut alone, 6100, &mut view), [Step::Record(anew)], "its log is of no use");
+    }
+
+    #[test]
+    fn not_so_while_their_leader_applies_its_log() {
+        let (mut view, mut alone) = (two_copies(), Alone::default());
+        let leader = status_mut(&mut view, 1);
+        (leader.serving, leader.applied_index) = (false, 7);
+        status_mut(&mut view, 2).last_index = 49;
+        assert_eq!([1000, 60_000].map(|at| next(&mut alone, at, &mut view)), [[], []]);
     }
 
     #[test]

@@ -26,6 +26,11 @@ const LAG_ENTRIES_MAX: u64 = 128;
 /// A primary whose fsync takes longer hands over (DESIGN: elections, "no storms").
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
+/// Where it takes longer a hand-over may fail, and leave the shard without a primary for seconds: balance is not worth that.
+const BALANCE_FSYNC_MAX: Duration = Duration::from_millis(400);
+/// An heir that has not taken over by then is passed over if there is another: the primary may not reach it.
+const HEIR_TRIED_FOR: Duration = Duration::from_secs(3);
+
 /// A planned hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
@@ -106,8 +111,29 @@ pub struct Balancer {
     /// The last term in which each shard was seen to serve, and which the last transfer was to move where.
     terms: BTreeMap<ShardId, u64>,
     moved: Option<(ShardId, NodeId)>,
-    /// When each shard's primary was last to be moved away from trouble on the node where it still is.
-    tried: BTreeMap<(ShardId, NodeId), Duration>,
+    /// For each shard whose primary was to be moved away from trouble on the node where it still is.
+    tried: BTreeMap<(ShardId, NodeId), Tries>,
+    /// When each shard that still does not serve was last to be rescued.
+    rescued: BTreeMap<ShardId, Duration>,
+}
+
+#[derive(Debug)]
+struct Tries {
+    last_at: Duration,
+    /// The node that is tried, and since when.
+    heir: (NodeId, Duration),
+    passed_over: Option<NodeId>,
+}
+
+impl Tries {
+    fn note(&mut self, now: Duration, heir: NodeId) {
+        self.last_at = now;
+        if heir != self.heir.0 {
+            self.heir = (heir, now);
+        } else if now >= self.heir.1 + HEIR_TRIED_FOR {
+            self.passed_over = Some(heir);
+        }
+    }
 }
 
 impl Balancer {
@@ -118,11 +144,15 @@ impl Balancer {
 
     /// A transfer that ends a failover whose winner does not come to serve.
     pub fn rescue(&mut self, now: Duration, view: &ClusterView) -> Option<Transfer> {
-        if self.last_move.is_some_and(|at| now < at + MOVE_INTERVAL) {
-            return None;
+        self.rescued.retain(|id, _| view.shard(*id).is_some() && view.serving(*id).is_none());
+        let rests = |at: Option<&Duration>| at.is_some_and(|at| now < *at + MOVE_INTERVAL);
+        let last = |shard| self.rescued.get(&shard).or(self.last_move.as_ref());
+        let mut due = view.topology.shards.iter().filter(|shard| !rests(last(shard.id())));
+        let next = due.find_map(|shard| away_from_backlog(view, shard))?;
+        // One that is refused again and again costs the others no turn.
+        if self.rescued.insert(next.shard, now).is_none() {
+            self.last_move = Some(now);
         }
-        let next = view.topology.shards.iter().find_map(|shard| away_from_backlog(view, shard))?;
-        self.last_move = Some(now);
         Some(next)
     }
 
@@ -152,9 +182,10 @@ impl Balancer {
         });
         // One that is refused again and again goes last; and if it needs no rest itself, it costs the others none.
         let due = away_from_trouble(view).filter(|transfer| rested || waited_for(transfer));
-        let urgent = due.min_by_key(|transfer| self.tried.get(&name(transfer)).copied());
-        let is_repeated =
-            urgent.as_ref().is_some_and(|it| self.tried.insert(name(it), now).is_some());
+        let urgent =
+            due.min_by_key(|transfer| self.tried.get(&name(transfer)).map(|it| it.last_at));
+        let is_repeated = urgent.is_some_and(|it| self.tried.contains_key(&name(&it)));
+        let urgent = urgent.map(|transfer| self.try_in_turn(now, view, transfer));
         let next =
             urgent.or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
         if !(is_repeated && waited_for(&next)) {
@@ -162,6 +193,23 @@ impl Balancer {
         }
         self.moved = Some((next.shard, next.to_node));
         Some(next)
+    }
+
+    /// The same transfer, or one to another heir if that has long been tried in vain.
+    fn try_in_turn(&mut self, now: Duration, view: &ClusterView, best: Transfer) -> Transfer {
+        /// After so long it is another trouble.
+        const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+        let first = || Tries { last_at: now, heir: (best.to_node, now), passed_over: None };
+        let tries = self.tried.entry((best.shard, best.from_node)).or_insert_with(first);
+        if now > tries.last_at + FORGOTTEN_AFTER {
+            *tries = first();
+        }
+        let other = tries
+            .passed_over
+            .and_then(|node| out_of_trouble(view, view.shard(best.shard)?, Some(node)));
+        let transfer = other.unwrap_or(best);
+        tries.note(now, transfer.to_node);
+        transfer
     }
 
     /// Whether a primary has changed by itself. It may have broken off a record, with more of the kind to come.
@@ -206,7 +254,7 @@ pub fn planned(
         return Err(NoTransfer::AlreadyPrimary { shard, node: to_node });
     }
     let chosen = if to_node == NodeId(0) {
-        best_target(view, info, from).ok_or(NoTransfer::NoCandidate(shard))?
+        best_target(view, info, from, None).ok_or(NoTransfer::NoCandidate(shard))?
     } else {
         let unfit = |reason| NoTransfer::Unfit { shard, node: to_node, reason };
         let replica = info.replicas.iter().find(|r| r.node() == to_node);
@@ -265,11 +313,13 @@ fn best_target(
     view: &ClusterView,
     shard: &v1::ShardInfo,
     from: NodeId,
+    passed_over: Option<NodeId>,
 ) -> Option<(NodeId, RaftId)> {
     let leads = primaries(view);
     let fit = shard
         .replicas
         .iter()
+        .filter(|r| Some(r.node()) != passed_over)
         .filter(|r| r.node() != from && check_target(view, shard, from, r).is_ok());
     let best = fit.min_by_key(|r| {
         let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
@@ -298,6 +348,8 @@ fn primaries(view: &ClusterView) -> BTreeMap<NodeId, u32> {
 
 fn towards_balance(view: &ClusterView) -> Option<Transfer> {
     let leads = primaries(view);
+    let syncs_quickly =
+        |node| view.nodes.get(&node).is_none_or(|it| it.fsync_latency < BALANCE_FSYNC_MAX);
     let mut moves = Vec::new();
     for shard in &view.topology.shards {
         let Some(primary) = view.serving(shard.id()) else { continue };
@@ -306,6 +358,7 @@ fn towards_balance(view: &ClusterView) -> Option<Transfer> {
             let gain = most.saturating_sub(*least.unwrap_or(most));
             // A difference of one would only move the difference.
             if gain >= 2
+                && [primary.node, replica.node()].into_iter().all(syncs_quickly)
                 && trouble(view, replica.node()).is_none()
                 && !has_much_to_apply(view, shard, replica)
                 && check_target(view, shard, primary.node, replica).is_ok()
@@ -325,32 +378,36 @@ fn towards_balance(view: &ClusterView) -> Option<Transfer> {
 }
 
 fn away_from_trouble(view: &ClusterView) -> impl Iterator<Item = Transfer> {
-    view.topology.shards.iter().filter_map(|shard| {
-        let from_node = view.serving(shard.id())?.node;
-        let from = shard.replicas.iter().find(|r| r.node() == from_node)?;
-        let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
-        let wrong = odd.contains(&RaftId(from.raft_id)).then_some(Reason::WrongState);
-        let leaves = (from.role() == v1::ReplicaRole::Leaving).then_some(Reason::Leaving);
-        let reason = wrong.or(leaves).or_else(|| trouble(view, from_node))?;
-        let target = best_target(view, shard, from_node);
-        let fit = |node| match reason {
-            Reason::WrongState | Reason::Leaving => true,
-            // A drain ends with a new copy, which only a primary with room for a checkpoint can give.
-            _ if is_drained_source(view, shard, from_node) && is_short(view, node) => false,
-            _ if is_drained_source(view, shard, node) && is_short(view, from_node) => true,
-            // It goes, whatever is wrong with the others.
-            Reason::Maintenance => trouble(view, node) != Some(Reason::Maintenance),
-            // Any is better, but for one that hands over at once.
-            Reason::Unreached => {
-                trouble(view, node).is_none_or(|trouble| !is_left_at_once(trouble))
-            }
-            Reason::NoCheckpoint => trouble(view, node).is_none(),
-            // Clients notice these, and not that one.
-            _ => trouble(view, node).is_none_or(|trouble| trouble == Reason::NoCheckpoint),
-        };
-        let (to_node, to_raft_id) = target.filter(|t| fit(t.0) && !odd.contains(&t.1))?;
-        Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason })
-    })
+    view.topology.shards.iter().filter_map(|shard| out_of_trouble(view, shard, None))
+}
+
+fn out_of_trouble(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    passed_over: Option<NodeId>,
+) -> Option<Transfer> {
+    let from_node = view.serving(shard.id())?.node;
+    let from = shard.replicas.iter().find(|r| r.node() == from_node)?;
+    let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
+    let wrong = odd.contains(&RaftId(from.raft_id)).then_some(Reason::WrongState);
+    let leaves = (from.role() == v1::ReplicaRole::Leaving).then_some(Reason::Leaving);
+    let reason = wrong.or(leaves).or_else(|| trouble(view, from_node))?;
+    let target = best_target(view, shard, from_node, passed_over);
+    let fit = |node| match reason {
+        Reason::WrongState | Reason::Leaving => true,
+        // A drain ends with a new copy, which only a primary with room for a checkpoint can give.
+        _ if is_drained_source(view, shard, from_node) && is_short(view, node) => false,
+        _ if is_drained_source(view, shard, node) && is_short(view, from_node) => true,
+        // It goes, whatever is wrong with the others.
+        Reason::Maintenance => trouble(view, node) != Some(Reason::Maintenance),
+        // Any is better, but for one that hands over at once.
+        Reason::Unreached => trouble(view, node).is_none_or(|trouble| !is_left_at_once(trouble)),
+        Reason::NoCheckpoint => trouble(view, node).is_none(),
+        // Clients notice these, and not that one.
+        _ => trouble(view, node).is_none_or(|trouble| trouble == Reason::NoCheckpoint),
+    };
+    let (to_node, to_raft_id) = target.filter(|t| fit(t.0) && !odd.contains(&t.1))?;
+    Some(Transfer { shard: shard.id(), from_node, to_node, to_raft_id, reason })
 }
 
 fn away_from_backlog(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Transfer> {
@@ -560,6 +617,13 @@ mod tests {
     }
 
     #[test]
+    fn balance_waits_while_disks_are_slow() {
+        let mut view = unbalanced();
+        view.nodes.values_mut().for_each(|node| node.fsync_latency = ms(900));
+        assert_eq!(towards_balance(&view), None);
+    }
+
+    #[test]
     fn a_full_disk_is_left_and_not_come_back_to() {
         let mut view = unbalanced();
         view.nodes.get_mut(&NodeId(2)).unwrap().short_of_room = true;
@@ -683,6 +747,14 @@ mod tests {
     }
 
     #[test]
+    fn an_heir_that_does_not_take_over_is_not_the_only_one_that_is_tried() {
+        let (mut view, mut balancer) = (three_nodes(), Balancer::default());
+        topology_mut(&mut view).nodes[0].duty = v1::NodeDuty::Restarts.into();
+        let heir = |n: u64| balancer.next(ms(2000 * n), &view, false).unwrap().to_node.0;
+        assert_eq!([0, 1, 2, 3, 4, 5, 6, 8, 99].map(heir), [2, 2, 2, 3, 3, 3, 2, 2, 2]);
+    }
+
+    #[test]
     fn a_node_with_a_wrong_clock_leads_only_if_no_other_can() {
         let mut view = unbalanced();
         let set = |view: &mut ClusterView, node, ms| {
@@ -713,5 +785,7 @@ mod tests {
         assert_eq!(balancer.rescue(ms(0), &view), None);
         status_mut(&mut view, 1).applies_late = true;
         assert_eq!(balancer.rescue(ms(0), &view).map(|it| it.to_node), Some(NodeId(3)));
+        assert_eq!([4999, 5000].map(|at| balancer.rescue(ms(at), &view).is_some()), [false, true]);
+        assert_eq!(balancer.last_move, Some(ms(0)), "others have their turns meanwhile");
     }
 }

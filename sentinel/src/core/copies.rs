@@ -34,6 +34,9 @@ const QUIET_BEFORE: Duration = Duration::from_secs(60);
 /// A leader that looks later than this has slept: it does not know how long others were away.
 const SLEPT_AFTER: Duration = Duration::from_secs(3);
 
+/// Nodes that are found down within this time have gone for one reason.
+const TOGETHER: Duration = Duration::from_secs(10);
+
 /// Of the leading sentinel.
 #[derive(Debug, Default)]
 pub struct Copies {
@@ -45,6 +48,10 @@ pub struct Copies {
     restarting: BTreeMap<NodeId, Duration>,
     quiet_since: Option<Duration>,
     looked_at: Duration,
+    /// Since when so many are away that nobody is replaced.
+    outage_since: Option<Duration>,
+    /// Those of `away` that were waited for anew at the end of one. Only once: another node may come and go for good.
+    waited_anew: BTreeSet<NodeId>,
     /// Too many nodes are away, and operators have been told.
     alarmed: bool,
     /// What is being done about each shard, or waited for.
@@ -171,6 +178,17 @@ impl Copies {
                 self.away.entry(id).and_modify(|since| *since = now);
             }
         }
+        if outage(view, &self.away).is_some() {
+            self.outage_since.get_or_insert(now);
+        } else if let Some(began) = self.outage_since.take() {
+            // Those that went with the first to be back may still boot.
+            for (id, since) in &mut self.away {
+                if *since + TOGETHER >= began && self.waited_anew.insert(*id) {
+                    *since = now;
+                }
+            }
+        }
+        self.waited_anew.retain(|id| self.away.contains_key(id));
         let quiet =
             nodes().all(|node| view.verdict(node.id()) == Verdict::Up || !view.hosts(node.id()));
         self.quiet_since = quiet.then(|| self.quiet_since.unwrap_or(now));

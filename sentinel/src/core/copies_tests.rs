@@ -185,6 +185,21 @@ fn when_many_are_away_nobody_is_replaced_and_operators_are_told_once() {
 }
 
 #[test]
+fn when_the_first_are_back_the_others_are_waited_for_anew() {
+    let mut cluster = cluster(1);
+    cluster.down(2);
+    cluster.down(3);
+    while cluster.until(900).is_some() {}
+    cluster.up(2);
+    assert_eq!(cluster.until(903), None);
+    // Only once.
+    cluster.down(2);
+    assert_eq!(cluster.until(906), None);
+    cluster.up(2);
+    assert!(matches!(cluster.until(1000), Some((931, Command::AddReserve(_)))));
+}
+
+#[test]
 fn a_zone_that_is_away_is_waited_for() {
     let mut cluster = cluster(4);
     let zones = ["a", "b", "c", "a", "b", "c", "a"];

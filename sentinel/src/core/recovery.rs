@@ -25,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// two seconds.
 const SETTLED: Duration = Duration::from_secs(3);
 
+/// A node that is not heard for less does not make the wait begin anew.
+const HICCUP: Duration = Duration::from_secs(2);
+
 /// The next step for one shard.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
@@ -40,9 +43,17 @@ pub enum Step {
 /// Remembers since when each shard has had replicas that take no part.
 #[derive(Debug, Default)]
 pub struct Recoveries {
-    /// With the number of the recovery that the shard was in.
-    since: BTreeMap<ShardId, (u64, Duration)>,
+    since: BTreeMap<ShardId, Wait>,
     closed: BTreeSet<RaftId>,
+}
+
+#[derive(Debug)]
+struct Wait {
+    /// Of the recovery that the shard was in.
+    number: u64,
+    since: Duration,
+    /// When the shard could last have recovered, had it waited long enough.
+    able_at: Option<Duration>,
 }
 
 impl Recoveries {
@@ -89,14 +100,18 @@ impl Recoveries {
             return None;
         }
         let number = group.last.number;
-        let since = self.since.entry(shard.id()).or_insert((number, now));
+        let begin = || Wait { number, since: now, able_at: None };
+        let wait = self.since.entry(shard.id()).or_insert_with(begin);
         // Who is missing is waited for from when the others could do without it.
-        if since.0 != number || !serving && group.cannot_recover(&self.closed) {
-            *since = (number, now);
+        let is_unable = !serving && group.cannot_recover(&self.closed);
+        if wait.number != number || is_unable && wait.able_at.is_none_or(|at| now > at + HICCUP) {
+            *wait = begin();
+        } else if !serving && !is_unable {
+            wait.able_at = Some(now);
         }
-        let waited = now.saturating_sub(since.1);
+        let waited = now.saturating_sub(wait.since);
         if !serving {
-            let step = group.recover(waited >= PATIENCE, &self.closed);
+            let step = group.recover(waited >= PATIENCE && !is_unable, &self.closed);
             return step.filter(|_| !bugs::active(Bug::NoRecovery));
         }
         let raft_id = idle.filter(|_| waited >= SETTLED)?.raft_id;
@@ -504,7 +519,10 @@ mod tests {
         let mut one = two.clone();
         down(&mut one, 2);
         assert_eq!([0, 15_000].map(|at| recoveries.plan(ms(at), &one)), [[], []]);
-        assert_eq!(recoveries.plan(ms(24_999), &two), []);
+        // One that is not heard for a moment costs no time.
+        for (at, view) in [(20_000, &two), (20_600, &one), (24_999, &two)] {
+            assert_eq!(recoveries.plan(ms(at), view), []);
+        }
         assert_eq!(recoveries.plan(ms(25_000), &two), [recover(&[11, 12], 48)]);
     }
 

@@ -56,9 +56,11 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     {
         return Some(change(vec![], vec![], vec![lost]));
     }
-    // Learners are taught one after the other, so those on nodes that are away come last: they may never be back.
+    // Learners are taught one after the other, so those that get nowhere come last: that may never end.
     let mut in_turn: Vec<_> = shard.replicas.iter().filter(stays).collect();
-    in_turn.sort_by_key(|r| !membership.voters.contains(&r.raft_id) && !view.is_live(r.node()));
+    in_turn.sort_by_key(|r| {
+        !membership.voters.contains(&r.raft_id) && gets_nowhere(view, shard, membership, r)
+    });
     for replica in in_turn {
         let raft_id = replica.raft_id;
         if membership.voters.contains(&raft_id) {
@@ -106,6 +108,24 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     let is_heard = view.verdict(primary) == Verdict::Up;
     let released = shard.replicas.iter().find(released).filter(|_| is_heard)?.raft_id;
     Some(Step::Release { shard: shard.id(), epoch: shard.epoch, raft_id: RaftId(released) })
+}
+
+/// Its node is away; or it is a member, and does not run, hears no leader, or has no room.
+fn gets_nowhere(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    membership: &v1::Membership,
+    learner: &v1::ReplicaInfo,
+) -> bool {
+    let status = view.status(learner.node(), shard.id(), learner.raft_id());
+    let is_hindered = status
+        .is_none_or(|it| it.leader_raft_id == 0 || it.stands_still || it.clogged)
+        || view.nodes.get(&learner.node()).is_some_and(|node| node.short_of_room);
+    !view.is_live(learner.node())
+        || is_hindered
+            && membership.learners.contains(&learner.raft_id)
+            && !view.has_caught_up(shard, learner)
+            && !bugs::active(Bug::StuckLearnerBlocksOthers)
 }
 
 /// The one of two copies that went on alone stands still before a record, which the other may have answered. That one
@@ -375,6 +395,23 @@ mod tests {
         verdict(&mut view, 2, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
         membership(&mut view, &[11], &[12]);
         assert_eq!(plan(&view), [change(&[13], &[], &[])]);
+    }
+
+    #[test]
+    fn nor_does_one_that_hears_no_leader() {
+        let mut view = three_nodes();
+        for replica in &mut topology_mut(&mut view).shards[0].replicas[1..] {
+            replica.role = ReplicaRole::Learner.into();
+        }
+        membership(&mut view, &[11], &[12]);
+        status_mut(&mut view, 2).applied_index = 0;
+        assert_eq!(plan(&view), []);
+        status_mut(&mut view, 2).leader_raft_id = 0;
+        assert_eq!(plan(&view), [change(&[13], &[], &[])]);
+        membership(&mut view, &[11], &[12, 13]);
+        assert!(
+            matches!(&plan(&view)[..], [Step::Change { change, .. }] if change.add_voters == [13])
+        );
     }
 
     #[test]

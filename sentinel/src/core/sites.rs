@@ -201,6 +201,8 @@ fn is_free(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bo
     !node.heartbeat_addr.is_empty()
         && node.duty() == NodeDuty::Serves
         && view.verdict(node.id()) == Verdict::Up
+        // A build that is too old would end at the first entry.
+        && !(1..view.topology.level).contains(&node.level)
         && shard.replicas.iter().all(|replica| replica.node != node.id)
 }
 
@@ -324,6 +326,14 @@ mod tests {
         let view = with_spares(&["a", "b", "c"]);
         assert_eq!([11, 12, 13].map(|lost| instead_of(&view, lost)), [Ok(4), Ok(5), Ok(6)]);
         assert_eq!(instead_of(&with_spares(&["a", "a"]), 13), Ok(5), "better than none");
+    }
+
+    #[test]
+    fn a_node_whose_build_is_too_old_gets_nothing() {
+        let mut view = with_spares(&["a", "c"]);
+        let topology = topology_mut(&mut view);
+        (topology.level, topology.nodes[3].level, topology.nodes[4].level) = (9, 9, 8);
+        assert_eq!(instead_of(&view, 13), Ok(4));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::RULES_LEVEL;
 use holdfast_proto::slot::SLOT_COUNT;
@@ -160,6 +161,12 @@ impl Mover {
         {
             return self.wait(now, format!("{proxy} has not confirmed the co-location rules"));
         }
+        if let Some(shard) =
+            [next.from(), next.to()].into_iter().find(|it| self.is_behind(view, *it))
+        {
+            return self
+                .wait(now, format!("shard {shard:#} does not know the last move of its slots"));
+        }
         let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
         if let Some(obstacle) =
             weights::obstacle(view, &part.unwrap_or(v1::SlotTransfer { bytes: 0, ..*next }))
@@ -203,6 +210,19 @@ impl Mover {
             Some(reason) => self.wait(now, reason),
             None => Some(ReshardStep::End(())),
         }
+    }
+
+    /// Whether it may have missed moves, because its folders were put back. The end of another one would hide that: it would
+    /// own today's slots, and keep the keys of former ones.
+    fn is_behind(&self, view: &ClusterView, shard: ShardId) -> bool {
+        let Some((info, (_, leader))) = view.shard(shard).zip(view.leading(shard)) else {
+            return false;
+        };
+        // Its heartbeats tell of that a moment later.
+        let has_settled = self.settled.get(&shard).is_some_and(|(id, _)| *id >= info.slots_epoch);
+        leader.slots_epoch.is_some_and(|epoch| epoch < info.slots_epoch)
+            && (leader.missed_moves || !has_settled)
+            && !bugs::active(Bug::MoveHidesMissedOnes)
     }
 
     fn wait(&mut self, now: Duration, reason: String) -> Option<ReshardStep> {

@@ -201,6 +201,25 @@ fn a_move_waits_for_a_target_that_is_full_and_says_why() {
 }
 
 #[test]
+fn a_move_waits_for_a_shard_that_has_missed_earlier_ones() {
+    let waits = |epoch| {
+        let mut view = cluster(2);
+        view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 1_000 * MIB);
+        status_mut(&mut view, 1).slots_epoch = Some(epoch);
+        let topology = topology_mut(&mut view);
+        (topology.shards[0].slots_epoch, topology.last_move_id) = (5, 5);
+        let transfers = vec![v1::SlotTransfer { from: 1, to: 2, last: 9, ..Default::default() }];
+        topology.resharding = Some(v1::Resharding { transfers, ..Default::default() });
+        let (mut mover, mut out) = (super::Mover::default(), Vec::new());
+        for seconds in [0, 60] {
+            mover.next(Duration::from_secs(seconds), &view, &mut out);
+        }
+        out.is_empty() && mover.progress().trouble.contains("does not know the last move")
+    };
+    assert_eq!([0, 5].map(waits), [true, false]);
+}
+
+#[test]
 fn a_large_slot_waits_for_nodes_that_can_hold_it_on_its_way() {
     let mut view = cluster(2);
     view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 9_000 * MIB);
