@@ -185,6 +185,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         used_memory: replicas.iter().map(|replica| replica.used_memory).sum(),
         replicas,
         fsync_latency_us: node.log.stats().last_write_us(),
+        background_sync_us: node.log.stats().last_sync_us(),
         unix_us: clock::wall_us(),
         level: node.level.into(),
         clock_ahead_ms: node.clock.machine_ahead_ms(),

@@ -667,6 +667,8 @@ bugs! {
         StuckLearnerBlocksOthers,
         /// One of several copies that comes back after its shard was restored from backups is deleted.
         RestoredShardCostsFormerCopy,
+        /// Two proxies that were given one id retire each other's workers.
+        ProxiesShareAnId,
     }
 }
 

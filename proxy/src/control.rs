@@ -269,6 +269,7 @@ impl ControlLoop {
             failovers,
             tls,
             colocation_rules: Some(rules),
+            admin_addr: self.admin_addr.clone(),
             founding: self.topology.borrow().founding().0,
             ..Default::default()
         };

@@ -394,8 +394,11 @@ impl Api for Service {
             return Ok(Response::new(reply));
         }
         let id = request.proxy_id;
-        let known =
-            self.sentinel.group.published().topology.proxies.iter().any(|proxy| proxy.id == id);
+        let topology = Arc::clone(&self.sentinel.group.published().topology);
+        if proxies::is_of_another(&topology, id, &request.admin_addr) {
+            return Ok(Response::new(v1::ProxyHeartbeatReply::default()));
+        }
+        let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note(Role::Proxy, id, request.tls);
         self.sentinel.observer().note_proxy_rules(ProxyId(id), request.colocation_rules);

@@ -137,7 +137,9 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     let first = client.register_proxy(proxy("127.0.0.1:6380", 2)).await.unwrap();
     assert_eq!(first.workers, [1, 2]);
     let beat = v1::ProxyHeartbeatRequest { proxy_id: first.proxy_id, ..Default::default() };
+    let of_another = v1::ProxyHeartbeatRequest { admin_addr: "other:1".to_owned(), ..beat.clone() };
     assert!(client.proxy_heartbeat(beat).await.unwrap().known);
+    assert!(!client.proxy_heartbeat(of_another).await.unwrap().known);
 
     // The leader goes; the next proxy gets other worker ids from another sentinel.
     let leader = until_leader(&client, 0).await;

@@ -96,6 +96,7 @@ pub type WriteNow = Arc<dyn Fn(&[LogWrite]) -> bool + Send + Sync>;
 #[derive(Debug, Default)]
 pub struct LogWriterStats {
     last_write_us: AtomicU64,
+    last_sync_us: AtomicU64,
     writes: AtomicU64,
     bytes: AtomicU64,
     queued_bytes: AtomicUsize,
@@ -107,6 +108,11 @@ impl LogWriterStats {
     /// How long the last write (with its sync, if any) took, microseconds.
     pub fn last_write_us(&self) -> u64 {
         self.last_write_us.load(Ordering::Relaxed)
+    }
+
+    /// How long the last sync beside the writes took, microseconds; 0 unless there is one every second.
+    pub fn last_sync_us(&self) -> u64 {
+        self.last_sync_us.load(Ordering::Relaxed)
     }
 
     /// Writes so far; each one covers everything that waited.
@@ -633,6 +639,7 @@ impl Syncer {
                 }
                 Ok(ToSyncer::Follow(policy, done)) => {
                     self.cfg.policy = policy;
+                    self.stats.last_sync_us.store(0, Ordering::Relaxed);
                     let _ = done.send(());
                 }
                 _ => return self.syncer,
@@ -659,7 +666,9 @@ impl Syncer {
         // What was written before the sync began is synced when it ends.
         let tails = self.tails.lock().expect("no panic while locked").clone();
         if self.cfg.policy == SyncPolicy::EverySecond {
+            let start = Instant::now();
             self.sync_files();
+            self.stats.last_sync_us.store(start.elapsed().as_micros() as u64, Ordering::Relaxed);
         }
         if let Some(side) = &mut *self.side.lock().expect("no panic while locked") {
             or_end(side.update(&tails), "record what is synced");

@@ -81,6 +81,8 @@ struct Attempt {
     asked: bool,
     next: Duration,
     min_index: Option<u64>,
+    /// The number of the shard's recovery in which that was asked for: after a later one its log may never get so far.
+    recovery: u64,
     failures: u32,
     /// The processes that have begun it and told of no failure: their nodes and incarnations.
     begun: BTreeMap<NodeId, u64>,
@@ -145,6 +147,10 @@ impl Conductor {
         nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id()), *node));
         let attempt = self.attempts.entry(shard.id()).or_default();
         let node = attempt.choose(&nodes, view)?;
+        let recovery = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
+        if std::mem::replace(&mut attempt.recovery, recovery) != recovery {
+            attempt.min_index = None;
+        }
         let (backup, min_index) = (backup.id.clone(), attempt.min_index);
         let task = Task::Shard { backup, shard: shard.id(), primary, min_index };
         Some(Order { number: self.number, node, task })
@@ -389,6 +395,18 @@ mod tests {
             let orders = conductor.step(now, metadata.backups(), &view);
             conductor.answered(now, &orders[0], answer);
         }
+        let again = conductor.step(ms(9000), metadata.backups(), &view);
+        assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
+    }
+
+    #[test]
+    fn so_it_is_after_a_recovery() {
+        let ((metadata, mut view), mut conductor) = (begun(), Conductor::default());
+        let orders = conductor.step(ms(0), metadata.backups(), &view);
+        let under_way = Answer::UnderWay { min_index: 50, done_bytes: 0, total_bytes: 0 };
+        conductor.answered(ms(0), &orders[0], under_way);
+        topology_mut(&mut view).shards[0].recovery =
+            Some(v1::ShardRecovery { number: 1, ..Default::default() });
         let again = conductor.step(ms(9000), metadata.backups(), &view);
         assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
     }

@@ -348,8 +348,11 @@ fn primaries(view: &ClusterView) -> BTreeMap<NodeId, u32> {
 
 fn towards_balance(view: &ClusterView) -> Option<Transfer> {
     let leads = primaries(view);
-    let syncs_quickly =
-        |node| view.nodes.get(&node).is_none_or(|it| it.fsync_latency < BALANCE_FSYNC_MAX);
+    let syncs_quickly = |node| {
+        view.nodes
+            .get(&node)
+            .is_none_or(|it| it.fsync_latency.max(it.background_sync) < BALANCE_FSYNC_MAX)
+    };
     let mut moves = Vec::new();
     for shard in &view.topology.shards {
         let Some(primary) = view.serving(shard.id()) else { continue };
@@ -619,7 +622,7 @@ mod tests {
     #[test]
     fn balance_waits_while_disks_are_slow() {
         let mut view = unbalanced();
-        view.nodes.values_mut().for_each(|node| node.fsync_latency = ms(900));
+        view.nodes.values_mut().for_each(|node| node.background_sync = ms(900));
         assert_eq!(towards_balance(&view), None);
     }
 

@@ -26,6 +26,8 @@ const LEAP_SPREAD: u64 = 1 << 16;
 /// Every build that knows this behaviour level heeds a floor.
 const FLOOR_LEVEL: u32 = 18;
 
+const NEVER_GIVEN: u64 = u64::MAX;
+
 /// The change that registers a proxy, or why it has to ask again.
 pub fn register(
     now: Now,
@@ -46,7 +48,10 @@ pub fn register(
         }
     }
     let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
-    let (proxy, floor) = (request.proxy_id, worker_floor(now, view));
+    // Like one that was retired it becomes a new proxy. Or each of the two would retire the other's workers, for good.
+    let is_taken = is_of_another(&view.topology, request.proxy_id, &admin_addr);
+    let proxy = if is_taken { NEVER_GIVEN } else { request.proxy_id };
+    let floor = worker_floor(now, view);
     Ok(Command::RegisterProxy(RegisterProxy {
         client_addr,
         admin_addr,
@@ -56,6 +61,13 @@ pub fn register(
         tls,
         floor,
     }))
+}
+
+/// Whether another proxy than the one at this address has the id: sentinels on old folders have given it again.
+pub fn is_of_another(topology: &v1::Topology, id: u64, admin_addr: &str) -> bool {
+    !admin_addr.is_empty()
+        && topology.proxies.iter().any(|it| it.id == id && it.admin_addr != admin_addr)
+        && !bugs::active(Bug::ProxiesShareAnId)
 }
 
 /// The heartbeat of a proxy of another founding says nothing of the one that has its id here. That proxy is to end only when
@@ -167,6 +179,24 @@ mod tests {
             Ok(Command::RegisterProxy(command)) => Some(command.floor),
             _ => None,
         }
+    }
+
+    #[test]
+    fn a_proxy_whose_id_was_given_again_becomes_a_new_one() {
+        let mut view = three_nodes();
+        let admin_addr = "b:1".to_owned();
+        topology_mut(&mut view).proxies =
+            vec![v1::ProxyInfo { id: 5, admin_addr, ..Default::default() }];
+        let registered_as = |admin_addr: &str| {
+            let admin_addr = admin_addr.to_owned();
+            let request =
+                v1::RegisterProxyRequest { proxy_id: 5, admin_addr, ..Default::default() };
+            match register(Now { monotonic: ms(0), unix_ms: 0 }, &view, request) {
+                Ok(Command::RegisterProxy(command)) => command.proxy,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(["a:1", "b:1"].map(registered_as), [NEVER_GIVEN, 5]);
     }
 
     #[test]

@@ -102,7 +102,13 @@ pub fn choose(
     let free: Vec<&v1::NodeInfo> =
         view.topology.nodes.iter().filter(|node| is_free(view, shard, node)).collect();
     if free.is_empty() {
-        return Err("there is no spare node for another copy: start one".to_owned());
+        let is_old = |node: &&v1::NodeInfo| is_too_old(view, node) && view.is_live(node.id());
+        let old = view.topology.nodes.iter().find(is_old);
+        let old = old.map(|node| format!(", or upgrade node {}, whose build is too old", node.id));
+        return Err(format!(
+            "there is no spare node for another copy: start one{}",
+            old.unwrap_or_default()
+        ));
     }
     let needed = size(view, shard);
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
@@ -201,9 +207,13 @@ fn is_free(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bo
     !node.heartbeat_addr.is_empty()
         && node.duty() == NodeDuty::Serves
         && view.verdict(node.id()) == Verdict::Up
-        // A build that is too old would end at the first entry.
-        && !(1..view.topology.level).contains(&node.level)
+        && !is_too_old(view, node)
         && shard.replicas.iter().all(|replica| replica.node != node.id)
+}
+
+/// It would end at the first entry.
+fn is_too_old(view: &ClusterView, node: &v1::NodeInfo) -> bool {
+    (1..view.topology.level).contains(&node.level)
 }
 
 /// How many copies a node has.
@@ -334,6 +344,8 @@ mod tests {
         let topology = topology_mut(&mut view);
         (topology.level, topology.nodes[3].level, topology.nodes[4].level) = (9, 9, 8);
         assert_eq!(instead_of(&view, 13), Ok(4));
+        topology_mut(&mut view).nodes[3].level = 8;
+        assert!(instead_of(&view, 13).unwrap_err().contains("upgrade node 4"));
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub struct NodeView {
     pub incarnation: u64,
     pub impaired: bool,
     pub fsync_latency: Duration,
+    /// Of the last sync that no write has waited for.
+    pub background_sync: Duration,
     pub used_memory: u64,
     /// Of the majority's.
     pub clock_ahead_ms: i64,
@@ -154,6 +156,7 @@ impl NodeView {
             incarnation: 0,
             impaired: false,
             fsync_latency: Duration::ZERO,
+            background_sync: Duration::ZERO,
             used_memory: 0,
             clock_ahead_ms: 0,
             short_of_room: false,
@@ -269,6 +272,7 @@ impl ClusterView {
             incarnation: reply.incarnation,
             impaired: reply.impaired,
             fsync_latency: Duration::from_micros(reply.fsync_latency_us),
+            background_sync: Duration::from_micros(reply.background_sync_us),
             used_memory: reply.used_memory,
             clock_ahead_ms: reply.clock_ahead_ms,
             short_of_room: reply.short_of_room,
