@@ -45,7 +45,7 @@ pub struct EngineLimits {
 pub(crate) const SCRIPT_MEMORY_MAX: usize = 128 << 20;
 /// A library may hold half of it while it is loaded.
 const SCRIPT_MEMORY_MIN: usize = 8 << 20;
-/// A script takes up to four times its bound for a moment, and `maxmemory` leaves two fifths of a node for everything else.
+/// A script takes up to five times its bound for a moment, and `maxmemory` leaves two fifths of a node for everything else.
 const SCRIPT_PART_OF_NODE: u64 = 16;
 const SCRIPT_MEMORY_LEVEL: u16 = 28;
 

@@ -267,6 +267,39 @@ fn what_functions_make_for_a_script_ends_at_its_bound() {
 }
 
 #[test]
+fn so_does_the_length_of_what_was_loaded_before() {
+    let (mut client, comment) = (Client::new(), "x".repeat(2 << 20));
+    let code =
+        format!("#!lua\tname=a\nredis.register_function('f',function()return(1)end)--{comment}");
+    let load = format!("FUNCTION LOAD REPLACE {code}");
+    assert_eq!(client.run(&load), "$1\r\na\r\n");
+    let limits = EngineLimits { script_memory_max: 8 << 20, ..EngineLimits::REDIS };
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    client.restart();
+    for command in ["FCALL f 0", &load] {
+        assert!(client.run(command).contains("an eighth of script-memory-max"), "{command:.20}");
+    }
+    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
+    assert_eq!(client.run("FCALL f 0"), ":1\r\n");
+}
+
+#[test]
+fn a_difference_does_not_hold_all_its_small_operands() {
+    let mut client = Client::new();
+    let members =
+        |from: usize, len| (from..from + len).map(|at| format!(" {at}")).collect::<String>();
+    client.run(&format!("SADD wide{} -1", members(0, 2100)));
+    (0..1000).for_each(|at| drop(client.run(&format!("SADD i{at}{}", members(at * 500, 500)))));
+    let operands: String = (0..1000).rev().map(|at| format!(" i{at}")).collect();
+    for command in ["SDIFFSTORE d", "ZDIFFSTORE d 1001"] {
+        let before = HELD.get();
+        PEAK.set(before);
+        assert_eq!(client.run(&format!("{command} wide{operands}")), ":1\r\n");
+        assert!(PEAK.get() - before < 8 << 20, "{command}: {}", PEAK.get() - before);
+    }
+}
+
+#[test]
 fn a_long_string_that_grows_counts_little_more_than_its_length() {
     for command in ["APPEND s x", "SETRANGE s 20000000 x", "SETBIT s 160000000 1"] {
         let mut client = Client::new();

@@ -69,6 +69,7 @@
 //! | 27 | scans, `SRANDMEMBER`, `HRANDFIELD`, and in scripts `SMEMBERS`, `HGETALL` and their kin, copy no more than there is room for; a command's error has 64 KiB |
 //! | 28 | a script may hold less than 128 MiB, and have a shorter source, if the limits of its shard say so (`script-memory-max`) |
 //! | 28 | scripts pay for fields of hashes that are due; a command's field of 1,024 bytes is no abbreviation; few random picks count their bytes; waiters are left over when a record has looked at two million |
+//! | 28 | waiters that read for a group are run again when their slot is no longer frozen |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -180,6 +180,70 @@ pub(super) fn scan_buckets(
     cursor
 }
 
+/// What is left of the first operand of a difference, in its order.
+///
+/// Much smaller operands are taken away together: a pass for each of thousands would take minutes.
+pub(super) struct Remainder<T> {
+    members: Vec<T>,
+    name: fn(&T) -> &[u8],
+    /// Of their names: all, and the longest.
+    bytes: usize,
+    longest: usize,
+    /// What is still to be taken away, and about the memory that it takes.
+    gone: HashSet<Vec<u8>, foldhash::fast::FixedState>,
+    gone_bytes: usize,
+}
+
+impl<T> Remainder<T> {
+    const ELEMENT_BYTES: usize = 64;
+
+    pub(super) fn new(members: Vec<T>, name: fn(&T) -> &[u8]) -> Self {
+        let gone =
+            HashSet::with_hasher(foldhash::fast::FixedState::with_seed(hash::current_seed()));
+        let mut all = Self { members, name, bytes: 0, longest: 0, gone, gone_bytes: 0 };
+        all.retain(|_| true);
+        all
+    }
+
+    /// Of those that are still looked for.
+    pub(super) fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Whether an operand of so many elements and bytes is for [`Self::remove`] rather than [`Self::retain`].
+    pub(super) fn dwarfs(&self, len: usize, memory: usize) -> bool {
+        len < self.len() / 4 || memory < self.bytes / 4
+    }
+
+    pub(super) fn remove(&mut self, member: Item<'_>) {
+        const GONE_BYTES_MIN: usize = 1 << 20;
+        if member.text_len() <= self.longest && self.gone.insert(member.to_vec()) {
+            self.gone_bytes += member.text_len() + Self::ELEMENT_BYTES;
+        }
+        // All operands together may be the whole shard.
+        if self.gone_bytes > GONE_BYTES_MIN.max((self.bytes + self.len() * Self::ELEMENT_BYTES) / 4)
+        {
+            self.retain(|_| true);
+        }
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(&[u8]) -> bool) {
+        let Self { members, name, gone, .. } = self;
+        members.retain(|it| stays(name(it)) && (gone.is_empty() || !gone.contains(name(it))));
+        gone.clear();
+        // Or each later pass would clear all of it again.
+        gone.shrink_to_fit();
+        let lens = members.iter().map(|it| name(it).len());
+        (self.bytes, self.longest, self.gone_bytes) =
+            (lens.clone().sum(), lens.max().unwrap_or(0), 0);
+    }
+
+    pub(super) fn finish(mut self) -> Vec<T> {
+        self.retain(|_| true);
+        self.members
+    }
+}
+
 /// So many different random members, fewer than there are. Few are drawn one by one, many are taken
 /// out of a list of all.
 pub(super) fn distinct(

@@ -242,6 +242,10 @@ fn search<'a>(
     destination: Option<&'a [u8]>,
     mut rest: &[&'a [u8]],
 ) -> CommandResult {
+    if destination.is_some() {
+        // `FROMMEMBER` may come any number of times. Other commands' look-ups are foreseen, for their first key.
+        ctx.keys.expect_lookups(key, rest.len() / 2);
+    }
     let zset = ctx.keys.zset(key)?;
     let mut search = Search { destination, ..Search::default() };
     let (mut from_member, mut from_point, mut by_radius, mut by_box) = (false, false, false, false);

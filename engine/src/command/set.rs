@@ -1,8 +1,8 @@
 //! The set commands.
 
 use super::collection::{
-    Picks, are_many_draws, at_least, count_arg, distinct, numkeys_arg, repeated, scan_buckets,
-    signed_arg,
+    Picks, Remainder, are_many_draws, at_least, count_arg, distinct, numkeys_arg, repeated,
+    scan_buckets, signed_arg,
 };
 use super::scan::{ScanOptions, Search, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
@@ -483,28 +483,18 @@ fn difference(
     keys: &[&[u8]],
     scratch: Scratch,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let mut members = members_of(ctx, keys[0], scratch)?;
-    // Much smaller sets are taken away together: a pass for each of thousands would take minutes.
-    let mut small = Set::with_room(0);
-    let bytes_of = |members: &[Vec<u8>]| members.iter().map(Vec::len).sum::<usize>();
-    let mut bytes = bytes_of(&members);
+    let mut left = Remainder::new(members_of(ctx, keys[0], scratch)?, Vec::as_slice);
     for key in &keys[1..] {
-        ctx.keys.expect_lookups_in_operand(key, members.len());
+        ctx.keys.expect_lookups_in_operand(key, left.len());
         let Some(set) = ctx.keys.set(key)? else { continue };
-        if set.len() < members.len() / 4 || set.memory() < bytes / 4 {
-            for member in set.iter() {
-                small.add(member.bytes(&mut IntText::new()), ctx.limits);
-            }
+        if left.dwarfs(set.len(), set.memory()) {
+            set.iter().for_each(|member| left.remove(member));
         } else {
-            let set = set.for_lookups(members.len());
-            members.retain(|member| !set.contains(member));
-            bytes = bytes_of(&members);
+            let set = set.for_lookups(left.len());
+            left.retain(|member| !set.contains(member));
         }
     }
-    if !small.is_empty() {
-        members.retain(|member| !small.contains(member));
-    }
-    Ok(members)
+    Ok(left.finish())
 }
 
 fn members_of(

@@ -216,25 +216,19 @@ impl<'a> Request<'a> {
     }
 
     fn difference(&self, ctx: &mut Ctx<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
-        let mut members = source(ctx, self.sources[0].0)?.members_within(self.scratch)?;
-        // As for sets: much smaller ones are taken away together.
-        let mut small = std::collections::BTreeSet::new();
-        let bytes_of =
-            |members: &[(Vec<u8>, f64)]| members.iter().map(|it| it.0.len()).sum::<usize>();
-        let mut bytes = bytes_of(&members);
+        let members = source(ctx, self.sources[0].0)?.members_within(self.scratch)?;
+        let mut left = super::collection::Remainder::new(members, |(member, _)| member);
         for (key, _) in &self.sources[1..] {
-            ctx.keys.expect_lookups_in_operand(key, members.len());
+            ctx.keys.expect_lookups_in_operand(key, left.len());
             let source = source(ctx, key)?;
-            if source.len() < members.len() / 4 || source.memory() < bytes / 4 {
-                source.visit(|member, _| _ = small.insert(member.to_vec()));
+            if left.dwarfs(source.len(), source.memory()) {
+                source.visit(|member, _| left.remove(member));
             } else {
-                let score_of = source.scores(members.len());
-                members.retain(|(member, _)| score_of(member).is_none());
-                bytes = bytes_of(&members);
+                let score_of = source.scores(left.len());
+                left.retain(|member| score_of(member).is_none());
             }
         }
-        members.retain(|(member, _)| !small.contains(member));
-        Ok(members)
+        Ok(left.finish())
     }
 }
 

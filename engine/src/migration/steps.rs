@@ -1,7 +1,7 @@
 //! The records of a move. Each may come twice, or late, from a sentinel that leads no more.
 
 use super::{Frozen, Move, MoveError, Selection};
-use crate::blocking::Waiter;
+use crate::blocking::{BlockKind, Waiter};
 use crate::engine::Engine;
 use crate::outcome::Outcomes;
 use crate::reply::Reply;
@@ -147,7 +147,12 @@ impl Engine {
     /// Unless its worker was retired meanwhile.
     pub(super) fn resume_waiting(&mut self, waiter: Waiter, out: &mut Outcomes) {
         if self.lanes.next(waiter.name.slot, waiter.name.worker).is_some() {
-            return self.space.waiters.add(waiter);
+            // Its stream may have been evicted meanwhile, which ends it.
+            let reads_for_group =
+                waiter.request.kind == BlockKind::StreamGroup && self.space.level >= 28;
+            let (db, keys) = (waiter.db, reads_for_group.then(|| waiter.request.keys.clone()));
+            self.space.waiters.add(waiter);
+            return keys.iter().flatten().for_each(|key| self.space.waiters.key_changed(db, key));
         }
         out.finish(waiter.name.worker, waiter.tag, AnswerStatus::SessionExpired, out.buf.len());
     }

@@ -303,6 +303,26 @@ fn waiters_keep_their_order_and_those_with_keys_on_both_sides_are_told() {
 }
 
 #[test]
+fn a_reader_for_a_group_hears_that_its_stream_was_evicted_while_it_was_frozen() {
+    let waits = [
+        "XGROUP CREATE {m}x g $ MKSTREAM",
+        "EXPIRE {m}x 100",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS {m}x >",
+    ];
+    let mut pair = Pair::with(&waits);
+    pair.seal().unwrap();
+    let key = b"*1\r\n$4\r\n{m}x\r\n";
+    pair.source.apply(RecordOp::Evict, WorkerId::SHARD, Slot::of_key(b"{m}x"), key);
+    pair.source.settle(0, true);
+    assert!(pair.source.answers().starts_with('-'), "{}", pair.source.answers());
+
+    let mut pair = Pair::with(&waits);
+    pair.seal().unwrap();
+    pair.commit();
+    assert!(pair.target.run("XADD {m}x 1 f v").contains(", *1"), "otherwise it waits on");
+}
+
+#[test]
 fn an_abort_leaves_all_as_it_was_and_late_steps_do_nothing() {
     let mut pair = Pair::with(&["SET {m}a 1", "BLPOP {m}l 0"]);
     pair.seal().unwrap();

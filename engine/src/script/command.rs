@@ -93,15 +93,22 @@ fn run_script(
 
 /// Of a script that the shard does not know yet.
 fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
-    // Compiling takes up to fourteen times the length, and cannot be counted: it depends on the replica. With the highest
-    // bound its time ends it soon enough.
-    let memory = ctx.limits.script_memory_max;
-    let compiled = if memory < SCRIPT_MEMORY_MAX && code.len() > memory / 4 {
-        Err(format!("it is longer than {} bytes, a quarter of script-memory-max", memory / 4))
-    } else {
-        with_vm(ctx, |vm, _| vm.compile(sha, code, "@user_script").map(drop))
-    };
+    let compiled = check_length(ctx, code)
+        .and_then(|()| with_vm(ctx, |vm, _| vm.compile(sha, code, "@user_script").map(drop)));
     compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
+}
+
+/// Compiling takes up to twenty times the length, and cannot be counted: whether it has to be done depends on the replica.
+/// With the highest bound its time ends it soon enough.
+fn check_length(ctx: &Ctx<'_>, code: &[u8]) -> Result<(), String> {
+    let memory = ctx.limits.script_memory_max;
+    if memory < SCRIPT_MEMORY_MAX && code.len() > memory / 8 {
+        return Err(format!(
+            "its code is longer than {} bytes, an eighth of script-memory-max",
+            memory / 8
+        ));
+    }
+    Ok(())
 }
 
 fn error(text: String) -> CommandError {
@@ -119,6 +126,9 @@ fn run(
     args: &[&[u8]],
     read_only: bool,
 ) -> CommandResult {
+    // It may have been loaded under another limit.
+    let (Code::Script(_, source) | Code::Function(_, source, _)) = code;
+    check_length(ctx, source).map_err(|text| error(format!("Script not run: {text}")))?;
     let resp3 = ctx.reply.is_resp3();
     let logged = ctx.keys.clock().apply;
     let level = ctx.keys.level();
@@ -275,6 +285,7 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 /// Adds a library, and gives its name.
 fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>, CommandError> {
+    check_length(ctx, code).map_err(|text| error(format!("Error compiling function: {text}")))?;
     let level = ctx.keys.level();
     let space = ctx.keys.space();
     let (name, functions) =
