@@ -141,7 +141,7 @@ async fn an_accidental_flushall_is_not_final() {
 }
 
 /// `parameters set` says nothing.
-async fn json_or_nothing(folder: &Path, words: &[&str]) {
+pub(crate) async fn json_or_nothing(folder: &Path, words: &[&str]) {
     let output = run(folder, words).await;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

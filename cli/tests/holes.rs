@@ -134,6 +134,22 @@ async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
     Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
 }
 
+/// As an operator may, and as it is below behaviour level 28.
+async fn let_scripts_hold_much(cluster: &Cluster) {
+    let mut client = cluster.connect().await.unwrap();
+    let long = format!("return 1 --{}", "x".repeat(3 << 20));
+    let mut is_refused = async || client.call(&["EVAL_RO", &long, "0"]).await.unwrap().is_error();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_refused().await {
+        assert!(Instant::now() < deadline, "the bound does not go by the node");
+    }
+    let set = ["parameters", "set", "script-memory-max=128mb"];
+    crate::backups::json_or_nothing(&cluster.folder, &set).await;
+    while is_refused().await {
+        assert!(Instant::now() < deadline, "the bound does not go by the setting");
+    }
+}
+
 #[tokio::test]
 async fn short_requests_with_long_results_end_no_node() {
     let folder = tempfile::tempdir().unwrap();
@@ -235,6 +251,7 @@ async fn what_took_much_memory_is_not_replayed() {
 async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), shards).await;
+    let_scripts_hold_much(&cluster).await;
     let mut client = cluster.connect().await.unwrap();
     let shard_of = |key: &String| u32::from(Slot::of_key(key.as_bytes()).get()) * shards / 16384;
     let key_of = |shard| (0..).map(|it: u32| it.to_string()).find(|key| shard_of(key) == shard);
@@ -387,6 +404,7 @@ async fn waiters_get_all_that_one_write_brings_them() {
 async fn large_scripts_of_many_shards_end_no_node() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), SHARDS as u32).await;
+    let_scripts_hold_much(&cluster).await;
     let node = cluster.pids("node")[0];
     let hold =
         "local t = {} for i = 1, 400 do t[i] = ('x'):rep(1e5) .. i end for i = 1, 1e7 do end";

@@ -117,6 +117,8 @@ pub(crate) async fn archive(
     let (index, term) = (request.archived_index, request.archived_term);
     if index > 0 {
         handle.shared.note_archived(LogIndex(index));
+    } else {
+        handle.shared.renew_archived(holdfast_platform::clock::monotonic());
     }
     if request.until_index == 0 {
         return Ok(v1::ArchiveLogReply { index, term, ..Default::default() });

@@ -3,8 +3,8 @@
 //! A node that is started on an empty folder, as when its volume is not mounted, counts as lost, and its shards are
 //! restored from the backups. When the right folder is back, it may have writes that exist nowhere else. They are kept
 //! as a checkpoint in `kept/shard-<id>-term-<term>/`, which is a plain RDB file. Only an operator removes it.
-//! So is any former copy while most of the shard's voters are away, which may never return, and one that a node finds at its start
-//! when the shard was restored meanwhile.
+//! So is any former copy while most of the shard's voters are away, which may never return, and one from before its shard was
+//! restored.
 
 use crate::checkpoint_files::{self, Writer};
 use holdfast_consensus::log::{has_data, visit_after_checkpoint};
@@ -28,13 +28,15 @@ pub(crate) struct Kept {
 
 impl Kept {
     /// Applies the log to `engine`, the state at its checkpoint, and writes the result below `all`. `None`: there are no
-    /// keys, as in a shard that was removed.
+    /// keys, as in a shard that was removed. Unless it `may_be_last`, it is only for operators, who have chosen the backups:
+    /// it is not [found](Self::find).
     pub(crate) fn make(
         all: &Path,
         shard: ShardId,
         stored: &StoredState,
         log: &dyn LogReader,
         engine: Engine,
+        may_be_last: bool,
     ) -> anyhow::Result<Option<Self>> {
         let mut replay = Replay::new(engine);
         replay.alone = true;
@@ -55,7 +57,12 @@ impl Kept {
             return Ok(None);
         }
         let (index, term) = stored.last;
-        let folder = all.join(format!("{}{}", prefix(shard), term.0));
+        let folder = all.join(format!(
+            "{}{}{}",
+            prefix(shard),
+            term.0,
+            if may_be_last { "" } else { "-former" }
+        ));
         write_state(replay, &folder, index)?;
         // The log goes next: the names of the new folders must be on the disk by then.
         holdfast_platform::durable::sync_folder_of(&folder)?;

@@ -450,6 +450,13 @@ impl ShardShared {
         *lock(&self.archived) = Some((index, holdfast_platform::clock::monotonic()));
     }
 
+    /// The log is still wanted, by somebody who does not know how far it is archived: a new leader, while the store fails.
+    pub(crate) fn renew_archived(&self, now: Duration) {
+        if let Some((_, at)) = &mut *lock(&self.archived) {
+            *at = now;
+        }
+    }
+
     /// What whoever archives the log has already; `None`: nobody does any more.
     pub(crate) fn archived(&self, now: Duration) -> Option<LogIndex> {
         let noted = *lock(&self.archived);
@@ -582,6 +589,16 @@ mod tests {
             shared.assume_reached(LogIndex(log_end));
             assert_eq!(shared.reached(), LogIndex(1));
         }
+    }
+
+    #[test]
+    fn the_log_is_kept_for_an_archive_whose_end_is_not_known_any_more() {
+        let (shared, half) = (ShardShared::new(ShardId(1), RaftId(1), 0), ARCHIVE_SILENCE_MAX / 2);
+        shared.note_archived(LogIndex(7));
+        let now = holdfast_platform::clock::monotonic();
+        shared.renew_archived(now + half);
+        let kept = [2, 3].map(|halves| shared.archived(now + half * halves));
+        assert_eq!(kept, [Some(LogIndex(7)), None]);
     }
 
     #[test]

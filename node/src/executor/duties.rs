@@ -154,7 +154,8 @@ impl Executor {
         }
         // Mostly it is in the log already: the host brings it there with the new settings.
         let newest = lock(&self.node.limits);
-        let limits = newest.as_ref().unwrap_or(&self.limits).clone().at_level(self.engine.level());
+        let limits =
+            newest.clone().unwrap_or_else(|| self.limits.clone().at_level(self.engine.level()));
         if may_propose(self.duties.limits) && self.engine.config().limits != limits {
             self.duties.limits = Some(clock::instant());
             records.push(InternalRecord::set_limits(&limits));

@@ -12,7 +12,7 @@ use holdfast_consensus::log::is_only_voter;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::ids::{RaftId, ShardId};
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -27,9 +27,14 @@ fn has_live_majority(topology: &v1::Topology, info: &v1::ShardInfo) -> bool {
 }
 
 /// Whether the shard has gone on from its backups after this replica's time.
-fn was_restored_since(info: &v1::ShardInfo, former: RaftId) -> bool {
-    let is_restored = |it: &v1::ReplicaInfo| it.origin.is_some_and(|origin| origin.raft_id == 0);
-    info.replicas.iter().any(|it| it.raft_id() > former && is_restored(it))
+fn was_restored_since(info: &v1::ShardInfo, former: &StoredState) -> bool {
+    // It has gone on from no log, and from no replica that was missed.
+    let is_restore = |it: &v1::ShardRecovery| {
+        it.floor_index <= StoredState::GENESIS.0
+            && it.left_out.is_empty()
+            && it.number > former.recovery.number
+    };
+    info.recovery.as_ref().is_some_and(is_restore)
         && !bugs::active(Bug::RestoredShardCostsFormerCopy)
 }
 
@@ -51,9 +56,7 @@ impl DataDisk {
         });
         let is_only = is_only.context("read who votes")?;
         let may_be_last = is_only || info.is_some_and(|info| !has_live_majority(&topology, info));
-        // Not one that was open when an operator chose the backups: it may be what ends processes.
-        let may_have_more =
-            !was_open && info.is_some_and(|info| was_restored_since(info, stored.raft_id));
+        let may_have_more = info.is_some_and(|info| was_restored_since(info, &stored));
         if !may_be_last && !may_have_more {
             return Ok(());
         }
@@ -62,7 +65,7 @@ impl DataDisk {
         let seeded_as = if own_seed { shard } else { ShardId(1) };
         let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
         let node = self.node.node;
-        let fate = match self.replay_to_keep(shard, &stored, log, config) {
+        let fate = match self.replay_to_keep(shard, &stored, log, config, may_be_last) {
             Ok(None) => return Ok(()),
             Ok(Some(kept)) => format!(
                 "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
@@ -103,6 +106,7 @@ impl DataDisk {
         stored: &StoredState,
         log: Box<dyn LogReader>,
         config: EngineConfig,
+        may_be_last: bool,
     ) -> anyhow::Result<Option<Kept>> {
         let name = format!("keeping-{shard:#}");
         std::fs::create_dir_all(self.folder(shard))?;
@@ -114,7 +118,7 @@ impl DataDisk {
                 index if index <= StoredState::GENESIS => Engine::new(config),
                 index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
             };
-            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine)
+            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine, may_be_last)
         };
         let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
         tries.watch(|| {
