@@ -235,6 +235,7 @@ async fn what_took_much_memory_is_not_replayed() {
     }
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), 1).await;
+    let_scripts_hold_much(&cluster).await;
     let mut client = cluster.connect().await.unwrap();
     let replica = async || cluster.status().await.unwrap().nodes.pop()?.replicas.pop();
     let before = replica().await.unwrap().applied_index;
