@@ -669,6 +669,16 @@ bugs! {
         RestoredShardCostsFormerCopy,
         /// Two proxies that were given one id retire each other's workers.
         ProxiesShareAnId,
+        /// With `aof-always`, an entry that a loss of power has torn is taken for damage.
+        OnlyAcknowledgedEntriesTear,
+        /// A damaged entry that was truncated already ends each process that frees old files.
+        DeadDamageStays,
+        /// A bad sector in an old entry ends each process that frees old files.
+        BadSectorNotNoted,
+        /// A copy that its primary does not reach holds others up, and stays chosen.
+        StuckCopyWaitedFor,
+        /// Nested functions make code compile to eighty times its length.
+        AnyUpvalues,
     }
 }
 
