@@ -613,7 +613,7 @@ async fn accept(shared: Arc<Shared>, listener: Acceptor) {
     loop {
         match listener.accept().await {
             Ok(stream) => {
-                let (shared, stranger) = (Arc::clone(&shared), strangers.enter());
+                let (shared, stranger) = (Arc::clone(&shared), strangers.admit().await);
                 tokio::spawn(async move {
                     if let Err(error) = receive(&shared, stream, stranger).await {
                         tracing::debug!(%error, "a peer's connection ended");

@@ -61,7 +61,7 @@ pub(crate) async fn serve(
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (node, health) = (Arc::clone(&node), Rc::clone(&health));
-                let (topology, stranger) = (topology.clone(), strangers.enter());
+                let (topology, stranger) = (topology.clone(), strangers.admit().await);
                 tokio::task::spawn_local(async move {
                     if let Err(error) = answer(&node, &topology, &health, stream, stranger).await {
                         tracing::debug!(error = format!("{error:#}"), "heartbeat link closed");

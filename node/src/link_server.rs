@@ -90,7 +90,7 @@ pub(crate) async fn accept(
         match listener.accept().await {
             Ok(socket) => {
                 let (node, threads) = (Arc::clone(&node), Rc::clone(&threads));
-                let stranger = strangers.enter();
+                let stranger = strangers.admit().await;
                 tokio::task::spawn_local(async move {
                     match greet(&node, socket, stranger).await {
                         Ok(greeted) => pass_on(greeted, &threads),

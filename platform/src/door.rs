@@ -57,6 +57,16 @@ impl Strangers {
         waiting.push_back(Arc::downgrade(&place));
         Stranger(place)
     }
+
+    /// The same for a loop that accepts. In a flood there is always another one to accept, and the tasks of those
+    /// that are dismissed must come to close them.
+    pub async fn admit(&self) -> Stranger {
+        let stranger = self.enter();
+        if lock(&self.waiting).len() >= self.max {
+            tokio::task::yield_now().await;
+        }
+        stranger
+    }
 }
 
 impl Stranger {
@@ -208,6 +218,18 @@ mod tests {
         assert!(!stays(&first).await);
         assert_eq!(first.during(async { 1 }).await, Some(1));
         assert!(stays(&third).await && stays(&fourth).await);
+    }
+
+    #[tokio::test]
+    async fn a_flood_does_not_outrun_the_dismissals() {
+        let (strangers, runtime) = (Strangers::new(100), tokio::runtime::Handle::current());
+        for _ in 0..10_000 {
+            // As an `accept` that is always ready.
+            tokio::task::coop::consume_budget().await;
+            let stranger = strangers.admit().await;
+            tokio::spawn(async move { stranger.during(std::future::pending::<()>()).await });
+            assert!(runtime.metrics().num_alive_tasks() <= 300);
+        }
     }
 
     #[tokio::test]

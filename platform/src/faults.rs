@@ -303,10 +303,11 @@ fn reached(point: Point) {
     end_this_process();
 }
 
-fn end_this_process() {
-    let me = rustix::process::getpid();
-    // Does not return if it succeeds, and it does: everybody may signal themselves.
-    let _ = rustix::process::kill_process(me, rustix::process::Signal::KILL);
+/// As by `kill -9`: no thread is waited for.
+pub fn end_this_process() -> ! {
+    let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    // The first process of a container does not get its own signals.
+    std::process::exit(128 + rustix::process::Signal::KILL.as_raw())
 }
 
 thread_local! {

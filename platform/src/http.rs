@@ -81,7 +81,7 @@ async fn serve_requests(listener: TcpListener, pages: Router, members: Option<Mt
         };
         let (http, pages, mtls, intake) =
             (http.clone(), pages.clone(), mtls.clone(), intake.clone());
-        let stranger = strangers.enter();
+        let stranger = strangers.admit().await;
         let answered = async move {
             let stream = stranger.during(mtls.identify(stream)).await?.ok()?;
             let caller = stream.caller();
@@ -119,7 +119,7 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
         let _ = stream.set_nodelay(true);
         let (http, pages) =
             (http.clone(), TowerToHyperService::new(pages.clone().layer(Extension(peer))));
-        let (tls, stranger) = (tls.as_ref().map(TlsSettings::current), strangers.enter());
+        let (tls, stranger) = (tls.as_ref().map(TlsSettings::current), strangers.admit().await);
         let intake = intake.clone();
         tokio::spawn(async move {
             let answered = async {
@@ -134,8 +134,6 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
             };
             stranger.during(answered).await;
         });
-        // In a flood there is always another one to accept, and those that are dismissed must come to close.
-        tokio::task::yield_now().await;
     }
 }
 

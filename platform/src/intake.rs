@@ -17,6 +17,8 @@ const OWN: Rate = Rate { per_byte: Duration::from_micros(122), burst: Duration::
 /// 4 MB a second: the costliest known bytes then take a sixth of a thread.
 const SHARED: Rate =
     Rate { per_byte: Duration::from_nanos(250), burst: Duration::from_millis(250) };
+/// More than all connections of a port can owe. Those that have gone do not pay, and must not leave it to others.
+const DEBT_MAX: Duration = Duration::from_secs(2);
 
 struct Rate {
     per_byte: Duration,
@@ -62,7 +64,7 @@ impl<S> Paced<S> {
             return;
         }
         let mut shared = self.port.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *shared = SHARED.spend(*shared, now, bytes);
+        *shared = SHARED.spend(*shared, now, bytes).min(now + DEBT_MAX);
         if *shared > now + SHARED.burst {
             self.pause = Some(Box::pin(sleep_until(*shared - SHARED.burst)));
         }
@@ -119,5 +121,14 @@ mod tests {
         assert!(ordinary.pause.is_none());
         flood.read_exact(&mut [0]).await.unwrap();
         assert!(began.elapsed() >= Duration::from_millis(250));
+    }
+
+    #[tokio::test]
+    async fn connections_that_have_gone_leave_no_lasting_debt() {
+        let port = Intake::new();
+        for _ in 0..5000 {
+            port.clone().pace(()).count(40_000);
+        }
+        assert!(*port.0.lock().unwrap() <= Instant::now() + DEBT_MAX);
     }
 }

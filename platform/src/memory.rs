@@ -17,6 +17,12 @@ pub fn limit() -> Limit {
     Pool::find().limit
 }
 
+/// Bytes. The limits of its control groups may add up to more.
+pub fn of_machine() -> u64 {
+    let total = rustix::system::sysinfo();
+    total.totalram as u64 * u64::from(total.mem_unit.max(1))
+}
+
 /// How much more this process could take now. `None`: not known.
 pub fn unused() -> Option<u64> {
     Pool::find().unused()
@@ -36,8 +42,7 @@ impl Pool {
         if let Some(bytes) = crate::faults::memory_limit() {
             return Self { limit: Limit { bytes, group: std::process::id() }, statistics: None };
         }
-        let total = rustix::system::sysinfo();
-        let bytes = total.totalram as u64 * u64::from(total.mem_unit.max(1));
+        let bytes = of_machine();
         let tightest = ControlGroup::own().and_then(|group| group.tightest_limit());
         match tightest.filter(|(limit, _)| *limit < bytes) {
             None => Self { limit: Limit { bytes, group: 0 }, statistics: None },

@@ -91,12 +91,14 @@ async fn admit(
             continue;
         };
         let (mtls, crowd, admitted) = (mtls.clone(), Arc::clone(&crowd), admitted.clone());
-        let stranger = strangers.enter();
+        let stranger = strangers.admit().await;
         tokio::spawn(async move {
             if crate::tcp::prepare_accepted(&tcp).is_ok()
                 && let Some(Ok(stream)) = stranger.during(mtls.accept(tcp, &Role::ALL)).await
+                // A guest is dismissed only while it is served.
+                && let Some(Ok(turn)) = stranger.during(admitted.reserve()).await
             {
-                let _ = admitted.send(Ok(crowd.enter(stream))).await;
+                turn.send(Ok(crowd.enter(stream)));
             }
         });
     }
@@ -170,5 +172,26 @@ impl Service<Uri> for Dialer {
             let addr = uri.authority().ok_or(io::ErrorKind::InvalidInput)?;
             mtls.connect(addr.as_str(), role, Duration::MAX).await.map(TokioIo::new)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpStream;
+
+    #[tokio::test]
+    async fn who_waits_to_be_served_makes_room_for_others() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let (admitted, _never_served) = mpsc::channel(1);
+        tokio::spawn(admit(listener, Mtls::default(), Crowd::new(1024), admitted));
+        let mut clients = Vec::new();
+        for _ in 0..internal_strangers_max() + 2 {
+            clients.push(TcpStream::connect(addr).await.unwrap());
+        }
+        let closed = tokio::time::timeout(Duration::from_secs(30), clients[1].read_u8());
+        assert!(closed.await.expect("it is dismissed").is_err());
     }
 }
