@@ -162,13 +162,20 @@ mod tests {
     #[test]
     fn a_loss_of_power_may_tear_any_entry_that_was_not_synced() {
         use holdfast_consensus::log::side_record::SyncedTo;
-        for (synced, is_cut, last) in [(4, true, 4), (5, true, 6), (4, false, 6)] {
+        let (os, always) = (SyncPolicy::Os, SyncPolicy::Always);
+        for (policy, synced, is_cut, last) in [
+            (os, 4, true, 4),
+            (os, 5, true, 6),
+            (os, 4, false, 6),
+            (always, 4, true, 4),
+            (always, 4, false, 6),
+        ] {
             let (_root, folder, room) = damaged_at(5);
             // Nobody has read it yet.
             std::fs::remove_file(folder.join("damage")).unwrap();
             let boot = if is_cut { "earlier".to_owned() } else { boot_id().unwrap() };
             let mut store = open_store(&folder, &room, false).unwrap();
-            let mut side = SideRecord::open(&folder, &boot, SyncPolicy::Os, &mut store).unwrap();
+            let mut side = SideRecord::open(&folder, &boot, policy, &mut store).unwrap();
             let to = SyncedTo { raft_id: REPLICA, index: LogIndex(synced), term: Term(1) };
             side.update(&[(SHARD, to)].into()).unwrap();
             drop(store);

@@ -28,7 +28,7 @@ use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryM
 
 use self::purge::Purge;
 use super::failed_sync;
-use super::files::{APPENDED, LogFiles};
+use super::files::{APPENDED, BAD_SECTOR_ERROR, LogFiles, is_bad_sector};
 use super::open_files::OpenFiles;
 use super::writer::NOW_BYTES_MAX;
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
@@ -375,10 +375,13 @@ fn noting_damage<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
                 tracing::error!("the log is damaged, {damage}; the next start goes on from that");
                 // Or the next one finds it again.
                 let _ = std::fs::write(dir.join(DAMAGE), damage);
-            } else if let Some((_, damage)) = text.split_once("`Err` value: Corruption")
+            } else if let Some((_, damage)) =
+                text.split_once("`Err` value: Corruption").or_else(|| {
+                    text.split_once(&format!("`Err` value: Io(Os {{ code: {BAD_SECTOR_ERROR},"))
+                })
                 && let Some(dir) = opening().take()
             {
-                let _ = std::fs::write(dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
+                note_damaged_entry(&dir, damage);
             }
             former(panic);
         }));
@@ -410,6 +413,11 @@ impl LogStore for RaftEngineStore {
                     Ok(Some(term)) => Some(term).filter(|term| *term >= truncated.1.0),
                     Ok(None) => return Err(LogError::Corrupt(format!("last entry of {shard}"))),
                     Err(raft_engine::Error::Corruption(_)) if last == base.checkpoint_index => {
+                        Some(base.checkpoint_term)
+                    }
+                    Err(raft_engine::Error::Io(error))
+                        if last == base.checkpoint_index && is_bad_sector(&error) =>
+                    {
                         Some(base.checkpoint_term)
                     }
                     Err(raft_engine::Error::Corruption(_)) if self.given_up => Some(0),
@@ -774,9 +782,13 @@ fn log_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 /// Tells the next process of a damaged entry.
 fn read_error(dir: &Path, error: raft_engine::Error) -> LogError {
     let raft_engine::Error::Corruption(damage) = error else { return engine_error(error) };
+    note_damaged_entry(dir, &damage);
+    LogError::Corrupt(damage)
+}
+
+fn note_damaged_entry(dir: &Path, damage: &str) {
     // Without the note it is found again.
     let _ = std::fs::write(dir.join(DAMAGE), format!("{DAMAGED_ENTRY}{damage}"));
-    LogError::Corrupt(damage)
 }
 
 fn engine_error(error: raft_engine::Error) -> LogError {

@@ -41,6 +41,19 @@ pub(super) fn admit_read(bytes: usize) -> Result<()> {
     Err(ErrorKind::OutOfMemory.into())
 }
 
+#[cfg(test)]
+thread_local! {
+    /// This thread's reads of these bytes fail.
+    pub(super) static BAD_SECTOR: Cell<Option<&'static [u8]>> = const { Cell::new(None) };
+}
+
+/// `EIO`. File systems with checksums say so of any damage.
+pub(super) const BAD_SECTOR_ERROR: i32 = 5;
+
+pub(super) fn is_bad_sector(error: &Error) -> bool {
+    error.raw_os_error() == Some(BAD_SECTOR_ERROR)
+}
+
 /// Of a file that entries are appended to.
 pub(super) fn number_of(path: &Path) -> Option<u64> {
     path.extension().filter(|end| *end == APPENDED)?;
@@ -286,10 +299,15 @@ impl WriteExt for LogFileWriter {
 impl Read for LogFileReader {
     fn read(&mut self, bytes: &mut [u8]) -> Result<usize> {
         admit_read(bytes.len())?;
-        self.reader
-            .read(bytes)
-            .map_err(with_number)
-            .inspect_err(|_| self.failed.store(true, Ordering::Relaxed))
+        let read = self.reader.read(bytes).map_err(with_number);
+        #[cfg(test)]
+        let read = match BAD_SECTOR.get() {
+            Some(bad) if bytes.windows(bad.len()).any(|part| part == bad) => {
+                Err(Error::from_raw_os_error(BAD_SECTOR_ERROR))
+            }
+            _ => read,
+        };
+        read.inspect_err(|_| self.failed.store(true, Ordering::Relaxed))
     }
 }
 

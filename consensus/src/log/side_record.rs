@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_proto::bugs;
+use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -104,21 +104,30 @@ impl SideRecord {
         Ok(side)
     }
 
-    /// Before [`Self::open`]: how far the logs were synced, if acknowledged entries behind that may be lost. Else none.
+    /// Before [`Self::open`]: how far the logs were synced, if entries behind that may be torn, acknowledged or not. Else none.
     pub fn synced_before_cut(dir: &Path, boot_id: &str) -> BTreeMap<ShardId, LogIndex> {
         // An error shows when it is opened.
-        let cut = Self::read(dir).ok().filter(|side| side.is_cut(boot_id));
+        let cut = Self::read(dir).ok().filter(|side| {
+            match bugs::active(Bug::OnlyAcknowledgedEntriesTear) {
+                true => side.is_cut(boot_id),
+                false => side.has_lost_unsynced(boot_id),
+            }
+        });
         let groups = cut.into_iter().flat_map(|side| side.record.groups);
         groups.map(|(shard, group)| (ShardId(shard), LogIndex(group.index))).collect()
     }
 
     fn is_cut(&self, boot_id: &str) -> bool {
-        let Record { clean, unsynced_acks, boot_id: former, .. } = &self.record;
+        self.record.unsynced_acks && self.has_lost_unsynced(boot_id)
+    }
+
+    fn has_lost_unsynced(&self, boot_id: &str) -> bool {
+        let Record { clean, boot_id: former, .. } = &self.record;
         let dir = self.path.as_deref().and_then(Path::parent);
         let volume_failed = dir.is_some_and(|dir| {
             mounts::has_changed(dir, boot_id) || failed_sync::is_noted(dir).unwrap_or(true)
         });
-        !self.missing && !clean && *unsynced_acks && (former != boot_id || volume_failed)
+        !self.missing && !clean && (former != boot_id || volume_failed)
     }
 
     /// Whether `dir` has one that is not damaged. An error of the system shows when it is opened.
@@ -204,7 +213,7 @@ impl SideRecord {
         raft_id: RaftId,
         stored: Option<&StoredState>,
     ) -> Decision {
-        if bugs::active(bugs::Bug::AmnesiacRejoins) {
+        if bugs::active(Bug::AmnesiacRejoins) {
             return Decision::Run;
         }
         let recorded = self.record.groups.get(&shard.0);

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_platform::room::{self, Room};
+use holdfast_proto::bugs::{self, Bug};
 use raft_engine::internals::LogQueue;
 
-use super::{Engine, Entries, log_files, noting_damage, read_error};
+use super::{Engine, Entries, log_files, note_damaged_entry, noting_damage, read_error};
 use crate::log::LogError;
-use crate::log::files::{LAST_READ, number_of};
+use crate::log::files::{LAST_READ, is_bad_sector, number_of};
 
 /// No more than so many times the slack is read to see what is alive.
 const READ_FACTOR: u64 = 8;
@@ -75,7 +76,7 @@ impl Purge {
         // The groups that hold old files back are not reported further: checkpoints are taken on a schedule that bounds
         // every log.
         self.copying(copied, || self.engine.purge_expired_files())
-            .map_err(|error| read_error(&self.dir, error))?;
+            .map_err(|error| self.failure(error))?;
         // The small entries of a quiet shard would hold any amount of large dead ones back.
         let rewritten = self.files()?.rewritten;
         let least = self.rewritten_min.load(Ordering::Relaxed).min(rewritten);
@@ -84,6 +85,17 @@ impl Purge {
             self.copy_rewritten()?;
         }
         Ok(())
+    }
+
+    /// A bad sector would fail each later purge too, though no replica may need what is in it.
+    fn failure(&self, error: raft_engine::Error) -> LogError {
+        if let raft_engine::Error::Io(error) = &error
+            && is_bad_sector(error)
+            && !bugs::active(Bug::BadSectorNotNoted)
+        {
+            note_damaged_entry(&self.dir, &error.to_string());
+        }
+        read_error(&self.dir, error)
     }
 
     /// Frees files that are mostly dead, copying no more than `fits` at a time.
