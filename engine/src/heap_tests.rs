@@ -284,6 +284,25 @@ fn so_does_the_length_of_what_was_loaded_before() {
 }
 
 #[test]
+fn nested_functions_do_not_multiply_what_compiling_takes() {
+    let names = (0..60).map(|at| format!("a{at}")).collect::<Vec<_>>().join(",");
+    let nest = format!("{}return\t{names}\t{}", "function\tf()".repeat(180), "end\t".repeat(180));
+    let code = |nests| format!("local\t{names}\tlocal\tfunction\tg(){}end", nest.repeat(nests));
+    let mut client = Client::new();
+    assert_eq!(client.run(&format!("EVAL {} 0", code(5))), "$-1\r\n");
+    assert!(client.run(&format!("EVAL {} 0", code(300))).contains("too many upvalues"));
+
+    // Whether a replica has compiled it before the level rose makes no difference.
+    let mut client = Client { level: 28, ..Client::new() };
+    let eval = format!("EVAL {} 0", code(10));
+    assert_eq!(client.run(&eval), "$-1\r\n");
+    client.level = 29;
+    let refusal = client.run(&eval);
+    client.restart();
+    assert!(refusal.contains("too many upvalues") && refusal == client.run(&eval), "{refusal}");
+}
+
+#[test]
 fn a_difference_does_not_hold_all_its_small_operands() {
     let mut client = Client::new();
     let members =

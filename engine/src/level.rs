@@ -70,6 +70,8 @@
 //! | 28 | a script may hold less than 128 MiB, and have a shorter source, if the limits of its shard say so (`script-memory-max`) |
 //! | 28 | scripts pay for fields of hashes that are due; a command's field of 1,024 bytes is no abbreviation; few random picks count their bytes; waiters are left over when a record has looked at two million |
 //! | 28 | waiters that read for a group are run again when their slot is no longer frozen |
+//! | 29 | `RESTORE` takes nodes of lists and streams with the shorter back lengths of newer servers |
+//! | 29 | the functions of a script or library have at most 65,536 upvalues together, and one more for each eight bytes |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -82,7 +84,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 28;
+pub const LEVEL: u16 = 29;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -103,10 +103,15 @@ impl Replay {
         } else if record == SetAside::REST {
             self.rests.push(index);
         } else {
-            let known = self.aside.entry(index).or_insert(record);
-            if *known != record {
-                *known = ALL;
-            }
+            self.leave_out(index, record);
+        }
+    }
+
+    /// This record is refused when its turn comes; with a second one of the same entry, all of that.
+    pub fn leave_out(&mut self, index: LogIndex, record: u32) {
+        let known = self.aside.entry(index).or_insert(record);
+        if *known != record {
+            *known = ALL;
         }
     }
 

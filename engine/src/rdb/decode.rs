@@ -1,6 +1,7 @@
 //! Scalars of the format, read: from a slice or from a stream, with the checksum kept on the way.
 
 use super::{Error, STRING_LEN_MAX, crc64, lzf};
+use crate::value::packed;
 use holdfast_proto::bugs::{self, Bug};
 use std::borrow::Cow;
 use std::io::Read;
@@ -312,6 +313,14 @@ impl<S: Source> Decoder<S> {
     /// The same for a node of a list or stream, which may hold several of the longest strings.
     pub(crate) fn node(&mut self) -> Result<&[u8], Error> {
         self.string_within(STRING_LEN_MAX * if self.level < 5 { 1 } else { 3 })
+    }
+
+    /// Such a node that is a listpack, with the back lengths that are used here.
+    pub(crate) fn listpack_node(&mut self) -> Result<Cow<'_, [u8]>, Error> {
+        let may_widen = self.level >= 29;
+        let node = self.node()?;
+        let widened = may_widen.then(|| packed::with_wide_back_lens(node)).flatten();
+        Ok(widened.map_or(Cow::Borrowed(node), Cow::Owned))
     }
 
     /// Goes past a string without unpacking it, and says how long it claims to be. A number counts as none.

@@ -120,6 +120,17 @@ impl<R: Read> FileReader<R> {
                     let seconds = u32::from_le_bytes(self.input.source.array()?);
                     self.expires_ms = Some(u64::from(seconds) * 1000);
                 }
+                opcode::AUX => {
+                    let name = self.input.string()?;
+                    let is_head = name == crate::checkpoint::sections::HEAD;
+                    let tells_of_log = name == b"aof-preamble" || name == b"aof-base";
+                    self.input.is_own |= is_head;
+                    if self.input.string()? == b"1" && tells_of_log {
+                        let what =
+                            "all later writes of this append-only file (import a file of SAVE)";
+                        return Ok(Some(self.unsupported(what.to_owned())));
+                    }
+                }
                 opcode::FUNCTION_2 => {
                     return Ok(Some(FileItem::Library(self.input.string()?.to_vec())));
                 }
@@ -145,10 +156,6 @@ impl<R: Read> FileReader<R> {
     /// Reads over what only helps a server that loads the file.
     fn skip_hint(&mut self, opcode: u8) -> Result<bool, Error> {
         match opcode {
-            opcode::AUX => {
-                self.input.is_own |= self.input.string()? == crate::checkpoint::sections::HEAD;
-                self.input.string()?;
-            }
             opcode::FREQ => drop(self.input.byte()?),
             opcode::IDLE => drop(self.input.length()?),
             opcode::RESIZEDB => drop((self.input.length()?, self.input.length()?)),

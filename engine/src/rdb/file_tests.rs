@@ -147,3 +147,31 @@ fn what_is_written_is_read_back() {
     assert!(items(&damaged).is_err());
     assert!(matches!(items(&file[..file.len() - 3]), Err(Error::Truncated)));
 }
+
+#[test]
+fn the_beginning_of_an_append_only_file_does_not_pass_for_all_of_it() {
+    for name in [&b"\xfa\x0caof-preamble"[..], b"\xfa\x08aof-base"] {
+        assert_eq!(names(&file("REDIS0009", &[name, b"\xc0\x00", AFTER])), ["z"]);
+        let found = names(&file("REDIS0009", &[name, b"\xc0\x01", AFTER]));
+        assert!(found[0].contains("append-only") && found[1] == "z", "{found:?}");
+    }
+}
+
+#[test]
+fn a_node_may_have_the_back_lengths_of_newer_servers() {
+    for (len, back) in [(16_378u32, &b"\x7f\xff"[..]), (2_097_146, b"\x7f\xff\xff")] {
+        let element = vec![b'x'; len as usize];
+        let entries = [&[0xf0][..], &len.to_le_bytes(), &element, back, b"\x07\x01\xff"].concat();
+        let total = entries.len() as u32 + 6;
+        let node = [&total.to_le_bytes()[..], &[2, 0], &entries].concat();
+        // One node, which is packed.
+        let list = [&[18, 1, 2, 0x80][..], &total.to_be_bytes(), &node].concat();
+        let read = |level| {
+            let mut input = Decoder::new(super::super::decode::Slice(&list[1..]));
+            input.level = level;
+            value::read(list[0], &mut input, &EngineLimits::REDIS)
+        };
+        assert!(matches!(read(29), Ok(Value::List(list)) if list.len() == 2));
+        assert!(read(28).is_err());
+    }
+}

@@ -10,12 +10,18 @@ use crate::value::stream::group::Groups;
 use crate::value::stream::id::StreamId;
 
 /// A digest of what a DUMP payload holds: equal for equal content in whatever encoding and of whatever server.
-/// Times that servers note for themselves (when a consumer was last seen) do not count.
+/// Times that servers note for themselves (when a consumer was last seen) do not count, nor does a HyperLogLog's last count.
 pub fn content_digest(dump: &[u8]) -> Result<[u8; 16], Error> {
     let entry = Entry::new(&[], payload::read(dump, 0, &EngineLimits::REDIS)?, None);
     let mut digest = Digest::new();
     match entry.value() {
         ValueRef::Stream(stream) => digest_stream(stream, &mut digest),
+        ValueRef::Str([b'H', b'Y', b'L', b'L', encoding @ (0 | 1), 0, 0, 0, rest @ ..])
+            if rest.len() > size_of::<u64>() =>
+        {
+            digest.bytes(&[*encoding]);
+            digest.bytes(&rest[size_of::<u64>()..]);
+        }
         value => value.digest(&mut digest),
     }
     Ok(digest.finish())

@@ -128,7 +128,8 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
     for _ in 0..input.count(2)? {
         let first =
             input.string()?.try_into().map_err(|_| Error::Corrupt("id of a stream node"))?;
-        let packed = Packed::from_listpack(input.node()?).ok_or(Error::Corrupt("listpack"))?;
+        let packed =
+            Packed::from_listpack(&input.listpack_node()?).ok_or(Error::Corrupt("listpack"))?;
         let node = Node::checked(StreamId::from_bytes(first), packed);
         nodes.push_back(node.ok_or(Error::Corrupt("node of a stream"))?);
     }

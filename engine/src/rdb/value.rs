@@ -374,7 +374,7 @@ fn read_list<S: Source>(
             for _ in 0..input.elements(2, ELEMENT)? {
                 match input.length()? {
                     container::PLAIN => list.push(End::Back, input.string()?, limits),
-                    container::PACKED => append_node(&mut list, input.node()?, limits)?,
+                    container::PACKED => append_node(&mut list, &input.listpack_node()?, limits)?,
                     _ => return Err(Error::Corrupt("unknown container of a list")),
                 }
             }

@@ -93,8 +93,13 @@ fn run_script(
 
 /// Of a script that the shard does not know yet.
 fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
-    let compiled = check_length(ctx, code)
-        .and_then(|()| with_vm(ctx, |vm, _| vm.compile(sha, code, "@user_script").map(drop)));
+    let compiled = check_length(ctx, code).and_then(|()| {
+        with_vm(ctx, |vm, ctx| {
+            let is_read = !ctx.keys.clock().apply && ctx.keys.space().scripting.turns.is_none();
+            vm.shared.meter.set_level(if is_read { crate::LEVEL } else { ctx.keys.level() });
+            vm.compile(sha, code, "@user_script").map(drop)
+        })
+    });
     compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
 }
 

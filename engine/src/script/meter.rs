@@ -39,6 +39,7 @@ struct Raw {
     with: *mut c_void,
     numbers: c_uint,
     cleared: usize,
+    upvalues: usize,
     level: u16,
     unseen: u8,
     bug: u8,
@@ -180,6 +181,17 @@ impl Meter {
         // SAFETY: as above.
         unsafe { raw.write(before) };
         result
+    }
+
+    /// Runs `compile`, which fails when the code comes to `upvalues_max`, and tells how many it has come to. Within [`Self::apart`].
+    pub(super) fn counting_upvalues<R>(
+        &self,
+        upvalues_max: usize,
+        compile: impl FnOnce() -> R,
+    ) -> (R, usize) {
+        // SAFETY: as in `raw`.
+        unsafe { (*self.raw.as_ptr()).upvalues = upvalues_max };
+        (compile(), upvalues_max - self.raw().upvalues)
     }
 
     fn raw(&self) -> &Raw {

@@ -12,7 +12,7 @@ use crate::config::SCRIPT_MEMORY_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
 use mlua::{ChunkMode, Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Instructions that compiling a script may take. It is not charged to the script: whether it has to be
@@ -161,6 +161,8 @@ pub(crate) struct Vm {
     bind: Function,
     /// Where compiled scripts and libraries stand in `functions`.
     compiled: BTreeMap<Sha, usize>,
+    /// Of those, what a later level would not have compiled.
+    with_too_many_upvalues: BTreeSet<Sha>,
     /// Instructions that compiling them took.
     compiled_work: u64,
     /// Their length.
@@ -225,6 +227,7 @@ impl Vm {
             xpcall: raw.get("xpcall")?,
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
+            with_too_many_upvalues: BTreeSet::new(),
             compiled_work: 0,
             compiled_len: 0,
             lasting_memory: lua.used_memory(),
@@ -348,6 +351,11 @@ impl Vm {
         code: &[u8],
         name: &str,
     ) -> Result<Function, String> {
+        let is_bounded = self.shared.meter.level() >= 29 && !bugs::active(Bug::AnyUpvalues);
+        let too_many = || format!("{}: its functions have too many upvalues", &name[1..]);
+        if is_bounded && self.with_too_many_upvalues.contains(sha) {
+            return Err(too_many());
+        }
         let place = match self.compiled.get(sha) {
             Some(&place) => match self.functions.raw_get(place) {
                 Ok(Some(function)) => return Ok(function),
@@ -359,16 +367,24 @@ impl Vm {
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
         let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
-        let (function, left) = meter.apart(COMPILE_BUDGET, || {
-            let function = chunk.into_function().map_err(|error| syntax_text(&error));
-            (function, meter.left())
+        let bound = upvalues_max(code.len());
+        let ((function, upvalues), left) = meter.apart(COMPILE_BUDGET, || {
+            let compile = || chunk.into_function().map_err(|error| syntax_text(&error));
+            (
+                meter.counting_upvalues(if is_bounded { bound } else { usize::MAX }, compile),
+                meter.left(),
+            )
         });
+        if upvalues >= bound && is_bounded {
+            return Err(too_many());
+        }
         if left == 0 {
             return Err(format!("{}: it takes too long to compile", &name[1..]));
         }
         let function = function?;
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
         self.compiled.insert(*sha, place);
+        self.with_too_many_upvalues.extend((upvalues >= bound).then_some(*sha));
         self.compiled_work += COMPILE_BUDGET - left;
         self.compiled_len += code.len();
         self.lasting_memory += self.lua.used_memory().saturating_sub(memory);
@@ -463,6 +479,11 @@ impl Vm {
         }
         Ok(table)
     }
+}
+
+/// Of all functions in so many bytes of code. Each takes 16 bytes, and nested functions make nearly four for each byte.
+fn upvalues_max(code_len: usize) -> usize {
+    (1 << 16) + code_len / 8
 }
 
 /// What a library of so many bytes may hold while it registers its functions: all shards of a node do that at once.

@@ -571,6 +571,34 @@ fn decode(entry: &[u8]) -> Item<'_> {
     }
 }
 
+/// Since 2026 Redis and Valkey use all bits of a back length, and so a byte less for three lengths. `None` for a listpack
+/// without those, a damaged one, and one that is too long to be copied once more.
+pub(crate) fn with_wide_back_lens(bytes: &[u8]) -> Option<Vec<u8>> {
+    let total = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
+    if total != bytes.len() || !(16_383..16 << 20).contains(&total) {
+        return None;
+    }
+    let (mut wide, mut copied, mut at) = (Vec::new(), 0, HEADER);
+    while at < total - 1 {
+        let len = checked_entry_len(&bytes[at..total - 1])?;
+        at += len;
+        let is_narrow = matches!(len, 16_383 | 2_097_151) && bytes.get(at) == Some(&0x7f);
+        if is_narrow {
+            wide.extend_from_slice(&bytes[copied..at]);
+            wide.extend_from_slice(&[0, 0xff]);
+            copied = at + 1;
+        }
+        at += back_len_size(len) - usize::from(is_narrow);
+    }
+    if wide.is_empty() {
+        return None;
+    }
+    wide.extend_from_slice(&bytes[copied..]);
+    let total = wide.len() as u32;
+    wide[..4].copy_from_slice(&total.to_le_bytes());
+    Some(wide)
+}
+
 /// Bytes that [`encode_back_len`] takes.
 #[inline]
 fn back_len_size(len: usize) -> usize {
