@@ -184,17 +184,24 @@ pub async fn prune(
     let old = old.map(|backup| backup.id.as_str()).max().unwrap_or_default();
     let abandoned = unfinished.iter().map(String::as_str).filter(|id| *id < old);
     let expired = expired(&finished, keep).into_iter().map(|backup| backup.id.as_str());
-    let mut removed = Removed::default();
+    let (mut removed, mut failure) = (Removed::default(), None);
     for id in expired.chain(abandoned) {
         if !store.holds(cluster_id, id).await?.hold(now_ms) {
-            removed.bytes += store.delete_backup(cluster_id, id).await?;
-            removed.backups.push(id.to_owned());
+            match store.delete_backup(cluster_id, id).await {
+                Ok(bytes) => {
+                    removed.bytes += bytes;
+                    removed.backups.push(id.to_owned());
+                }
+                // One that cannot be removed must not keep all others.
+                Err(error) => failure = failure.or(Some(error)),
+            }
         }
     }
+    let outcome = |removed| failure.map_or(Ok(removed), Err);
     for id in finished.iter().chain(&spared).map(|backup| &backup.id).chain(&damaged) {
         // A restore reads the log after its backup too.
         if store.holds(cluster_id, id).await?.is_read(now_ms) {
-            return Ok(removed);
+            return outcome(removed);
         }
     }
     let needless = needless_log(&finished, keep);
@@ -207,7 +214,32 @@ pub async fn prune(
         };
         removed.bytes += prune_log(store, cluster_id, shard, is_needless).await?;
     }
-    Ok(removed)
+    outcome(removed)
+}
+
+/// Removes what backups have left that failed since the last finished one, now that `present` is under way: there is only one
+/// at a time. [`prune`] waits for a success, for which they may leave no room.
+pub async fn remove_failed(
+    store: &Store,
+    cluster_id: &str,
+    present: &str,
+    now_ms: u64,
+) -> Result<(), BackupError> {
+    let mut earlier = store.backups(cluster_id).await?;
+    earlier.retain(|id| id.as_str() < present);
+    earlier.sort_unstable();
+    for id in earlier.iter().rev() {
+        // One wrong answer must not cost a backup.
+        let is_missing =
+            matches!(store.manifest(cluster_id, id).await, Err(BackupError::Missing(_)));
+        if !is_missing || !store.is_unfinished(cluster_id, id).await? {
+            break;
+        }
+        if !store.holds(cluster_id, id).await?.hold(now_ms) {
+            store.delete_backup(cluster_id, id).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the archived log that leads up to a backup, whatever its age. Returns how many bytes that freed.

@@ -24,12 +24,15 @@ const KEY_ID_BYTES: usize = 8;
 pub const SALT_BYTES: usize = 32;
 const HEADER_BYTES: usize = MAGIC.len() + KEY_ID_BYTES + SALT_BYTES;
 
+/// How [`SealError::WrongKey`] begins. It comes wrapped in errors of readers, some of which keep only its text.
+pub const WRONG_KEY: &str = "was encrypted with the backup key";
+
 /// Why an object cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     #[error("is not an encrypted object of a backup")]
     NotSealed,
-    #[error("was encrypted with the backup key {wanted}, which is not among those given ({given})")]
+    #[error("{WRONG_KEY} {wanted}, which is not among those given ({given})")]
     WrongKey { wanted: String, given: String },
     #[error("is damaged, cut, or not the object that its name says")]
     Damaged,

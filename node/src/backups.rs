@@ -180,20 +180,23 @@ async fn prune(
     events: mpsc::UnboundedSender<HostEvent>,
 ) {
     let (cluster_id, now_ms) = (to_hex(&node.cluster_id), node.clock.unix_us() / 1000);
-    match retention::prune(&store, &cluster_id, &keep, now_ms).await {
-        Ok(removed) if removed.backups.is_empty() => {}
+    let (kind, text) = match retention::prune(&store, &cluster_id, &keep, now_ms).await {
+        Ok(removed) if removed.backups.is_empty() => return,
         Ok(removed) => {
             let (names, bytes) = (removed.backups.join(", "), removed.bytes);
             let text = format!(
                 "backups that have had their time were removed: {names}; {bytes} bytes freed"
             );
-            let (shard, kind) = (ShardId::default(), "backups-removed");
-            // Without a host the node is gone.
-            let _ = events.send(HostEvent::Report { shard, kind, text });
+            ("backups-removed", text)
         }
-        // The next backup tries again.
-        Err(error) => tracing::warn!(%error, "old backups are not removed"),
-    }
+        Err(error) => {
+            tracing::warn!(%error, "old backups are not removed");
+            let text = format!("the store grows; the next backup tries again to prune it: {error}");
+            ("backups-not-removed", text)
+        }
+    };
+    // Without a host the node is gone.
+    let _ = events.send(HostEvent::Report { shard: ShardId::default(), kind, text });
 }
 
 /// An entry up to which the log has every write that was acknowledged before the question, and the clock's time then.
@@ -250,6 +253,10 @@ impl Job {
         let done = Arc::clone(&upload.done_bytes);
         // Only now, so that the shards' checkpoints are of about the same moment.
         let _inside = self.gate.enter().await;
+        // Other shards do it too, just now.
+        let now_ms =
+            self.handle.shared.now_ms().saturating_add_signed(self.handle.shared.clock_ahead_ms());
+        let _ = retention::remove_failed(&store, &self.cluster_id, &self.backup, now_ms).await;
         let stored = transfer::upload(
             &store,
             &keys,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{
-    Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload,
-    RetryConfig, WriteMultipart,
+    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt as _,
+    PutPayload, RetryConfig, WriteMultipart,
 };
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
@@ -48,6 +48,8 @@ impl Bucket {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(name)
             .with_client_options(client_options(config.ca_file.as_deref())?)
+            // Objects go one by one anyway, and not every store has that request.
+            .with_disable_bulk_delete(true)
             .with_retry(retries(RETRY_TIMEOUT));
         if let Some(region) = &config.region {
             builder = builder.with_region(region);
@@ -217,7 +219,10 @@ impl Pieces {
 }
 
 fn retries(retry_timeout: Duration) -> RetryConfig {
-    RetryConfig { max_retries: RETRIES, retry_timeout, ..RetryConfig::default() }
+    // By default all pauses together are little more than a second: no store restarts in that.
+    let init_backoff = Duration::from_millis(500);
+    let backoff = BackoffConfig { init_backoff, base: 3.0, ..BackoffConfig::default() };
+    RetryConfig { backoff, max_retries: RETRIES, retry_timeout }
 }
 
 fn read_credentials(path: &FilePath) -> Result<Credentials, BackupError> {

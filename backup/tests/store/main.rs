@@ -196,6 +196,20 @@ async fn a_backup_from_the_future_does_not_push_the_others_out() {
 }
 
 #[tokio::test]
+async fn failed_backups_make_room_for_the_next() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let store = Store::open(&StoreConfig::new(url, "")).unwrap();
+    for id in ["1", "2", "3", "4", "5"] {
+        store.put(&format!("{}/part", manifest::folder(CLUSTER, id)), vec![7]).await.unwrap();
+    }
+    let finished = Manifest { id: "1".to_owned(), ..manifest() }.to_json().into_bytes();
+    store.put(&manifest::manifest_name(CLUSTER, "1"), finished).await.unwrap();
+    retention::remove_failed(&store, CLUSTER, "4", 5).await.unwrap();
+    assert_eq!(store.backups(CLUSTER).await.unwrap(), ["1", "4", "5"]);
+}
+
+#[tokio::test]
 async fn backups_of_another_founding_are_not_pushed_out() {
     const DAY_MS: u64 = 86_400_000;
     let folder = tempfile::tempdir().unwrap();
