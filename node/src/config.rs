@@ -79,7 +79,7 @@ impl Config {
     }
 
     /// The address that others use for a listening address.
-    pub(crate) fn advertised(&self, bound: SocketAddr) -> String {
+    pub fn advertised(&self, bound: SocketAddr) -> String {
         match &self.advertise_host {
             Some(host) if host.contains(':') => format!("[{host}]:{}", bound.port()),
             Some(host) => format!("{host}:{}", bound.port()),

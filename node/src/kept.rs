@@ -6,7 +6,13 @@
 //! So is any former copy while most of the shard's voters are away, which may never return, and one from before its shard was
 //! restored.
 
+mod progress;
+
+pub(crate) use progress::Progress;
+
 use crate::checkpoint_files::{self, Writer};
+use crate::mark::Place;
+use crate::watchdog::allowed_in_replay;
 use holdfast_consensus::log::{has_data, visit_after_checkpoint};
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::Engine;
@@ -37,9 +43,11 @@ impl Kept {
         log: &dyn LogReader,
         engine: Engine,
         may_be_last: bool,
+        progress: &Progress,
     ) -> anyhow::Result<Option<Self>> {
         let mut replay = Replay::new(engine);
         replay.alone = true;
+        progress.left_out().for_each(|place| replay.leave_out(place.index, place.record));
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) && sets_aside(&entry.data) {
                 replay.look_ahead(&entry.data);
@@ -48,7 +56,14 @@ impl Kept {
         })?;
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) {
-                replay.apply(entry.index, &entry.data, |_, _| false)?;
+                let (index, bytes) = (LogIndex(entry.index), replay.engine().memory_used() as u64);
+                let allowed = allowed_in_replay(bytes, entry.data.len() as u64);
+                let applied = replay.apply(entry.index, &entry.data, |_, record| {
+                    progress.enter(Place { index, record: record.number }, allowed);
+                    false
+                });
+                progress.leave();
+                applied?;
             }
             anyhow::Ok(())
         })?;

@@ -19,6 +19,8 @@ pub(crate) const PASSED_AFTER: Duration = Duration::from_secs(2);
 
 /// The file lies beside the replica's folder.
 const EXTENSION: &str = "loads";
+/// In a replica's folder: what is counted while its data are [kept](crate::kept).
+pub(crate) const KEEPING: &str = "keeping";
 
 // Where the numbers stand.
 /// Of the program: another one may do better.

@@ -202,6 +202,12 @@ impl Mark {
         self.word(REACHED)
     }
 
+    /// The same of a replica that is not opened.
+    pub(crate) fn reached_by(&self, raft_id: RaftId, life: Life) -> u64 {
+        let is_its = (self.word(RAFT_ID), self.word(BOOT)) == (raft_id.0, life.boot);
+        if is_its { self.reached() } else { UNKNOWN }
+    }
+
     /// An entry is being applied, from its first record on. `reached`: the last one that ever was.
     pub(crate) fn enter(&self, index: LogIndex, reached: LogIndex) {
         self.set(REACHED, reached.0);
@@ -428,6 +434,7 @@ pub(crate) fn judge_folders(folders: impl Iterator<Item = std::path::PathBuf>, a
 pub(crate) fn forgive_folders(folders: impl Iterator<Item = std::path::PathBuf>) {
     for folder in folders {
         crate::loads::forgive(&folder);
+        crate::loads::forgive(&folder.join(crate::loads::KEEPING));
         if folder.join(FILE).exists()
             && let Ok(mark) = Mark::of_folder(&folder)
         {

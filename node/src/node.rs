@@ -104,6 +104,7 @@ impl Bound {
         let machine = crc32fast::hash(boot_id()?.as_bytes());
         Ok(v1::NodeInfo {
             memory_bytes: memory.bytes,
+            machine_bytes: memory::of_machine(),
             // Equal for processes that share it: of one container, or of one machine.
             memory_pool: u64::from(machine) << 32 | u64::from(memory.group),
             link_addr: config.advertised(self.link.local_addr()?),

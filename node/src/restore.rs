@@ -10,7 +10,7 @@ use holdfast_backup::StoreConfig;
 use holdfast_backup::archive::ShardLog;
 use holdfast_backup::manifest::{self, Manifest, founding_of};
 use holdfast_backup::rebuild::{ShardArchive, Vault};
-use holdfast_backup::seal::SealError;
+use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_proto::bugs::{self, Bug};
@@ -175,10 +175,7 @@ fn write(mut replay: Replay, what: &Opening, folder: &Path, index: LogIndex) -> 
 }
 
 fn with_advice(error: anyhow::Error) -> anyhow::Error {
-    let lacks_key = matches!(
-        error.downcast_ref(),
-        Some(BackupError::Seal { error: SealError::WrongKey { .. }, .. })
-    );
+    let lacks_key = format!("{error:#}").contains(seal::WRONG_KEY);
     let advice = if lacks_key {
         "it cannot be restored without the right `backup.key`"
     } else if is_too_new(&error) {
@@ -205,6 +202,7 @@ fn is_misdated(backups: &[Manifest]) -> bool {
 mod tests {
     use super::*;
     use holdfast_backup::archive::Piece;
+    use holdfast_backup::seal::SealError;
 
     #[test]
     fn a_listing_that_was_cut_does_if_a_backup_reaches_it_or_a_kept_copy_its_end() {
@@ -241,8 +239,9 @@ mod tests {
     #[test]
     fn a_wrong_key_is_no_reason_to_delete_anything() {
         let advice = |error| {
-            let error = anyhow::Error::from(BackupError::Seal { name: String::new(), error });
-            with_advice(error.context("a piece")).to_string()
+            // As the reader of an object gives it.
+            let error = std::io::Error::other(BackupError::Seal { name: String::new(), error });
+            with_advice(anyhow::Error::from(error).context("a piece")).to_string()
         };
         let wrong = SealError::WrongKey { wanted: String::new(), given: String::new() };
         assert!(!advice(wrong).contains("delete") && advice(SealError::Damaged).contains("delete"));

@@ -491,6 +491,7 @@ impl ShardShared {
         status.last_worker = self.last_worker.load(Ordering::Relaxed);
         status.code_bytes = self.code_bytes.load(Ordering::Relaxed);
         status.room_if_remade = self.room_if_remade.load(Ordering::Relaxed);
+        status.in_move = self.in_move.load(Ordering::Relaxed);
         status.slots_epoch = Some(self.slots_epoch.load(Ordering::Acquire));
         status.keys = self.keys.load(Ordering::Relaxed);
         status.databases_used = self.databases_used.load(Ordering::Relaxed).try_into().ok();

@@ -16,6 +16,7 @@ use crate::mark::Mark;
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
+use holdfast_platform::faults;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{ShardId, Term};
 use std::collections::BTreeMap;
@@ -129,6 +130,11 @@ fn allowed_with(bytes: u64, staged_bytes: u64) -> Duration {
     AT_LEAST + Duration::from_secs(bytes / BYTES_PER_S + staged_bytes / STAGED_BYTES_PER_S)
 }
 
+/// For a record that is replayed on so much data, of which nobody knows whether it is a script or was answered.
+pub(crate) fn allowed_in_replay(bytes: u64, record_bytes: u64) -> Duration {
+    SCRIPT + allowed_with(bytes, record_bytes) * AGAIN
+}
+
 /// How long it may be at what the mark says, an entry of `term`. `reads`: that has begun reads, which may have been left out before.
 fn patience(
     mark: &Mark,
@@ -207,10 +213,8 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 mark.blame_for_slowness(reads);
                 spare_followers(&node, shared.shard);
-                let me = rustix::process::getpid();
-                // Does not return if it succeeds, and it does: everybody may signal themselves. An orderly end would
-                // wait for the thread.
-                let _ = rustix::process::kill_process(me, rustix::process::Signal::KILL);
+                // An orderly end would wait for the thread.
+                faults::end_this_process();
             }
         }
     }
@@ -243,7 +247,7 @@ pub(crate) fn this_thread() -> u32 {
     NUMBER.with(|number| *number)
 }
 
-fn processor_time(thread: u32) -> Option<Duration> {
+pub(crate) fn processor_time(thread: u32) -> Option<Duration> {
     let exact = || of_thread(thread, "schedstat")?.split(' ').next()?.parse().ok();
     // A kernel that keeps no such statistics has no such file, or zeros in it.
     exact().filter(|ns| *ns > 0).map(Duration::from_nanos).or_else(|| coarse_time(thread))

@@ -2,8 +2,8 @@
 
 use super::{DataDisk, Deadly, Later, ReplicaDisk, alone_on_a_thread, engine_config, may_pass};
 use crate::executor::EXECUTOR_STACK_BYTES;
-use crate::kept::{self, Kept};
-use crate::loads::{Advice, Loads};
+use crate::kept::{self, Kept, Progress};
+use crate::loads::{self, Advice, KEEPING, Loads};
 use crate::lock::lock;
 use crate::mark::Life;
 use crate::restore;
@@ -12,7 +12,7 @@ use holdfast_consensus::log::is_only_voter;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_proto::bugs::{self, Bug};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{RaftId, ShardId};
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -65,11 +65,17 @@ impl DataDisk {
         let seeded_as = if own_seed { shard } else { ShardId(1) };
         let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
         let node = self.node.node;
-        let fate = match self.replay_to_keep(shard, &stored, log, config, may_be_last) {
+        let fate = match self.replay_to_keep(shard, &stored, log, config, is_only, may_be_last) {
             Ok(None) => return Ok(()),
-            Ok(Some(kept)) => format!(
-                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads",
-                kept.file().display()
+            Ok(Some((kept, left_out))) => format!(
+                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads{}",
+                kept.file().display(),
+                match left_out {
+                    0 => String::new(),
+                    count => format!(
+                        ". Writes that never end, or end the process, are left out: {count}"
+                    ),
+                }
             ),
             Err(error) if may_be_last && may_be_read_later(&error) => {
                 if lock(&self.waiting).insert(shard) {
@@ -99,40 +105,69 @@ impl DataDisk {
         Ok(())
     }
 
-    /// On a thread like an executor's, and counting the processes that it ends.
+    /// On a thread like an executor's, and counting the processes that it ends. With how many records were left out.
     fn replay_to_keep(
         &self,
         shard: ShardId,
         stored: &StoredState,
         log: Box<dyn LogReader>,
         config: EngineConfig,
+        is_only: bool,
         may_be_last: bool,
-    ) -> anyhow::Result<Option<Kept>> {
+    ) -> anyhow::Result<Option<(Kept, usize)>> {
         let name = format!("keeping-{shard:#}");
-        std::fs::create_dir_all(self.folder(shard))?;
-        let tries = Loads::of(&self.folder(shard).join("keeping"), Life::of_this_process()?)?;
-        let advice = tries.advice(stored.raft_id, Duration::ZERO);
-        anyhow::ensure!(advice == Advice::Load, "its log ends processes");
+        let (folder, life) = (self.folder(shard), Life::of_this_process()?);
+        let progress = &Progress::of(&folder, stored.raft_id, life, is_only)?;
+        if progress.has_advanced {
+            loads::forgive(&folder.join(KEEPING));
+        }
+        let tries = Loads::of(&folder.join(KEEPING), life)?;
+        may_try(&tries, stored.raft_id, self.began.elapsed())?;
+        let (runs, running) = std::sync::mpsc::channel();
         let keep = move || {
+            let _runs = runs;
             let engine = match stored.checkpoint.index {
                 index if index <= StoredState::GENESIS => Engine::new(config),
                 index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
             };
-            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine, may_be_last)
+            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine, may_be_last, progress)
         };
         let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
-        tries.watch(|| {
+        let kept = tries.watch(|| {
             std::thread::scope(|scope| {
-                thread.spawn_scoped(scope, keep).map(|thread| thread.join())
-            })?
-            .unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
-        })
+                let thread = thread.spawn_scoped(scope, keep)?;
+                if !progress.watch(&running) {
+                    tracing::error!(%shard, "a record of a former copy does not come to an end: this process ends");
+                    holdfast_platform::faults::end_this_process();
+                }
+                thread.join().unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
+            })
+        })?;
+        Ok(kept.map(|kept| (kept, progress.left_out().count())))
+    }
+}
+
+/// It may as well have been somebody's `kill`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "replaying its log has ended processes (too little memory?); an orderly restart tries at once"
+)]
+struct EndsProcesses;
+
+fn may_try(tries: &Loads, raft_id: RaftId, uptime: Duration) -> anyhow::Result<()> {
+    match tries.advice(raft_id, uptime) {
+        Advice::Load => Ok(()),
+        Advice::Replace | Advice::LoadIn { .. } => Err(EndsProcesses.into()),
     }
 }
 
 /// It may be whole; its checkpoint may not even have been tried.
 fn may_be_read_later(error: &anyhow::Error) -> bool {
-    may_pass(error) || error.is::<Later>() || error.is::<Deadly>() || restore::is_too_new(error)
+    may_pass(error)
+        || error.is::<Later>()
+        || error.is::<Deadly>()
+        || error.is::<EndsProcesses>()
+        || restore::is_too_new(error)
 }
 
 #[cfg(test)]
@@ -160,5 +195,24 @@ mod tests {
         assert!(with(node(2, "b:1", v1::NodeHealth::Up)));
         assert!(!with(node(2, "", v1::NodeHealth::Up)));
         assert!(!with(node(2, "b:1", v1::NodeHealth::ObjectivelyDown)));
+    }
+
+    #[test]
+    fn a_log_whose_replay_has_ended_processes_stays_and_is_tried_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let life = Life { boot: 7, build: 5 };
+        let tries = || Loads::of(&folder.path().join(KEEPING), life).unwrap();
+        let tried = |seconds| {
+            may_try(&tries(), RaftId(3), Duration::from_secs(seconds))
+                .map_err(|error| may_be_read_later(&error))
+        };
+        for _ in 0..3 {
+            assert_eq!(tried(0), Ok(()));
+            // The next process finds it under way.
+            assert!(tries().watch(|| Err::<(), _>(tries())).is_err());
+        }
+        assert_eq!([tried(0), tried(5), tried(60)], [Err(true), Err(true), Ok(())]);
+        crate::mark::forgive_folders([folder.path().to_owned()].into_iter());
+        assert_eq!(tried(0), Ok(()));
     }
 }
