@@ -61,7 +61,7 @@ pub struct Config {
     /// Certificates, PEM. If given, clients must show a certificate signed by one of them, and no session is resumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_client_ca_file: Option<PathBuf>,
-    /// Worker threads. Default (0): half the cores, at least 1. More serve more connections at
+    /// Worker threads. Default (0): half the cores, 1 to 16. More serve more connections at
     /// once; each keeps its own links to every node.
     #[serde(default)]
     pub workers: usize,
@@ -139,10 +139,17 @@ impl Config {
 
     pub(crate) fn worker_count(&self) -> usize {
         match self.workers {
-            0 => std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1)),
+            0 => {
+                std::thread::available_parallelism().map_or(1, |cores| default_workers(cores.get()))
+            }
             workers => workers,
         }
     }
+}
+
+/// Each takes memory of the nodes, which may be small on large machines.
+fn default_workers(cores: usize) -> usize {
+    (cores / 2).clamp(1, 16)
 }
 
 impl ConfigFile for Config {

@@ -1,7 +1,7 @@
 //! Begins backups when they are due, and carries their orders to the nodes, while this sentinel leads.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use holdfast_platform::clock;
@@ -18,15 +18,22 @@ use crate::shared::Sentinel;
 
 /// Between two looks at a backup under way.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// When no node could do it.
+/// When no node could do it; twice as long after each further failure, four times: it may have ended that node.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// Between two looks at the schedule.
 const SCHEDULE_EVERY: Duration = Duration::from_secs(10);
 
+#[derive(Default)]
+struct Verifying {
+    is_under_way: AtomicBool,
+    /// In a row.
+    failures: AtomicU32,
+}
+
 /// Runs until the metadata group's thread has ended.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     let mut published = sentinel.group.watch();
-    let verifying = Arc::new(AtomicBool::new(false));
+    let verifying = Arc::new(Verifying::default());
     loop {
         let group = published.borrow_and_update().clone();
         let active = group.leads && group.metadata.backups().under_way().is_some();
@@ -80,7 +87,7 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
 }
 
 /// Has a node drill the last backup, if it is time for that.
-fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBool>) {
+fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying>) {
     let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
     let Some(backup) = group.metadata.backups().unverified(now_ms) else { return };
     // A drill needs the log up to the backup.
@@ -89,7 +96,7 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBoo
         return;
     }
     let Some(node) = reader(sentinel, &group.topology) else { return };
-    if verifying.swap(true, Ordering::Relaxed) {
+    if verifying.is_under_way.swap(true, Ordering::Relaxed) {
         return;
     }
     let (sentinel, verifying) = (Arc::clone(sentinel), Arc::clone(verifying));
@@ -97,16 +104,18 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<AtomicBoo
     tokio::spawn(async move {
         match sentinel.orders.verify_backup(&node, &id).await {
             Ok(v1::VerifyBackupReply { damage }) => {
+                verifying.failures.store(0, Ordering::Relaxed);
                 let step = Some(BackupStep::Verify(VerifiedBackup { id, damage }));
                 // Unrecorded, it is done again.
                 let _ = sentinel.group.propose(Command::Backup(BackupChange { step })).await;
             }
             Err(status) => {
                 tracing::warn!(id, reason = status.message(), "a backup is not verified yet");
-                sleep(VERIFY_AGAIN_AFTER).await;
+                let before = verifying.failures.fetch_add(1, Ordering::Relaxed);
+                sleep(VERIFY_AGAIN_AFTER * (1 << before.min(4))).await;
             }
         }
-        verifying.store(false, Ordering::Relaxed);
+        verifying.is_under_way.store(false, Ordering::Relaxed);
     });
 }
 

@@ -340,6 +340,7 @@ impl Driver {
         }
         if now >= self.purge_at {
             self.purge_at = now + PURGE_EVERY;
+            self.folder.fill_reserve();
             must(self.disk.store.purger()(), "give space of the metadata log back");
         }
     }

@@ -155,6 +155,11 @@ impl Folder {
         Ok(folder)
     }
 
+    /// Puts back what a full disk has taken of the reserve, once there is room.
+    pub(crate) fn fill_reserve(&self) {
+        holdfast_platform::room::around(&self.dir).inspect(|room| room.look());
+    }
+
     /// Counts a start of a process. A damaged counter is as good as none: log and snapshots have their own checks.
     pub(crate) fn count_start(&self) -> anyhow::Result<Start> {
         match starts::count(&self.dir) {

@@ -92,6 +92,7 @@ struct Round<'a> {
     outage: Option<String>,
     settled: bool,
     traffic: Traffic,
+    learning: &'a sites::Learning,
     /// Where copies are given up in this round.
     relieved: Vec<NodeId>,
 }
@@ -111,6 +112,7 @@ impl Copies {
             outage: outage(view, &self.away),
             settled: self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE),
             traffic: self.learning.traffic(now, view),
+            learning: &self.learning,
             relieved: Vec::new(),
         };
         self.progress.clear();
@@ -510,6 +512,18 @@ impl Round<'_> {
         )
     }
 
+    /// The best node on which no copy from this primary's was stuck lately.
+    fn reached_site(&self, shard: &v1::ShardInfo, need: Need) -> Option<NodeId> {
+        let primary = self.view.serving(shard.id())?.node;
+        let is_avoided = |node| self.learning.avoids(primary, node);
+        let node = sites::choose_besides(self.view, shard, need.instead_of(), is_avoided).ok()?;
+        let taken = sites::zones(self.view, shard, need.instead_of());
+        // There it would be dropped, and begun again.
+        let is_useless =
+            matches!(need, Need::Spread { .. }) && taken.contains(sites::zone(self.view, node));
+        (!is_useless).then_some(node)
+    }
+
     fn begin(&mut self, shard: &v1::ShardInfo, need: Need) -> Next {
         if is_changing(shard) && !has_no_vote(shard, need.instead_of()) {
             return Next::Wait("a copy comes or goes".to_owned());
@@ -517,7 +531,8 @@ impl Round<'_> {
         let Some(primary) = self.view.serving(shard.id()) else {
             return Next::Wait("nobody serves whom another copy could be made from".to_owned());
         };
-        let target = match sites::choose(self.view, shard, need.instead_of()) {
+        let any = || sites::choose(self.view, shard, need.instead_of());
+        let target = match self.reached_site(shard, need).map_or_else(any, Ok) {
             Ok(target) => target,
             Err(reason) => return Next::Wait(reason),
         };
@@ -550,6 +565,12 @@ impl Round<'_> {
             && sites::choose(self.view, shard, need.instead_of()).is_ok()
         {
             return self.let_go(shard, reserve, "its node's disk has no room for it");
+        }
+        if self.learning.is_stuck(self.now, shard.id(), reserve.raft_id())
+            && status.is_some_and(|status| status.last_index == 0)
+            && self.reached_site(shard, need).is_some()
+        {
+            return self.let_go(shard, reserve, "nothing of it arrives there");
         }
         if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
             return Next::Wait(format!("a copy is made on node {node:#}"));

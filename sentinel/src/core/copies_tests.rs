@@ -603,3 +603,44 @@ fn copies_that_are_to_be_made_on_removed_nodes_can_be_given_up() {
     }
     assert_eq!(cluster.view.topology.shards[0].replicas.len(), 1);
 }
+
+#[test]
+fn a_copy_that_hears_no_primary_or_whose_disk_hangs_is_not_waited_for_long() {
+    let hindrances: [fn(&mut v1::ReplicaStatus); 2] =
+        [|status| status.leader_raft_id = 0, |status| status.disk_hangs = true];
+    for hinder in hindrances {
+        let mut cluster = cluster(2);
+        topology_mut(&mut cluster.view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
+        cluster.members(&[11, 12], &[13]);
+        cluster.catches_up(3);
+        status_mut(&mut cluster.view, 3).applied_index = 0;
+        hinder(status_mut(&mut cluster.view, 3));
+        let mut learning = sites::Learning::default();
+        let is_free = [1, 30, 31].map(|second| {
+            learning.traffic(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
+        });
+        assert_eq!(is_free, [false, false, true]);
+    }
+}
+
+#[test]
+fn a_spare_that_the_primary_does_not_reach_makes_way_for_another() {
+    let unreached = |spares: u64| {
+        let mut cluster = cluster(spares);
+        cluster.duty(3, NodeDuty::Drained);
+        let (_, begun) = cluster.until(1).unwrap();
+        cluster.apply(begun).unwrap();
+        cluster.members(&[11, 12, 13], &[14]);
+        cluster.catches_up(3 + spares);
+        let status = status_mut(&mut cluster.view, 3 + spares);
+        (status.leader_raft_id, status.last_index, status.applied_index) = (0, 0, 0);
+        cluster
+    };
+    assert_eq!(unreached(1).until(900), None, "there is no other");
+    let mut cluster = unreached(2);
+    let (at, dropped) = cluster.until(900).expect("it goes");
+    assert!(at == 32 && matches!(dropped, Command::DropReserve(_)), "{at} {dropped:?}");
+    cluster.apply(dropped).unwrap();
+    let (_, begun) = cluster.until(33).expect("another reserve");
+    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 4), "{begun:?}");
+}

@@ -67,14 +67,21 @@ pub(super) fn shortfall(
 
 /// What the nodes bear with so many copies on each; 0 if one has not said what memory it has.
 fn least(topology: &v1::Topology, copies_on: impl Fn(&v1::NodeInfo) -> u64) -> Option<u64> {
-    let mut users: BTreeMap<u64, u64> = BTreeMap::new();
+    let (mut users, mut of_machines) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new());
+    let machine = |node: &v1::NodeInfo| node.memory_pool >> 32;
     for node in topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
         *users.entry(node.memory_pool).or_default() += 1;
+        *of_machines.entry(machine(node)).or_default() += 1;
     }
     let shards = topology.shards.len() as u64;
     let of_node = |node: &v1::NodeInfo| {
         let copies = copies_on(node);
         let share = node.memory_bytes / users.get(&node.memory_pool)?;
+        // Containers may have been promised more than their machine has.
+        let share = match node.machine_bytes {
+            0 => share,
+            bytes => share.min(bytes / of_machines.get(&machine(node))?),
+        };
         // Each copy is one shard's part of the data.
         (copies > 0).then(|| share * DATA_PERCENT / 100 * shards / copies)
     };
@@ -139,6 +146,15 @@ mod tests {
     fn nodes_on_one_machine_share_its_memory() {
         let shared = topology([(30 * GIB, 1); 3], &[&[1, 2, 3]]);
         assert_eq!(default_of(&shared).map(|bytes| bytes.div_ceil(GIB)), Some(6));
+    }
+
+    #[test]
+    fn so_do_containers_whose_limits_add_up_to_more() {
+        let mut containers = topology([1, 2, 3].map(|group| (20 * GIB, group)), &[&[1, 2, 3]]);
+        containers.nodes.iter_mut().for_each(|node| node.machine_bytes = 30 * GIB);
+        assert_eq!(default_of(&containers).map(|bytes| bytes.div_ceil(GIB)), Some(6));
+        containers.nodes.iter_mut().for_each(|node| node.memory_pool <<= 32);
+        assert_eq!(default_of(&containers).map(|bytes| bytes.div_ceil(GIB)), Some(12));
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn gets_nowhere(
 ) -> bool {
     let status = view.status(learner.node(), shard.id(), learner.raft_id());
     let is_hindered = status
-        .is_none_or(|it| it.leader_raft_id == 0 || it.stands_still || it.clogged)
+        .is_none_or(|it| it.leader_raft_id == 0 || it.stands_still || it.clogged || it.disk_hangs)
         || view.nodes.get(&learner.node()).is_some_and(|node| node.short_of_room);
     !view.is_live(learner.node())
         || is_hindered
@@ -406,6 +406,9 @@ mod tests {
         membership(&mut view, &[11], &[12]);
         status_mut(&mut view, 2).applied_index = 0;
         assert_eq!(plan(&view), []);
+        status_mut(&mut view, 2).disk_hangs = true;
+        assert_eq!(plan(&view), [change(&[13], &[], &[])]);
+        status_mut(&mut view, 2).disk_hangs = false;
         status_mut(&mut view, 2).leader_raft_id = 0;
         assert_eq!(plan(&view), [change(&[13], &[], &[])]);
         membership(&mut view, &[11], &[12, 13]);

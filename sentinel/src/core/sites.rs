@@ -23,6 +23,10 @@ const ON_ONE_MAX: usize = 2;
 /// A copy that takes longer has the next one begun beside it. Two are waited for twice as long, three four times: they may
 /// only be slow because they share a link.
 const WAITED_FOR_MAX: Duration = Duration::from_secs(600);
+/// One that hears no primary, or whose disk hangs, for so long is not waited for.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// For so long after that its node is the last choice for copies from that primary's.
+const AVOIDED_FOR: Duration = Duration::from_secs(600);
 /// Of a machine's memory, in percent, that copies may take. What a cluster is given by default is less.
 const MEMORY_PERCENT: u64 = 80;
 /// A node keeps two checkpoints, each about as large as the data.
@@ -35,14 +39,20 @@ pub struct Traffic {
     on: BTreeMap<NodeId, usize>,
 }
 
-/// Since when each copy is being made, as far as this leader has seen.
+/// The copies that are being made, as far as this leader has seen.
 #[derive(Debug, Default)]
-pub struct Learning(BTreeMap<(ShardId, RaftId), Duration>);
+pub struct Learning {
+    /// Since when, and when it was last not hindered.
+    copies: BTreeMap<(ShardId, RaftId), (Duration, Duration)>,
+    /// From which node on which one a copy was stuck, and when last.
+    avoided: BTreeMap<(NodeId, NodeId), Duration>,
+}
 
 impl Learning {
     /// The copies that others wait for. Not those that may never end, and would be in the way of their own replacement too.
     pub fn traffic(&mut self, now: Duration, view: &ClusterView) -> Traffic {
-        let (before, mut copies) = (std::mem::take(&mut self.0), Vec::new());
+        let (before, mut copies) = (std::mem::take(&mut self.copies), Vec::new());
+        self.avoided.retain(|_, at| now < *at + AVOIDED_FOR);
         let is_drained = |id| {
             view.topology.nodes.iter().any(|it| it.id() == id && it.duty() == NodeDuty::Drained)
         };
@@ -55,9 +65,12 @@ impl Learning {
             };
             for replica in shard.replicas.iter().filter(learns) {
                 let name = (shard.id(), replica.raft_id());
-                let since = before.get(&name).copied().unwrap_or(now);
-                self.0.insert(name, since);
-                if !is_drained(replica.node()) {
+                let (since, well_at) = before.get(&name).copied().unwrap_or((now, now));
+                let well_at = if is_hindered(view, shard, replica) { well_at } else { now };
+                self.copies.insert(name, (since, well_at));
+                if self.is_stuck(now, shard.id(), replica.raft_id()) {
+                    self.avoided.insert((primary.node, replica.node()), now);
+                } else if !is_drained(replica.node()) {
                     copies.push((primary.node, replica.node(), since));
                 }
             }
@@ -71,6 +84,25 @@ impl Learning {
         }
         traffic
     }
+
+    /// As of the last [`Self::traffic`].
+    pub fn is_stuck(&self, now: Duration, shard: ShardId, raft_id: RaftId) -> bool {
+        self.copies.get(&(shard, raft_id)).is_some_and(|(_, well_at)| now >= *well_at + STUCK_AFTER)
+    }
+
+    /// Whether a copy from the one node on the other was stuck lately.
+    pub fn avoids(&self, from: NodeId, on: NodeId) -> bool {
+        self.avoided.contains_key(&(from, on))
+    }
+}
+
+/// Its disk hangs; or it is open and a member, and hears no leader. One that loads, or waits for its turn, is not.
+fn is_hindered(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
+    let members = view.leading(shard.id()).and_then(|(_, leader)| leader.membership.as_ref());
+    let is_taught = members.is_some_and(|members| members.learners.contains(&replica.raft_id));
+    view.status(replica.node(), shard.id(), replica.raft_id()).is_some_and(|status| {
+        status.disk_hangs || is_taught && status.membership.is_some() && status.leader_raft_id == 0
+    }) && !bugs::active(Bug::StuckCopyWaitedFor)
 }
 
 impl Traffic {
@@ -98,9 +130,19 @@ pub fn choose(
     shard: &v1::ShardInfo,
     instead_of: Option<RaftId>,
 ) -> Result<NodeId, String> {
+    choose_besides(view, shard, instead_of, |_| false)
+}
+
+/// The same without some nodes.
+pub fn choose_besides(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    instead_of: Option<RaftId>,
+    is_avoided: impl Fn(NodeId) -> bool,
+) -> Result<NodeId, String> {
     let taken = zones(view, shard, instead_of);
-    let free: Vec<&v1::NodeInfo> =
-        view.topology.nodes.iter().filter(|node| is_free(view, shard, node)).collect();
+    let may_take = |node: &&v1::NodeInfo| is_free(view, shard, node) && !is_avoided(node.id());
+    let free: Vec<&v1::NodeInfo> = view.topology.nodes.iter().filter(may_take).collect();
     if free.is_empty() {
         let is_old = |node: &&v1::NodeInfo| is_too_old(view, node) && view.is_live(node.id());
         let old = view.topology.nodes.iter().find(is_old);

@@ -76,6 +76,8 @@ pub struct NodeView {
     reported: BTreeMap<(u32, u64), u64>,
     /// By shard and the topology's slots epoch: since when it has served with an earlier one.
     outdated: BTreeMap<(u32, u64), Duration>,
+    /// By shard and the topology's last move: since when it has been in a move while none is recorded.
+    unsettled: BTreeMap<(u32, u64), Duration>,
 }
 
 /// One committed entry at a time is watched until it is applied.
@@ -172,6 +174,7 @@ impl NodeView {
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
         }
     }
 
@@ -211,12 +214,20 @@ impl NodeView {
     }
 
     /// Marks the primaries that have missed moves of slots: their folders were put back, and no sentinel remembered.
+    /// Likewise those that are in one which the sentinels have forgotten.
     fn note_slots(&mut self, former: Option<&Self>, topology: &v1::Topology) {
         for status in self.replicas.iter_mut().filter(|s| s.serving && topology.slot_move.is_none())
         {
             let Some(shard) = topology.shards.iter().find(|shard| shard.id == status.shard) else {
                 continue;
             };
+            if status.in_move {
+                let key = (shard.id, topology.last_move_id);
+                let since =
+                    *former.and_then(|it| it.unsettled.get(&key)).unwrap_or(&self.last_reply);
+                status.forgotten_move = self.last_reply >= since + SETTLED_WITHIN;
+                self.unsettled.insert(key, since);
+            }
             if status.slots_epoch.is_some_and(|epoch| epoch < shard.slots_epoch) {
                 let key = (shard.id, shard.slots_epoch);
                 let since =
@@ -288,6 +299,7 @@ impl ClusterView {
             backlogs: BTreeMap::new(),
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
         };
         view.note_lag(former);
         view.note_slots(former, &self.topology);
@@ -777,5 +789,19 @@ mod tests {
         let restarted = Restarted { node: NodeId(1), last_alive: ms(1000) };
         assert_eq!(view.heartbeat(ms(1200), again), Some(restarted));
         assert_eq!(view.heartbeat(ms(1300), reply(2)), None);
+    }
+
+    #[test]
+    fn a_primary_that_stays_in_a_move_of_which_nothing_is_recorded_is_marked() {
+        let mut view = three_nodes();
+        let heard = [(1, 0, true), (3, 0, true), (4, 1, true), (7, 1, true), (8, 1, false)];
+        let marked = heard.map(|(second, last_move_id, in_move)| {
+            topology_mut(&mut view).last_move_id = last_move_id;
+            let mut reply = reply(1);
+            reply.replicas[0].in_move = in_move;
+            view.heartbeat(Duration::from_secs(second), reply);
+            status_mut(&mut view, 1).forgotten_move
+        });
+        assert_eq!(marked, [false, false, false, true, false]);
     }
 }

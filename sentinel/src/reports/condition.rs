@@ -288,6 +288,13 @@ fn examine_shard(
         );
         return report.add(Condition::Down, text);
     }
+    if primary.forgotten_move {
+        let text = format!(
+            "shard {} is in a move that the sentinels have forgotten, and slots may be frozen: `holdfast shard move` of one of its slots ends that",
+            shard.id
+        );
+        report.add(Condition::Degraded, text);
+    }
     if primary.refuses_writes {
         let text = format!(
             "shard {} refuses all writes: make room on its nodes' disks, or `holdfast node drain` one that is short",
