@@ -237,12 +237,18 @@ async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source(
     let mut import = Import::start(&cluster, &[&redis.uri]);
     catch_up(&cluster, &mut import, &mut source).await;
     drop((import, redis));
+    let mut target = cluster.connect().await.unwrap();
+    // As from the snapshot of a newer source.
+    let later = FAR.parse::<u64>().unwrap() + (1 << 45);
+    let hash = format!("redis.call('HSETEX', 'hash', 'PXAT', '{later}', 'FIELDS', 1, 'f', 1)");
+    call(&mut target, &["EVAL", &hash, "1", "hash"]).await;
     let finished = json(&cluster.folder, &["import", "finish", "--without-source"]).await;
     assert!(finished["note"].as_str().unwrap().contains("last writes"), "{finished}");
-    let mut target = cluster.connect().await.unwrap();
     assert_eq!(texts(&call(&mut target, &["PEXPIRETIME", "session"]).await), [FAR]);
+    let ends = "return redis.call('HPEXPIRETIME', 'hash', 'FIELDS', 1, 'f')[1]";
+    assert_eq!(texts(&call(&mut target, &["EVAL", ends, "1", "hash"]).await), [FAR]);
     assert_eq!(texts(&call(&mut target, &["GET", "count"]).await), ["2"]);
-    assert_eq!(texts(&call(&mut target, &["DBSIZE"]).await), ["2"]);
+    assert_eq!(texts(&call(&mut target, &["DBSIZE"]).await), ["3"]);
 }
 
 #[tokio::test]
@@ -291,6 +297,48 @@ async fn a_cut_over_that_has_invited_nobody_is_taken_back() {
     import.finish(&cluster).await;
     assert_eq!(content(&mut target).await, content(&mut source).await);
     assert_eq!(std::fs::read_dir(cluster.folder.join("work")).unwrap().count(), 1, "the errors");
+}
+
+#[tokio::test]
+async fn a_source_may_pass_on_what_no_client_could_send() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    calls(&mut source, "PFADD seen a b; PFCOUNT seen").await;
+    calls(&mut source, "XADD s MAXLEN ~ 0 LIMIT 9 * f 1; XADD s * f 2; XTRIM s MAXLEN ~ 0 LIMIT 9")
+        .await;
+    catch_up(&cluster, &mut import, &mut source).await;
+    import.finish(&cluster).await;
+    let compare = ["compare", &redis.uri, "--full"];
+    assert_eq!(json(&cluster.folder, &compare).await["different"], 0);
+    calls(&mut source, "PFADD seen c").await;
+    assert_eq!(run(&cluster.folder, &compare).await.status.code(), Some(3));
+}
+
+#[tokio::test]
+async fn under_other_rules_nothing_is_done_twice() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    let before = end_of(&mut source).await;
+    calls(&mut source, "INCR queue:count").await;
+    catch_up(&cluster, &mut import, &mut source).await;
+    drop(import);
+    // It has ended before it could say how far it was.
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, &format!("HSET holdfast:import offset {before} heard_ms 1")).await;
+    assert!(run(&cluster.folder, &["colocation", "set", "prefix queue:"]).await.status.success());
+
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    import.finish(&cluster).await;
+    assert_eq!(texts(&call(&mut target, &["GET", "queue:count"]).await), ["1"]);
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -80,12 +81,26 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         // It is valid since long ago, for machines whose clocks are behind.
+        params.not_before = date_time_ymd(1970, 1, 1);
         params.not_after = date_time_ymd(1970, 1, 1) + end_of(clock::wall_ms() / 1000, days);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         let path = Self::config(&self.folder, holder, Mode::Require).cert_file;
         files::write_secret(&path, (key.serialize_pem() + &certificate).as_bytes())?;
         Ok(path)
+    }
+
+    /// As [`Self::issue`]; on a full disk the present one stays. The cluster must start: it can make room.
+    pub(crate) fn refresh(&self, holder: &str) -> anyhow::Result<()> {
+        let is_full = |error: &anyhow::Error| {
+            let kind = error.downcast_ref().map(std::io::Error::kind);
+            matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+        };
+        let has_one = || Self::config(&self.folder, holder, Mode::Require).cert_file.exists();
+        match self.issue(holder, Self::DAYS) {
+            Err(error) if !is_full(&error) || !has_one() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Leaves this authority as the only trusted one, unless a certificate of the folder needs another.
@@ -135,6 +150,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let name = format!("Holdfast internal authority {}", hex::encode(&key.public_key_raw()[1..9]));
     params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = date_time_ymd(1970, 1, 1);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params

@@ -111,11 +111,11 @@ pub(crate) fn write(folder: &Path, deployment: &Deployment) -> anyhow::Result<Ve
     std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     files::write_secret(&folder.join("secret"), deployment.secret.as_bytes())?;
     let authority = Authority::open_or_create(folder)?;
-    authority.issue(Authority::OPERATOR, Authority::DAYS)?;
+    authority.refresh(Authority::OPERATOR)?;
     let mut written = Vec::new();
     let mut add = |role: &'static str, index: usize, mut value: Value| {
         let name = format!("{role}-{}", index + 1);
-        authority.issue(&name, Authority::DAYS)?;
+        authority.refresh(&name)?;
         if let Some(tls) = deployment.internal_tls(&deployment.config_dir, &name) {
             value["internal-tls"] = json!(tls);
         }

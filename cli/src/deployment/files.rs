@@ -22,6 +22,11 @@ pub(crate) fn write_secret(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
+    // The disk may be full.
+    let is_as_private = |former: Metadata| former.mode() & 0o007 == mode & 0o007;
+    if path.metadata().is_ok_and(is_as_private) && std::fs::read(path).is_ok_and(|it| it == bytes) {
+        return Ok(());
+    }
     let write = || {
         let path = std::path::absolute(path)?;
         let folder = path.parent().unwrap_or(&path);
@@ -103,9 +108,9 @@ mod tests {
             for name in ["ca.crt", "ca.key"] {
                 let path = folder.path().join(name);
                 scope.spawn(move || {
-                    for _ in 0..50 {
-                        write_secret(&path, name.as_bytes()).unwrap();
-                        assert_eq!(std::fs::read_to_string(&path).unwrap(), name);
+                    for text in (0..50).map(|turn| format!("{name} {turn}")) {
+                        write_secret(&path, text.as_bytes()).unwrap();
+                        assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
                         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
                     }
                 });
@@ -132,5 +137,19 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let _first = lock(folder.path()).unwrap();
         assert!(lock(folder.path()).unwrap_err().to_string().contains("at work"));
+    }
+
+    #[test]
+    fn a_file_that_is_right_needs_no_room() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("secret");
+        write_secret(&path, b"same").unwrap();
+        let first = File::open(&path).unwrap();
+        let is_first = || path.metadata().unwrap().ino() == first.metadata().unwrap().ino();
+        write_secret(&path, b"same").unwrap();
+        assert!(is_first());
+        std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        write_secret(&path, b"same").unwrap();
+        assert!(!is_first(), "everybody could read it");
     }
 }

@@ -34,6 +34,9 @@ pub(super) fn delay(name: &str, command: &mut Command) {
     let found = match name {
         "pexpireat" | "hpexpireat" | "restore" => Some((2, 1)),
         "expireat" | "hexpireat" => Some((2, 1000)),
+        // Redis before 7 passes times to live on as it was given them.
+        "pexpire" | "psetex" => Some((2, 1)),
+        "expire" | "setex" => Some((2, 1000)),
         "set" => option(command, 3),
         "hsetex" | "hgetex" => option(command, 2),
         "msetex" => number(command, 1)

@@ -250,9 +250,8 @@ pub(super) async fn without_source(
     }
     let state = &mut states[0];
     if ![Phase::Finishing, Phase::Finished].contains(&state.phase) {
-        // Nobody can say whether fields expire, only whether they can.
-        let question = ["HPEXPIRETIME", OWN, "FIELDS", "1", "finish"];
-        state.field_expiry = !caller.call_all(0, &[question]).await?[0].is_error();
+        // Nobody can say. Its snapshot may have had some even if clients of this cluster cannot make any.
+        state.field_expiry = true;
         (state.phase, state.note, state.synced) = (Phase::Finishing, note.to_owned(), true);
     }
     complete(caller, state, cluster).await

@@ -64,12 +64,12 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     for (at, source) in sources.iter().enumerate() {
         check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
     }
-    let states = take_over(&mut caller, states, &sources, fill::setbacks(cluster).await?).await?;
+    let (spec, setbacks) = (present_spec(cluster).await?, fill::setbacks(cluster).await?);
+    let rules = spec.settings.get(SETTING).map_or("", String::as_str);
+    let states = take_over(&mut caller, states, &sources, setbacks, rules).await?;
     let owner = &states[0].owner;
     target.claim(Claim::new(&["HGET", &StreamId(0).state(), "owner"], owner.clone()));
     remove_folder(&args.work_dir, &former);
-    let spec = present_spec(cluster).await?;
-    let rules = spec.settings.get(SETTING).map_or("", String::as_str);
     // Holds only what is still to be done, which would come again from the source.
     let folder = tempfile::Builder::new()
         .prefix(&folder_name(owner))
@@ -196,6 +196,7 @@ async fn take_over(
     states: Vec<State>,
     sources: &[Source],
     setbacks: Setbacks,
+    rules: &str,
 ) -> anyhow::Result<Vec<State>> {
     ensure!(
         !states.is_empty() || caller.key_count().await? == 0,
@@ -209,8 +210,10 @@ async fn take_over(
     states.resize_with(sources.len(), State::default);
     let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
-        if state.known().is_none() || setbacks.check_against(&state.setbacks).is_err() {
+        let is_intact = setbacks.check_against(&state.setbacks).is_ok() && state.rules == rules;
+        if state.known().is_none() || !is_intact {
             (state.phase, state.setbacks) = (Phase::Filling, setbacks.clone());
+            rules.clone_into(&mut state.rules);
         }
         (state.stream, state.source, state.slots) =
             (StreamId(number), source.name(), slots(source));

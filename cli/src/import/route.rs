@@ -40,6 +40,8 @@ pub(super) fn route(
     match spec.name {
         // Messages are not data.
         "publish" | "spublish" => return Ok(Vec::new()),
+        // It has only noted the count that it found.
+        "pfcount" => return Ok(Vec::new()),
         "swapdb" => return Err(Refused::Anew("SWAPDB")),
         // Which keys it reads is not known before.
         "sort" if command.iter().skip(2).any(|word| word.contains(&b'*')) => {
@@ -52,6 +54,7 @@ pub(super) fn route(
             return Err(unknown());
         }
         "eval" | "evalsha" | "fcall" => return Err(unknown()),
+        "xadd" | "xtrim" => drop_spent_options(&mut command),
         _ => {}
     }
     expiry::delay(spec.name, &mut command);
@@ -83,6 +86,20 @@ pub(super) fn route(
             vec![Step::Several { database, command, keys }]
         }
     })
+}
+
+/// A source makes the trimming and the id of an `XADD` exact, but leaves options in it that no client may give with those.
+fn drop_spent_options(command: &mut Command) {
+    let mut at = 2;
+    while let [option, value, rest @ ..] = command.get(at..).unwrap_or_default() {
+        match option.to_ascii_uppercase().as_slice() {
+            b"MAXLEN" | b"MINID" => at += 2 + usize::from(matches!(&value[..], b"=" | b"~")),
+            b"NOMKSTREAM" | b"KEEPREF" | b"DELREF" | b"ACKED" => at += 1,
+            b"LIMIT" | b"IDMPAUTO" => drop(command.drain(at..at + 2)),
+            b"IDMP" if !rest.is_empty() => drop(command.drain(at..at + 3)),
+            _ => break,
+        }
+    }
 }
 
 /// The database in which MOVE or COPY writes its last key.
@@ -144,6 +161,10 @@ mod tests {
             ("COPY a a DB 1 REPLACE", &["2: COPY a a DB 1 REPLACE"]),
             ("FLUSHDB", &["all: FLUSHDB"]),
             ("PUBLISH a b", &[]),
+            ("PFCOUNT a", &[]),
+            ("XADD s MAXLEN = 9 LIMIT 5 1-1 LIMIT 5", &["XADD s MAXLEN = 9 1-1 LIMIT 5"]),
+            ("XADD s NOMKSTREAM IDMP p i 1-1 f v", &["XADD s NOMKSTREAM 1-1 f v"]),
+            ("XTRIM s MINID = 1-1 LIMIT 5", &["XTRIM s MINID = 1-1"]),
         ] {
             assert_eq!(texts(&steps(given).unwrap()), expected, "{given}");
         }
@@ -168,6 +189,10 @@ mod tests {
             ("MSETEX 1 px 1 PXAT 5000", format!("MSETEX 1 px 1 PXAT {later}")),
             ("SET a b", "SET a b".to_owned()),
             ("PEXPIREAT a 5000", format!("PEXPIREAT a {later}")),
+            ("PEXPIRE a 5000", format!("PEXPIRE a {later}")),
+            ("PSETEX a 5000 1", format!("PSETEX a {later} 1")),
+            ("EXPIRE a 5", format!("EXPIRE a {}", later / 1000)),
+            ("SETEX a 5 1", format!("SETEX a {} 1", later / 1000)),
             ("RESTORE a 5000 x ABSTTL", format!("RESTORE a {later} x ABSTTL")),
             ("RESTORE a 0 x ABSTTL", "RESTORE a 0 x ABSTTL".to_owned()),
         ] {

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tempfile::TempPath;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
@@ -38,7 +39,7 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) enum News {
     /// Everything up to `known` is in the file; what follows comes into the spool under this epoch.
-    Snapshot { file: PathBuf, known: Known, epoch: u64 },
+    Snapshot { file: TempPath, known: Known, epoch: u64 },
     /// The stream goes on where it was, perhaps in the history of another server.
     Continued { history: String },
     /// For people: the link is made again.
@@ -178,6 +179,8 @@ impl Link {
         let mut transfer = Transfer::announced(&line).with_context(announced)?;
         let path = self.folder.join(format!("snapshot-{epoch}.rdb"));
         let mut file = File::create(&path).with_context(|| path.display().to_string())?;
+        // What is left of broken transfers would take the room for the next.
+        let path = TempPath::try_from_path(path)?;
         let (mut out, mut acked) = (Vec::new(), Instant::now());
         let rest = loop {
             let came = reader.take().await?;

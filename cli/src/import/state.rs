@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) stream: StreamId,
     /// The slots of the source, if it is one of a cluster.
     pub(super) slots: String,
+    /// The cluster's co-location rules. What is done beyond `place` is marked in the slots that these gave.
+    pub(super) rules: String,
     /// Whether fields of hashes expire; known from [`Phase::Finishing`] on.
     pub(super) field_expiry: bool,
     /// In [`Phase::Finishing`]: no loss of power takes the import back to an earlier phase, so clients may write.
@@ -100,6 +102,7 @@ impl State {
         Ok(Some(Self {
             stream: StreamId(number("stream") as usize),
             slots: text("slots"),
+            rules: text("rules"),
             field_expiry: text("field_expiry") == "true",
             synced: text("synced") == "true",
             source: text("source"),
@@ -115,10 +118,11 @@ impl State {
         }))
     }
 
-    fn fields(&self) -> [(&'static str, String); 15] {
+    fn fields(&self) -> [(&'static str, String); 16] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
+            ("rules", self.rules.clone()),
             ("field_expiry", self.field_expiry.to_string()),
             ("synced", self.synced.to_string()),
             ("source", self.source.clone()),
@@ -184,6 +188,7 @@ mod tests {
             synced: true,
             stream: StreamId(2),
             slots: "0-9".to_owned(),
+            rules: "prefix a:".to_owned(),
             field_expiry: true,
             source: "db:6379".to_owned(),
             phase: Phase::Following,

@@ -5,6 +5,7 @@ use crate::deployment::authority::role_of;
 use crate::deployment::files;
 use crate::output::say;
 use anyhow::{Context, bail, ensure};
+use holdfast_node::Config as NodeConfig;
 use holdfast_platform::mtls::Role;
 use holdfast_proto::v1::Topology;
 use holdfast_sentinel::reports::condition::{self, Condition};
@@ -47,13 +48,14 @@ struct Process {
 
 pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, limit) = (cluster.access()?, Duration::from_secs(args.timeout.into()));
-    let processes = if args.check { Vec::new() } else { processes(&cluster.path())? };
+    let mut processes = if args.check { Vec::new() } else { processes(&cluster.path())? };
     // Two would find the cluster whole at the same moment, and stop two nodes.
     let _lock = (!args.check).then(|| files::lock(&cluster.path())).transpose()?;
+    let mut topology = wait(&access, limit, |_| true).await.context("nothing is restarted")?;
+    leave_out_removed(&mut processes, &topology);
     if args.restart.is_none() {
         processes.iter().try_for_each(Process::check_program).context("nothing is restarted")?;
     }
-    let mut topology = wait(&access, limit, |_| true).await.context("nothing is restarted")?;
     for process in &processes {
         let (began, name, before) =
             (Instant::now(), &process.name, starts(&topology, process.role));
@@ -150,7 +152,32 @@ fn processes(cluster_file: &Path) -> anyhow::Result<Vec<Process>> {
     Ok(found)
 }
 
+/// The file of a node stays when that is removed. Only if each present node has one is it sure which those are.
+fn leave_out_removed(processes: &mut Vec<Process>, topology: &Topology) {
+    let addresses: Vec<String> = processes.iter().filter_map(Process::peer_addr).collect();
+    // One that is gone stays listed for a while, without an address.
+    let mut present = topology.nodes.iter().filter(|node| !node.peer_addr.is_empty());
+    if !present.all(|node| addresses.contains(&node.peer_addr)) {
+        return;
+    }
+    processes.retain(|process| {
+        let is_absent = |addr| topology.nodes.iter().all(|node| node.peer_addr != addr);
+        let is_removed = process.peer_addr().is_some_and(is_absent);
+        if is_removed {
+            eprintln!("{} is left out: the cluster has no node at its address", process.name);
+        }
+        !is_removed
+    });
+}
+
 impl Process {
+    /// Of a node.
+    fn peer_addr(&self) -> Option<String> {
+        let text = std::fs::read_to_string(&self.config).ok()?;
+        let config: NodeConfig = toml::from_str(&text).ok()?;
+        Some(config.advertised(config.peer_listen))
+    }
+
     /// Its id and its program, if `up` runs it now.
     fn under_up(&self) -> anyhow::Result<(Pid, String)> {
         let tail = format!("\0--config\0{}\0--end-with-parent\0", self.config.display());
@@ -193,5 +220,39 @@ impl Process {
             .status()?;
         ensure!(status.success(), "the command of --restart failed ({status})");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::v1::NodeInfo;
+
+    #[test]
+    fn the_file_of_a_removed_node_is_left_out() {
+        let folder = tempfile::tempdir().unwrap();
+        for number in 1..=3 {
+            let ports = ["link", "peer", "heartbeat", "control", "metrics"]
+                .map(|port| format!("{port}-listen = '10.0.0.{number}:7'\n"));
+            let rest = format!("cluster-id = '{:032}'\nsentinels = []\ndata-dir = 'data'\n", 0);
+            std::fs::write(
+                folder.path().join(format!("node-{number}.toml")),
+                rest + &ports.concat(),
+            )
+            .unwrap();
+        }
+        let restarted = |addresses: [&str; 3]| {
+            let node = |addr: &str| NodeInfo { peer_addr: addr.to_owned(), ..Default::default() };
+            let topology = Topology { nodes: addresses.map(node).into(), ..Default::default() };
+            let mut found = processes(&folder.path().join("node-1.toml")).unwrap();
+            leave_out_removed(&mut found, &topology);
+            found.into_iter().map(|process| process.name).collect::<Vec<_>>()
+        };
+        assert_eq!(restarted(["10.0.0.1:7", "", "10.0.0.3:7"]), ["node-1", "node-3"]);
+        assert_eq!(
+            restarted(["10.0.0.1:7", "", "moved:7"]).len(),
+            3,
+            "it may be any of the others"
+        );
     }
 }

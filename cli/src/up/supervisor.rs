@@ -10,6 +10,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+/// Longer output makes way at a start: a process may be refused again and again for good, and it shares the data's disk.
+const LOG_BYTES_MAX: u64 = 16 << 20;
 /// Pause before a process that died is started again; doubles with each death in quick succession.
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Short enough that a shard whose processes end twice (a record that kills them) serves within ten seconds.
@@ -68,6 +70,10 @@ impl Process {
     }
 
     fn spawn(&mut self) -> anyhow::Result<()> {
+        if self.log.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            // Or it goes on in the same one.
+            let _ = std::fs::rename(&self.log, self.log.with_extension("log.1"));
+        }
         let log = OpenOptions::new()
             .create(true)
             .append(true)

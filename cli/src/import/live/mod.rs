@@ -271,7 +271,6 @@ impl Live {
                 self.epoch = epoch;
                 (self.state.history, self.alone) = (known.history, None);
                 self.fill(&file, Place { offset: known.offset, database: 0 }).await?;
-                let _ = std::fs::remove_file(&file);
             }
         }
         Ok(())
