@@ -35,6 +35,9 @@ class Kubernetes(unittest.TestCase):
                     self.assertEqual(text.count(f"{holder}.pem:"), 1, "in one role's secret")
                 # Only who signs certificates needs the authority's key, and only nodes that of the backups.
                 self.assertNotIn("ca.key", text)
+                cluster_id = re.search(r'cluster-id = "(.*)"', (folder / overlay / "config/cluster.toml").read_text())[1]
+                self.assertEqual(text.count(f"\ntype: holdfast/{cluster_id}\n"), text.count("\nkind: Secret\n"))
+                self.assertEqual(text.count("startupProbe:"), text.count("livenessProbe:"))
                 rendered = folder / f"{overlay}.yaml"
                 rendered.write_text(text)
                 try:
@@ -42,6 +45,17 @@ class Kubernetes(unittest.TestCase):
                 except ImportError:
                     continue
                 run(sys.executable, "-m", "kubernetes_validate", "--strict", str(rendered))
+
+    def test_the_operators_pod_has_the_files_that_the_cluster_file_names(self):
+        with tempfile.TemporaryDirectory() as folder:
+            folder = pathlib.Path(folder) / "kubernetes"
+            shutil.copytree(DEPLOY / "kubernetes", folder, ignore=shutil.ignore_patterns("config"))
+            environment = {**os.environ, "HOLDFAST": str(cluster.binary)}
+            run(folder / "configure", "small", "redis.example.com", "--backup-store", "file:///backups", env=environment)
+            text = (folder / "small/config/cluster.toml").read_text()
+            named = re.findall(r'(?:-file|ca-cert) = "(?:/config/)?(.*)"', text)
+            mounted = re.findall(r" path: (\S+)", (folder / "operator.yaml").read_text())
+            self.assertEqual(set(mounted), {"cluster.toml", *named})
 
 
 class Compose(unittest.TestCase):
@@ -65,6 +79,11 @@ class Compose(unittest.TestCase):
 
 
 class Systemd(unittest.TestCase):
+    def test_no_process_is_given_up_for_ending_often(self):
+        for role in ("sentinel", "node", "proxy"):
+            section = (DEPLOY / f"systemd/holdfast-{role}@.service").read_text().split("[Service]")[0]
+            self.assertIn("\nStartLimitIntervalSec=0\n", section)
+
     @unittest.skipUnless(shutil.which("systemd-analyze"), "needs systemd-analyze")
     def test_units_are_understood(self):
         with tempfile.TemporaryDirectory() as folder:

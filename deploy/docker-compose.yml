@@ -138,6 +138,8 @@ services:
   cli:
     image: ${HOLDFAST_IMAGE:-holdfast:local}
     profiles: [cli]
+    # A container's first process gets no signal that it does not handle: Ctrl-C would not stop a restore.
+    init: true
     networks: [cluster]
     environment:
       HOLDFAST_CLUSTER: /config

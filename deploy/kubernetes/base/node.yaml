@@ -39,6 +39,8 @@ spec:
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # A first process would lose a SIGTERM that comes during its start.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -82,6 +84,11 @@ spec:
           readinessProbe:
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 2
+          # It answers only when it has started, which may wait for sentinels or for a long log.
+          startupProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 43200
           livenessProbe:
             httpGet: { path: /live, port: metrics }
             periodSeconds: 10

@@ -38,6 +38,8 @@ spec:
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # A first process would lose a SIGTERM that comes during its start.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -79,6 +81,11 @@ spec:
           readinessProbe:
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 2
+          # It answers only when it has started, which may wait for sentinels or for a long log.
+          startupProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 43200
           livenessProbe:
             httpGet: { path: /live, port: metrics }
             periodSeconds: 10
