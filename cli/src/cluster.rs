@@ -54,6 +54,15 @@ impl ClusterFile {
         if !file.ca_cert.exists() && beside.exists() {
             file.ca_cert = beside;
         }
+        // That one is handed out again later, so it is the one to rotate, also on a machine that has both; unless it lacks a key.
+        let beside = path.with_file_name("backup.key");
+        if let Some(backup) = &mut file.backup
+            && let Ok(own) = std::fs::read_to_string(&beside)
+            && let named = std::fs::read_to_string(&backup.key_file).unwrap_or_default()
+            && named.lines().all(|key| own.contains(key))
+        {
+            backup.key_file = beside;
+        }
         Ok(file)
     }
 }
@@ -279,4 +288,26 @@ fn author() -> String {
 
 pub fn decode_hex(text: &str) -> anyhow::Result<Vec<u8>> {
     hex::decode(text).context("not an even number of hexadecimal digits")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_operators_own_copies_of_keys_go_first_unless_they_lack_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, own, named] =
+            [ClusterFile::NAME, "backup.key", "named"].map(|it| folder.path().join(it));
+        let text = "cluster-id = ''\nsecret = ''\nsentinels = []\nuris = []\nca-cert = 'ca'\n[backup]\nstore = 'file:///b'";
+        std::fs::write(&path, format!("{text}\nkey-file = '{}'", named.display())).unwrap();
+        let taken = || ClusterFile::load(&path).unwrap().backup.unwrap().key_file;
+        assert_eq!(taken(), named);
+        std::fs::write(&own, "bb\naa\n").unwrap();
+        assert_eq!(taken(), own);
+        for (keys, expected) in [("aa\n", &own), ("cc\naa\n", &named)] {
+            std::fs::write(&named, keys).unwrap();
+            assert_eq!(&taken(), expected);
+        }
+    }
 }

@@ -30,13 +30,21 @@ pub fn fail(what: &str, error: impl Display) -> ! {
             thread::park();
         }
     }
-    tracing::error!("cannot {what}: {error}; the process ends");
-    std::process::exit(exit_code(&error.to_string()))
+    tracing::error!("cannot {what}: {error:#}; the process ends");
+    std::process::exit(exit_code(error))
+}
+
+/// The same after a failed read or removal: it may start again. A failed write or sync has ended the process itself.
+pub fn fail_for_now(what: &str, error: impl Display) -> ! {
+    tracing::error!("cannot {what}: {error:#}; the process ends");
+    std::process::exit(1)
 }
 
 /// Supervisors start nothing again after [`EXIT_CODE`], and a lack of descriptors or of permission is not the disk's fault.
 /// Libraries leave no more of an error than its text.
-fn exit_code(error: &str) -> i32 {
+fn exit_code(error: impl Display) -> i32 {
+    // With its causes.
+    let error = format!("{error:#}");
     let lacks = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE, rustix::io::Errno::ACCESS];
     if lacks.iter().any(|lack| error.contains(&lack.to_string())) { 1 } else { EXIT_CODE }
 }
@@ -164,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_lack_of_descriptors_is_no_failure_of_the_disk() {
-        let code = |errno| exit_code(&format!("the log: {}", io::Error::from(errno)));
+        let code =
+            |errno| exit_code(anyhow::Error::from(io::Error::from(errno)).context("the log"));
         assert_eq!([rustix::io::Errno::MFILE, rustix::io::Errno::IO].map(code), [1, EXIT_CODE]);
         assert_eq!(code(rustix::io::Errno::ACCESS), 1);
     }

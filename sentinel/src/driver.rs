@@ -341,7 +341,9 @@ impl Driver {
         if now >= self.purge_at {
             self.purge_at = now + PURGE_EVERY;
             self.folder.fill_reserve();
-            must(self.disk.store.purger()(), "give space of the metadata log back");
+            if let Err(error) = self.disk.store.purger()() {
+                durable::fail_for_now("give space of the metadata log back", error);
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const OF_ALL: [&str; 2] = ["secret", "internal-ca.crt"];
 const BY_ROLE: [(&str, &[&str]); 3] = [
-    ("sentinel", &["dashboard/dashboard.crt", "dashboard/dashboard.key"]),
+    ("sentinel", &["dashboard/dashboard.crt", "dashboard/dashboard.key", "secret.old"]),
     ("node", &["backup.key"]),
     ("proxy", &["tls/proxy.crt", "tls/proxy.key"]),
 ];

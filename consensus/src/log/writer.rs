@@ -387,11 +387,7 @@ fn start_purger(purge: Purger) -> io::Result<(Sender<()>, JoinHandle<()>)> {
     let (stop, stopped) = crossbeam_channel::bounded(0);
     let thread = thread::Builder::new().name("log-purger".into()).spawn(move || {
         while stopped.recv_timeout(PURGE_EVERY) == Err(RecvTimeoutError::Timeout) {
-            // A failed write or sync has ended the process itself. After a failed read or removal it may start again.
-            if let Err(error) = purge() {
-                tracing::error!("cannot purge the log: {error}; the process ends");
-                std::process::exit(1);
-            }
+            purge().unwrap_or_else(|error| durable::fail_for_now("purge the log", error));
         }
     })?;
     Ok((stop, thread))

@@ -103,7 +103,15 @@ impl State {
         let end = match (&args.at, args.before) {
             (Some(at), _) => End::At(args.zone.parse(at)?),
             (None, Some(name)) => End::Before(Mistake::find(source, name).await?),
-            (None, None) => return Ok(Self::of_backup(source.find(backup).await?)),
+            (None, None) => {
+                let found = source.find(backup).await?;
+                if backup.is_none() {
+                    eprintln!(
+                        "holdfast: this is the last backup, without later writes; `backup log` says how far `--at` can go"
+                    );
+                }
+                return Ok(Self::of_backup(found));
+            }
         };
         let at_ms = end.at_ms();
         let (past, base) = Past::leading_to(source, at_ms, &args.zone).await?;
