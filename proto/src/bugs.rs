@@ -678,7 +678,9 @@ bugs! {
         /// A copy that its primary does not reach holds others up, and stays chosen.
         StuckCopyWaitedFor,
         /// Nested functions make code compile to eighty times its length.
-        AnyUpvalues,
+        AnyDensity,
+        /// A move that gets the id of a forgotten one puts in what that has staged.
+        ForgottenMoveCommitted,
     }
 }
 

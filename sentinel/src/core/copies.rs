@@ -567,7 +567,7 @@ impl Round<'_> {
             return self.let_go(shard, reserve, "its node's disk has no room for it");
         }
         if self.learning.is_stuck(self.now, shard.id(), reserve.raft_id())
-            && status.is_some_and(|status| status.last_index == 0)
+            && status.is_none_or(|status| status.last_index == 0)
             && self.reached_site(shard, need).is_some()
         {
             return self.let_go(shard, reserve, "nothing of it arrives there");

@@ -130,6 +130,8 @@ fn a_node_that_stays_away_is_copied_early_and_replaced_late() {
     assert!(matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
     cluster.apply(begun).unwrap();
     assert_eq!(cluster.replica(5).role(), ReplicaRole::Reserve);
+    cluster.catches_up(5);
+    status_mut(&mut cluster.view, 5).applied_index = 0;
     assert_eq!(cluster.until(200), None, "nobody votes without a copy");
     cluster.catches_up(5);
     let (_, moved) = cluster.until(201).expect("it has waited long enough");
@@ -606,8 +608,12 @@ fn copies_that_are_to_be_made_on_removed_nodes_can_be_given_up() {
 
 #[test]
 fn a_copy_that_hears_no_primary_or_whose_disk_hangs_is_not_waited_for_long() {
-    let hindrances: [fn(&mut v1::ReplicaStatus); 2] =
-        [|status| status.leader_raft_id = 0, |status| status.disk_hangs = true];
+    let hindrances: [fn(&mut v1::ReplicaStatus); 3] = [
+        |status| status.leader_raft_id = 0,
+        |status| status.disk_hangs = true,
+        // It has not opened.
+        |status| status.raft_id = 0,
+    ];
     for hinder in hindrances {
         let mut cluster = cluster(2);
         topology_mut(&mut cluster.view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
@@ -643,4 +649,23 @@ fn a_spare_that_the_primary_does_not_reach_makes_way_for_another() {
     cluster.apply(dropped).unwrap();
     let (_, begun) = cluster.until(33).expect("another reserve");
     assert!(matches!(&begun, Command::AddReserve(add) if add.node == 4), "{begun:?}");
+}
+
+#[test]
+fn so_does_one_that_never_opens_but_not_one_that_loads_after_a_restart() {
+    let is_dropped = |was_open: bool| {
+        let mut cluster = cluster(2);
+        cluster.duty(3, NodeDuty::Drained);
+        let (_, begun) = cluster.until(1).unwrap();
+        cluster.apply(begun).unwrap();
+        cluster.members(&[11, 12, 13], &[14]);
+        cluster.catches_up(5);
+        status_mut(&mut cluster.view, 5).applied_index = 0;
+        if was_open {
+            assert_eq!(cluster.until(5), None);
+        }
+        status_mut(&mut cluster.view, 5).raft_id = 0;
+        matches!(cluster.until(100), Some((_, Command::DropReserve(_))))
+    };
+    assert_eq!([false, true].map(is_dropped), [true, false]);
 }

@@ -44,6 +44,8 @@ pub struct Traffic {
 pub struct Learning {
     /// Since when, and when it was last not hindered.
     copies: BTreeMap<(ShardId, RaftId), (Duration, Duration)>,
+    /// Replicas that have been open. When they are not, they load their data after a restart.
+    opened: BTreeSet<(ShardId, RaftId)>,
     /// From which node on which one a copy was stuck, and when last.
     avoided: BTreeMap<(NodeId, NodeId), Duration>,
 }
@@ -56,7 +58,15 @@ impl Learning {
         let is_drained = |id| {
             view.topology.nodes.iter().any(|it| it.id() == id && it.duty() == NodeDuty::Drained)
         };
+        let opened = std::mem::take(&mut self.opened);
         for shard in &view.topology.shards {
+            for replica in shard.replicas.iter().filter(|it| it.role() != ReplicaRole::Voter) {
+                let name = (shard.id(), replica.raft_id());
+                let is_open = view.status(replica.node(), name.0, name.1).is_some();
+                if is_open || replica.continues != 0 || opened.contains(&name) {
+                    self.opened.insert(name);
+                }
+            }
             let Some(primary) = view.serving(shard.id()) else { continue };
             let learns = |r: &&v1::ReplicaInfo| {
                 [ReplicaRole::Reserve, ReplicaRole::Learner].contains(&r.role())
@@ -66,7 +76,9 @@ impl Learning {
             for replica in shard.replicas.iter().filter(learns) {
                 let name = (shard.id(), replica.raft_id());
                 let (since, well_at) = before.get(&name).copied().unwrap_or((now, now));
-                let well_at = if is_hindered(view, shard, replica) { well_at } else { now };
+                // A new one opens at once, unless its node's disk hangs.
+                let is_well = self.opened.contains(&name) && !is_hindered(view, shard, replica);
+                let well_at = if is_well { now } else { well_at };
                 self.copies.insert(name, (since, well_at));
                 if self.is_stuck(now, shard.id(), replica.raft_id()) {
                     self.avoided.insert((primary.node, replica.node()), now);

@@ -3,7 +3,7 @@
 //! It goes by what is recorded, so any sentinel can go on where another one ended: a move that is not decided and
 //! not its own it aborts, one that is decided it has both shards settle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -50,6 +50,8 @@ pub struct Mover {
     copy: Option<Copy>,
     /// By shard: the last move that it is known to have settled, and under which recovery it did.
     settled: BTreeMap<ShardId, (u64, u64)>,
+    /// Shards that were seen in no move. Others may be in one that sentinels from old folders have forgotten.
+    seen_idle: BTreeSet<ShardId>,
     /// Nothing is asked before.
     resume_at: Option<Duration>,
     rate_max: u64,
@@ -167,6 +169,20 @@ impl Mover {
             return self
                 .wait(now, format!("shard {shard:#} does not know the last move of its slots"));
         }
+        if let Some((shard, status)) = self.in_unknown_move(view, next) {
+            if !status.forgotten_move {
+                return self.wait(
+                    now,
+                    format!("shard {shard:#} does not serve, or has not ended its last move"),
+                );
+            }
+            // This move may get the id of that one, and its commit would put in what that has staged. So it only uses the id up.
+            let copy = self
+                .copy
+                .insert(Copy::new(view, v1::SlotTransfer { last: next.first, bytes: 0, ..*next }));
+            copy.fail();
+            return Some(ReshardStep::BeginMove(copy.of));
+        }
         let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
         if let Some(obstacle) =
             weights::obstacle(view, &part.unwrap_or(v1::SlotTransfer { bytes: 0, ..*next }))
@@ -223,6 +239,24 @@ impl Mover {
         leader.slots_epoch.is_some_and(|epoch| epoch < info.slots_epoch)
             && (leader.missed_moves || !has_settled)
             && !bugs::active(Bug::MoveHidesMissedOnes)
+    }
+
+    /// A shard of the transfer that has frozen or staged slots, and not for this leader.
+    fn in_unknown_move<'a>(
+        &mut self,
+        view: &'a ClusterView,
+        transfer: &v1::SlotTransfer,
+    ) -> Option<(ShardId, &'a v1::ReplicaStatus)> {
+        [transfer.from(), transfer.to()].into_iter().find_map(|shard| {
+            let (_, status) = view.leading(shard)?;
+            // One that still replays its log may come to such steps yet.
+            if view.has_heard_serving(shard) && !status.in_move
+                || bugs::active(Bug::ForgottenMoveCommitted)
+            {
+                self.seen_idle.insert(shard);
+            }
+            (!self.seen_idle.contains(&shard)).then_some((shard, status))
+        })
     }
 
     fn wait(&mut self, now: Duration, reason: String) -> Option<ReshardStep> {

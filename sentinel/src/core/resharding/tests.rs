@@ -220,6 +220,26 @@ fn a_move_waits_for_a_shard_that_has_missed_earlier_ones() {
 }
 
 #[test]
+fn the_id_of_a_forgotten_move_is_used_up_before_slots_move() {
+    let mut view = cluster(2);
+    view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 1_000 * MIB);
+    let transfers = vec![v1::SlotTransfer { from: 1, to: 2, last: 9, ..Default::default() }];
+    topology_mut(&mut view).resharding = Some(v1::Resharding { transfers, ..Default::default() });
+    status_mut(&mut view, 1).in_move = true;
+    let (mut mover, mut out) = (super::Mover::default(), Vec::new());
+    let mut next =
+        |seconds, view: &ClusterView| mover.next(Duration::from_secs(seconds), view, &mut out);
+    assert_eq!([next(0, &view), next(1, &view)], [None, None]);
+    status_mut(&mut view, 1).forgotten_move = true;
+    let Some(ReshardStep::BeginMove(begun)) = next(4, &view) else { panic!("none begins") };
+    let topology = topology_mut(&mut view);
+    topology.last_move_id = begun.id;
+    topology.slot_move = Some(v1::SlotMove { phase: v1::MovePhase::Copying.into(), ..begun });
+    assert_eq!(next(5, &view), Some(ReshardStep::AbortMove(begun.id)));
+    assert!(out.is_empty());
+}
+
+#[test]
 fn a_large_slot_waits_for_nodes_that_can_hold_it_on_its_way() {
     let mut view = cluster(2);
     view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 9_000 * MIB);
