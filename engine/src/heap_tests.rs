@@ -289,8 +289,23 @@ fn nested_functions_do_not_multiply_what_compiling_takes() {
     let nest = format!("{}return\t{names}\t{}", "function\tf()".repeat(180), "end\t".repeat(180));
     let code = |nests| format!("local\t{names}\tlocal\tfunction\tg(){}end", nest.repeat(nests));
     let mut client = Client::new();
-    assert_eq!(client.run(&format!("EVAL {} 0", code(5))), "$-1\r\n");
-    assert!(client.run(&format!("EVAL {} 0", code(300))).contains("too many upvalues"));
+    assert_eq!(client.run(&format!("EVAL {} 0", code(2))), "$-1\r\n");
+    let digits = format!("EVAL return#{{{}}} 0", "1,".repeat(500_000));
+    assert_eq!(client.run(&digits), ":500000\r\n");
+    for dense in [
+        "a=a<a<a<a<a;",
+        "a=function()end;",
+        "function\tf()a=a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q,r,s,t,u,v,w,x,y,z--twenty-four-bytes-of-it\nend;",
+    ] {
+        let reply = client.run(&format!("EVAL {} 0", dense.repeat(20_000)));
+        assert!(reply.contains("too much for its length"), "{dense}: {reply}");
+    }
+    let small = |at| {
+        format!("redis.register_function('f{at}',function(k,a)return(redis.call('GET',k[1]))end)")
+    };
+    let library = format!("#!lua\tname=a\n{}", (0..5000).map(small).collect::<Vec<_>>().join("\n"));
+    assert_eq!(client.run(&format!("FUNCTION LOAD {library}")), "$1\r\na\r\n");
+    assert!(client.run(&format!("EVAL {} 0", code(300))).contains("too much for its length"));
 
     // Whether a replica has compiled it before the level rose makes no difference.
     let mut client = Client { level: 28, ..Client::new() };
@@ -299,7 +314,10 @@ fn nested_functions_do_not_multiply_what_compiling_takes() {
     client.level = 29;
     let refusal = client.run(&eval);
     client.restart();
-    assert!(refusal.contains("too many upvalues") && refusal == client.run(&eval), "{refusal}");
+    assert!(
+        refusal.contains("too much for its length") && refusal == client.run(&eval),
+        "{refusal}"
+    );
 }
 
 #[test]

@@ -71,7 +71,7 @@
 //! | 28 | scripts pay for fields of hashes that are due; a command's field of 1,024 bytes is no abbreviation; few random picks count their bytes; waiters are left over when a record has looked at two million |
 //! | 28 | waiters that read for a group are run again when their slot is no longer frozen |
 //! | 29 | `RESTORE` takes nodes of lists and streams with the shorter back lengths of newer servers |
-//! | 29 | the functions of a script or library have at most 65,536 upvalues together, and one more for each eight bytes |
+//! | 29 | a script or library compiles to at most 65,536 parts (instructions, upvalues, constants, functions), and one more for each byte |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

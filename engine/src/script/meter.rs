@@ -39,7 +39,7 @@ struct Raw {
     with: *mut c_void,
     numbers: c_uint,
     cleared: usize,
-    upvalues: usize,
+    parts: usize,
     level: u16,
     unseen: u8,
     bug: u8,
@@ -183,15 +183,15 @@ impl Meter {
         result
     }
 
-    /// Runs `compile`, which fails when the code comes to `upvalues_max`, and tells how many it has come to. Within [`Self::apart`].
-    pub(super) fn counting_upvalues<R>(
+    /// Runs `compile`, which fails when it has made `parts_max` parts (`luaW_emit`), and tells how many it has come to. Within [`Self::apart`].
+    pub(super) fn counting_parts<R>(
         &self,
-        upvalues_max: usize,
+        parts_max: usize,
         compile: impl FnOnce() -> R,
     ) -> (R, usize) {
         // SAFETY: as in `raw`.
-        unsafe { (*self.raw.as_ptr()).upvalues = upvalues_max };
-        (compile(), upvalues_max - self.raw().upvalues)
+        unsafe { (*self.raw.as_ptr()).parts = parts_max };
+        (compile(), parts_max - self.raw().parts)
     }
 
     fn raw(&self) -> &Raw {

@@ -162,7 +162,7 @@ pub(crate) struct Vm {
     /// Where compiled scripts and libraries stand in `functions`.
     compiled: BTreeMap<Sha, usize>,
     /// Of those, what a later level would not have compiled.
-    with_too_many_upvalues: BTreeSet<Sha>,
+    too_dense: BTreeSet<Sha>,
     /// Instructions that compiling them took.
     compiled_work: u64,
     /// Their length.
@@ -227,7 +227,7 @@ impl Vm {
             xpcall: raw.get("xpcall")?,
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
-            with_too_many_upvalues: BTreeSet::new(),
+            too_dense: BTreeSet::new(),
             compiled_work: 0,
             compiled_len: 0,
             lasting_memory: lua.used_memory(),
@@ -351,9 +351,9 @@ impl Vm {
         code: &[u8],
         name: &str,
     ) -> Result<Function, String> {
-        let is_bounded = self.shared.meter.level() >= 29 && !bugs::active(Bug::AnyUpvalues);
-        let too_many = || format!("{}: its functions have too many upvalues", &name[1..]);
-        if is_bounded && self.with_too_many_upvalues.contains(sha) {
+        let is_bounded = self.shared.meter.level() >= 29 && !bugs::active(Bug::AnyDensity);
+        let too_many = || format!("{}: it compiles to too much for its length", &name[1..]);
+        if is_bounded && self.too_dense.contains(sha) {
             return Err(too_many());
         }
         let place = match self.compiled.get(sha) {
@@ -367,15 +367,15 @@ impl Vm {
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
         let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
-        let bound = upvalues_max(code.len());
-        let ((function, upvalues), left) = meter.apart(COMPILE_BUDGET, || {
+        let bound = parts_max(code.len());
+        let ((function, parts), left) = meter.apart(COMPILE_BUDGET, || {
             let compile = || chunk.into_function().map_err(|error| syntax_text(&error));
             (
-                meter.counting_upvalues(if is_bounded { bound } else { usize::MAX }, compile),
+                meter.counting_parts(if is_bounded { bound } else { usize::MAX }, compile),
                 meter.left(),
             )
         });
-        if upvalues >= bound && is_bounded {
+        if parts >= bound && is_bounded {
             return Err(too_many());
         }
         if left == 0 {
@@ -384,7 +384,7 @@ impl Vm {
         let function = function?;
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
         self.compiled.insert(*sha, place);
-        self.with_too_many_upvalues.extend((upvalues >= bound).then_some(*sha));
+        self.too_dense.extend((parts >= bound).then_some(*sha));
         self.compiled_work += COMPILE_BUDGET - left;
         self.compiled_len += code.len();
         self.lasting_memory += self.lua.used_memory().saturating_sub(memory);
@@ -481,9 +481,10 @@ impl Vm {
     }
 }
 
-/// Of all functions in so many bytes of code. Each takes 16 bytes, and nested functions make nearly four for each byte.
-fn upvalues_max(code_len: usize) -> usize {
-    (1 << 16) + code_len / 8
+/// Of so many bytes of code; each takes about 8 bytes. An instruction or upvalue is one, a constant 4, a function 24. A table of digits
+/// has one for every two bytes, nested functions have eight for each.
+fn parts_max(code_len: usize) -> usize {
+    (1 << 16) + code_len
 }
 
 /// What a library of so many bytes may hold while it registers its functions: all shards of a node do that at once.
