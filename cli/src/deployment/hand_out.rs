@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const OF_ALL: [&str; 2] = ["secret", "internal-ca.crt"];
 const BY_ROLE: [(&str, &[&str]); 3] = [
-    ("sentinel", &["dashboard/dashboard.crt", "dashboard/dashboard.key", "secret.old"]),
+    ("sentinel", &["dashboard/dashboard.crt", "dashboard/dashboard.key"]),
     ("node", &["backup.key"]),
     ("proxy", &["tls/proxy.crt", "tls/proxy.key"]),
 ];
@@ -18,9 +18,22 @@ pub(crate) fn hand_out(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(from).with_context(|| format!("read {}", from.display()))? {
         let config = entry?.file_name().to_string_lossy().into_owned();
         let Some((name, of_role)) = process(&config) else { continue };
+        if name.starts_with("sentinel") {
+            hand_out_former_secrets(from, &to.join(name))?;
+        }
         let certificate = format!("{name}.pem");
         for file in OF_ALL.iter().chain(of_role).chain(&[certificate.as_str(), config.as_str()]) {
             copy(&from.join(file), &to.join(name).join(file))?;
+        }
+    }
+    Ok(())
+}
+
+fn hand_out_former_secrets(from: &Path, to: &Path) -> anyhow::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let file = entry?.file_name();
+        if file.to_string_lossy().starts_with("secret.old") {
+            copy(&from.join(&file), &to.join(&file))?;
         }
     }
     Ok(())

@@ -54,7 +54,13 @@ pub(super) fn route(
             return Err(unknown());
         }
         "eval" | "evalsha" | "fcall" => return Err(unknown()),
-        "xadd" | "xtrim" => drop_spent_options(&mut command),
+        "xadd" | "xtrim" => {
+            let id_at = drop_spent_options(&mut command);
+            // It has made no id: that was an idempotent one which it knew already.
+            if command.get(id_at).is_some_and(|id| id.ends_with(b"*")) {
+                return Ok(Vec::new());
+            }
+        }
         _ => {}
     }
     expiry::delay(spec.name, &mut command);
@@ -89,7 +95,8 @@ pub(super) fn route(
 }
 
 /// A source makes the trimming and the id of an `XADD` exact, but leaves options in it that no client may give with those.
-fn drop_spent_options(command: &mut Command) {
+/// Returns where the options end.
+fn drop_spent_options(command: &mut Command) -> usize {
     let mut at = 2;
     while let [option, value, rest @ ..] = command.get(at..).unwrap_or_default() {
         match option.to_ascii_uppercase().as_slice() {
@@ -100,6 +107,7 @@ fn drop_spent_options(command: &mut Command) {
             _ => break,
         }
     }
+    at
 }
 
 /// The database in which MOVE or COPY writes its last key.
@@ -164,6 +172,7 @@ mod tests {
             ("PFCOUNT a", &[]),
             ("XADD s MAXLEN = 9 LIMIT 5 1-1 LIMIT 5", &["XADD s MAXLEN = 9 1-1 LIMIT 5"]),
             ("XADD s NOMKSTREAM IDMP p i 1-1 f v", &["XADD s NOMKSTREAM 1-1 f v"]),
+            ("XADD s IDMPAUTO p MAXLEN ~ 9 * f v", &[]),
             ("XTRIM s MINID = 1-1 LIMIT 5", &["XTRIM s MINID = 1-1"]),
         ] {
             assert_eq!(texts(&steps(given).unwrap()), expected, "{given}");
