@@ -444,8 +444,8 @@ async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
     let folder = tempfile::tempdir().unwrap();
     let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
     let mut client = roomy.connect().await.unwrap();
-    // As dense as code may be.
-    let closures = format!("{:28}", "function() end,").repeat(100_000);
+    // As dense as code may be, and nearly as long as what an interpreter keeps.
+    let closures = format!("{:28}", "function() end,").repeat(145_000);
     let script =
         format!("local function f() return {{{closures}}} end return redis.call('INCR', KEYS[1])");
     let name = texts(&client.call(&["SCRIPT", "LOAD", &script]).await.unwrap()).remove(0);
