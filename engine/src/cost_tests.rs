@@ -515,6 +515,17 @@ fn very_many_lookups_do_not_each_go_through_a_packed_value() {
     assert!(is_packed(&mut client, "new") && is_packed(&mut client, "z"));
 }
 
+#[test]
+fn nor_does_each_frommember_of_a_search() {
+    for search in ["GEOSEARCH z", "GEOSEARCHSTORE d z"] {
+        let mut client = with_packed_values();
+        let command = format!("{search}{} BYRADIUS 1 m", " FROMMEMBER m127".repeat(20_000));
+        let reply = client.exec(&[], &[&command, "OBJECT ENCODING z"]).remove(0).2;
+        assert!(!reply.contains("ERR") && !reply.contains("listpack"), "{search}: {reply}");
+        assert!(is_packed(&mut client, "z"));
+    }
+}
+
 /// Or a record that was cheap where the value is a table takes minutes on another replica, and in a replay.
 #[test]
 fn a_packed_operand_is_not_unpacked_again_for_each_command() {

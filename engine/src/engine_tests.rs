@@ -373,6 +373,35 @@ fn watches_see_every_kind_of_change() {
 }
 
 #[test]
+fn no_busy_key_keeps_others_from_their_transactions() {
+    let mut client = Client::new();
+    client.run("SET busy 0");
+    let busy = client.watch("busy");
+    let shares = |key: &String| client.watch(key).0 as u16 == busy.0 as u16;
+    let other = (0..).map(|number| format!("k{number}")).find(shares).unwrap();
+    let watch = client.watch(&other);
+    client.run("INCR busy");
+    assert_eq!(client.exec(&[watch], &["EXISTS none"])[0].2, "*1\r\n:0\r\n");
+    assert_eq!(client.exec(&[busy], &["EXISTS none"])[0].2, "*-1\r\n");
+    client.run(&format!("SET {other} 1"));
+    assert_eq!(client.exec(&[watch], &["EXISTS none"])[0].2, "*-1\r\n");
+}
+
+#[test]
+fn a_watch_sees_changes_under_another_level() {
+    for levels in [[29, 30, 30], [29, 29, 30], [30, 29, 30], [30, 29, 29], [30, 30, 29]] {
+        let mut client = Client::new();
+        client.level = levels[0];
+        client.run("SET k 1");
+        let watch = client.watch("k");
+        client.level = levels[1];
+        client.run("SET k 2");
+        client.level = levels[2];
+        assert_eq!(client.exec(&[watch], &["EXISTS none"])[0].2, "*-1\r\n", "{levels:?}");
+    }
+}
+
+#[test]
 fn a_watch_ends_with_its_keys_time() {
     let mut client = Client::new();
     client.run("SET later 1 PX 5000");

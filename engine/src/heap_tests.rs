@@ -284,10 +284,65 @@ fn so_does_the_length_of_what_was_loaded_before() {
 }
 
 #[test]
-fn nested_functions_do_not_multiply_what_compiling_takes() {
+fn compiling_holds_no_more_than_a_script_may() {
+    let letter = |number: usize| char::from(b'A' + (number % 26) as u8);
+    let name = |number| [1, 26, 26 * 26, 26 * 26 * 26].map(|unit| letter(number / unit));
+    let block = |at: usize| {
+        let names: Vec<String> =
+            (at * 190..(at + 1) * 190).map(|at| name(at).iter().collect()).collect();
+        format!("do\tlocal\t{}\tend\t", names.join(","))
+    };
+    let nest = |at: usize| {
+        format!("local\tfunction\tf(){}", (at * 87..(at + 1) * 87).map(block).collect::<String>())
+    };
+    let locals = (0..12).map(nest).collect::<String>() + &"end\t".repeat(12);
+    let load = format!(
+        "FUNCTION LOAD #!lua\tname=a\nredis.register_function('f',function()return(1)end){locals}"
+    );
+    let limits = EngineLimits { script_memory_max: 8 << 20, ..EngineLimits::REDIS };
+    let mut client = Client::new();
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    let before = HELD.get();
+    PEAK.set(before);
+    assert!(client.run(&load).contains("takes more than script-memory-max"));
+    assert!(PEAK.get() - before < 12 << 20, "{}", PEAK.get() - before);
+
+    // Whether a replica has compiled it under another limit makes no difference.
+    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
+    assert_eq!(client.run(&load), "$1\r\na\r\n");
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    let refusal = client.run("FCALL f 0");
+    assert!(refusal.contains("takes more than script-memory-max"), "{refusal}");
+    client.restart();
+    assert_eq!(client.run("FCALL f 0"), refusal);
+    let before = HELD.get();
+    PEAK.set(before);
+    assert_eq!(client.run("FCALL f 0"), refusal);
+    assert!(PEAK.get() - before < 1 << 20, "it is not compiled again");
+}
+
+/// Each nest has 3 KB, and compiles to 200 KB.
+fn dense_code(nests: usize) -> String {
     let names = (0..60).map(|at| format!("a{at}")).collect::<Vec<_>>().join(",");
     let nest = format!("{}return\t{names}\t{}", "function\tf()".repeat(180), "end\t".repeat(180));
-    let code = |nests| format!("local\t{names}\tlocal\tfunction\tg(){}end", nest.repeat(nests));
+    format!("local\t{names}\tlocal\tfunction\tg(){}end", nest.repeat(nests))
+}
+
+#[test]
+fn many_dense_scripts_in_one_record_are_not_all_kept() {
+    let evals: Vec<_> = (0..300).map(|at| format!("EVAL {}--{at} 0", dense_code(2))).collect();
+    let (mut client, before) = (Client::new(), HELD.get());
+    let limits = EngineLimits { script_memory_max: 16 << 20, ..EngineLimits::REDIS };
+    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    PEAK.set(before);
+    let reply = client.exec(&[], &evals.iter().map(String::as_str).collect::<Vec<_>>()).remove(0).2;
+    assert_eq!(reply.matches("$-1").count(), evals.len());
+    assert!(PEAK.get() - before < 64 << 20, "{}", PEAK.get() - before);
+}
+
+#[test]
+fn nested_functions_do_not_multiply_what_compiling_takes() {
+    let code = dense_code;
     let mut client = Client::new();
     assert_eq!(client.run(&format!("EVAL {} 0", code(2))), "$-1\r\n");
     let digits = format!("EVAL return#{{{}}} 0", "1,".repeat(500_000));

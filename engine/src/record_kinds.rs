@@ -74,7 +74,7 @@ pub fn reads_by_script(body: &[u8]) -> bool {
 }
 
 /// The length of a record of plain data that would take as much memory for a moment. Each argument has a place in several lists,
-/// and code takes up to fourteen times its length when it is compiled.
+/// and code takes some twenty times its length when it is compiled.
 pub fn weight(op: RecordOp, body: &[u8]) -> usize {
     const ARGUMENT_BYTES: usize = 16;
     const QUEUED_BYTES: usize = 48;

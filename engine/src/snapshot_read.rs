@@ -32,7 +32,7 @@ impl Engine {
         let mut version = Version { slots_epoch: self.slots_epoch(), ..Version::default() };
         let (mut keys, mut bytes) = (self.space.keys(db, clock), 0);
         for key in &question.arguments {
-            version.changes = version.changes.wrapping_add(keys.space().version(db, key).1);
+            version.changes = version.changes.wrapping_add(keys.space().version(db, key));
             if let Some(entry) = keys.peek_live(key) {
                 version.live += 1;
                 bytes += entry.own_memory() + entry.accounted();

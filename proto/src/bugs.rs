@@ -681,6 +681,12 @@ bugs! {
         AnyDensity,
         /// A move that gets the id of a forgotten one puts in what that has staged.
         ForgottenMoveCommitted,
+        /// A watch fails whenever a key with the same counter is written.
+        OneWatchCounter,
+        /// What the scripts of one record compile to is bounded only by their length.
+        DenseScriptsPileUp,
+        /// Locals with ever new names make the compiler hold thirty times the length of the code.
+        CompilerHoldsAnything,
     }
 }
 

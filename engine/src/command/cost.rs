@@ -181,7 +181,9 @@ pub(crate) fn of_packed(
     {
         return 0;
     }
-    let (len, rate, bytes_max) = match value_of(keys, args[1]) {
+    let place_command = if keys.level() >= 30 { spec.name } else { "" };
+    let searched = if place_command == "geosearchstore" { args[2] } else { args[1] };
+    let (len, rate, bytes_max) = match value_of(keys, searched) {
         Some(ValueRef::Hash(hash)) => (hash.len(), 2, limits.hash_max_listpack_value),
         Some(ValueRef::Set(set)) => (set.len(), 1, limits.set_max_listpack_value),
         Some(ValueRef::ZSet(zset)) => (zset.len(), 8, limits.zset_max_listpack_value),
@@ -204,9 +206,20 @@ pub(crate) fn of_packed(
         }
         // Several looks for each field behind `FIELDS n`.
         _ if spec.group == Group::Hash => (rate, args.len().saturating_sub(3).max(1)),
-        _ => (rate, 1),
+        _ => (rate, places_named(place_command, args).max(1)),
     };
     (len.saturating_sub(FREE) * (rate + bytes_max / BYTES) * looks) as u64
+}
+
+fn places_named(command: &str, args: &[&[u8]]) -> usize {
+    match command {
+        "geoadd" => (args.len() - 2) / 3,
+        "geohash" | "geopos" => args.len() - 2,
+        "geosearch" | "geosearchstore" => {
+            args.iter().filter(|arg| is_option(arg, "FROMMEMBER")).count()
+        }
+        _ => 0,
+    }
 }
 
 /// For its buckets; the keys in them are charged when they are found.

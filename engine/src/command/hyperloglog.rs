@@ -98,7 +98,7 @@ fn pfcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 /// The count of a key that exists and is valid.
 fn computed_count(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u64, CommandError> {
     let db = ctx.keys.db();
-    let (_, version) = ctx.keys.space().version(db, key);
+    let version = ctx.keys.space().version(db, key);
     if let Some(count) = ctx.keys.space().cardinalities.find(db, key, version) {
         return Ok(count);
     }

@@ -4,10 +4,10 @@ use super::{Engine, ReadOutcome};
 use crate::command::{self, Ctx};
 use crate::effect::Effect;
 use crate::hash;
-use crate::keyspace::{Clock, WATCHED_DEADLINE};
+use crate::keyspace::Clock;
 use crate::random::Rng;
 use crate::reply::Reply;
-use holdfast_proto::frame::ReadOp;
+use holdfast_proto::frame::{ReadOp, Watch};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
 
@@ -126,12 +126,12 @@ impl Engine {
             }
             let expiry = view.peek_live(key).and_then(|entry| entry.expire_at());
             deadline_ms = expiry.map_or(deadline_ms, |at| at.ms().min(deadline_ms));
-            let (index, version) = self.space.version(db, key);
+            let Watch { index, version } = self.space.watch(db, key);
             out.extend_from_slice(&index.to_le_bytes());
             out.extend_from_slice(&version.to_le_bytes());
         }
         if deadline_ms < u64::MAX && self.space.level >= 10 {
-            out.extend_from_slice(&WATCHED_DEADLINE.to_le_bytes());
+            out.extend_from_slice(&Watch::DEADLINE.to_le_bytes());
             out.extend_from_slice(&deadline_ms.to_le_bytes());
         }
         ReadOutcome::Done

@@ -5,7 +5,7 @@ use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::command::{self, Ctx, Registered, cost};
 use crate::growth::OUT_OF_MEMORY;
 use crate::growth::Scratch;
-use crate::keyspace::{Clock, Keys, Keyspace, WATCHED_DEADLINE};
+use crate::keyspace::{Clock, Keys, Keyspace};
 use crate::lane::{Admission, Kept};
 use crate::migration::Gate;
 use crate::outcome::Outcomes;
@@ -16,7 +16,7 @@ use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::lengths_in_dump;
 use holdfast_proto::acl;
 use holdfast_proto::frame::{
-    AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, flags,
+    AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, Watch, flags,
 };
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -333,8 +333,8 @@ impl Engine {
     ) -> Option<()> {
         let (exec, start) = (ExecBody::parse(body)?, out.len());
         let unchanged = exec.watches.iter().all(|&(index, version)| match index {
-            WATCHED_DEADLINE if self.space.level >= 10 => self.time_ms < version,
-            _ => self.space.version_at(index) == Some(version),
+            Watch::DEADLINE if self.space.level >= 10 => self.time_ms < version,
+            _ => self.space.holds(Watch { index, version }),
         });
         let mut reply = Reply::new(out, place.resp3);
         if !unchanged {

@@ -7,6 +7,7 @@
 mod by_slot;
 mod fields;
 mod lookups;
+mod versions;
 mod view;
 
 use self::by_slot::BySlot;
@@ -30,18 +31,11 @@ use std::cell::Cell;
 
 pub use fields::DueFields;
 pub(crate) use fields::{DatedKeys, LiveHash};
+pub(crate) use versions::WATCH_COUNTERS;
 pub(crate) use view::{Clock, Keys, NewExpiry};
 
-/// Counters that WATCH compares; see [`Keyspace::version`].
-pub(crate) const WATCH_COUNTERS: usize = 65_536;
 /// What an empty keyspace takes.
 pub(crate) const FIXED_BYTES: usize = WATCH_COUNTERS * 8;
-/// In place of a counter's index, once for each WATCH: its version is the time at which the first of the keys expires. No counter
-/// changes before that key is deleted.
-pub(crate) const WATCHED_DEADLINE: u32 = u32::MAX;
-
-/// More changes than can be lost at once.
-const VERSIONS_LOST_MAX: u64 = 1 << 40;
 
 /// Every key of the shard, and what must change together with the keys.
 pub(crate) struct Keyspace {
@@ -206,12 +200,6 @@ impl Keyspace {
         self.seed
     }
 
-    /// See [`crate::lookahead`]: the counter of a key's changes.
-    #[inline]
-    pub(crate) fn prefetch_version(&self, db: u16, hash: u64) {
-        prefetch(self.versions.as_ptr().wrapping_add(watch_index(db, hash)));
-    }
-
     /// Where the tables of a slot are …
     #[inline]
     pub(crate) fn prefetch_pointer(&self, db: u16, slot: Slot) {
@@ -252,29 +240,15 @@ impl Keyspace {
     /// A record of this behaviour level comes.
     #[inline]
     pub(crate) fn enter_level(&mut self, level: u16) {
+        let former = std::mem::replace(&mut self.level, level);
         // Until then replicas may have counted differently.
-        if std::mem::replace(&mut self.level, level) < 10 && level >= 10 {
+        if former < 10 && level >= 10 {
             self.growth.taken = 0;
         }
-    }
-
-    /// Which counter a key shares, and its value.
-    pub(crate) fn version(&self, db: u16, key: &[u8]) -> (u32, u64) {
-        let index = watch_index(db, hash::hash(self.seed, key));
-        (index as u32, self.versions[index])
-    }
-
-    /// The value of a counter; `None` if there is no such counter.
-    pub(crate) fn version_at(&self, index: u32) -> Option<u64> {
-        self.versions.get(index as usize).copied()
-    }
-
-    pub(crate) fn versions(&self) -> &[u64] {
-        &self.versions
-    }
-
-    pub(crate) fn versions_mut(&mut self) -> &mut [u64] {
-        &mut self.versions
+        // A new primary may not have heard of the rise yet. Its entries leave the second counters alone.
+        if former >= versions::PAIRS_LEVEL && level < versions::PAIRS_LEVEL {
+            self.add_to_all_versions(1);
+        }
     }
 
     /// A view of one database. In apply mode `now_ms` is the batch's time.
@@ -338,8 +312,7 @@ impl Keyspace {
     fn vacate(&mut self, db: u16, key: &[u8]) -> (usize, u64) {
         let (slot, hash) = (Slot::of_key(key).index(), hash::hash(self.seed, key));
         self.remove_entry(db, slot, hash, key);
-        let version = &mut self.versions[watch_index(db, hash)];
-        *version = version.wrapping_add(1);
+        self.count_change(db, hash);
         (slot, hash)
     }
 
@@ -496,26 +469,8 @@ impl Keyspace {
 
     /// A key changed: invalidates watches of it and tells who tracks it.
     fn signal(&mut self, db: u16, hash: u64, key: &[u8]) {
-        let version = &mut self.versions[watch_index(db, hash)];
-        *version = version.wrapping_add(1);
+        self.count_change(db, hash);
         self.effects.changed(key);
-    }
-
-    /// Bumps every counter: FLUSHDB, FLUSHALL and SWAPDB touch every key.
-    pub(crate) fn bump_all(&mut self) {
-        for version in &mut self.versions {
-            *version = version.wrapping_add(1);
-        }
-        self.effects.all_changed();
-    }
-
-    /// Leaves no counter at a value that anybody may know: after entries were lost it is behind what was
-    /// told, and would come to that value again with other data.
-    pub(crate) fn change_all_versions(&mut self) {
-        for version in &mut self.versions {
-            *version = version.wrapping_add(VERSIONS_LOST_MAX);
-        }
-        self.effects.all_changed();
     }
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
@@ -727,9 +682,4 @@ impl SlotKeys {
         }
         self.entries.remove_hashed(hash, key)
     }
-}
-
-fn watch_index(db: u16, hash: u64) -> usize {
-    let mixed = (hash >> 24) ^ u64::from(db).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed as usize % WATCH_COUNTERS
 }

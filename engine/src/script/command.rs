@@ -96,14 +96,17 @@ fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
     let compiled = check_length(ctx, code).and_then(|()| {
         with_vm(ctx, |vm, ctx| {
             let is_read = !ctx.keys.clock().apply && ctx.keys.space().scripting.turns.is_none();
-            vm.shared.meter.set_level(if is_read { crate::LEVEL } else { ctx.keys.level() });
+            vm.set_rules(
+                if is_read { crate::LEVEL } else { ctx.keys.level() },
+                ctx.limits.script_memory_max,
+            );
             vm.compile(sha, code, "@user_script").map(drop)
         })
     });
     compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
 }
 
-/// Compiling takes up to twenty times the length, and cannot be counted: whether it has to be done depends on the replica.
+/// Below behaviour level 30 nothing else bounds what compiling holds, which is twenty times the length and more.
 /// With the highest bound its time ends it soon enough.
 fn check_length(ctx: &Ctx<'_>, code: &[u8]) -> Result<(), String> {
     let memory = ctx.limits.script_memory_max;
@@ -154,7 +157,8 @@ fn run(
     }
     let result = with_vm(ctx, |vm, ctx| {
         // No other replica has to count a read alike, and a shard without entries is at the first level.
-        vm.shared.meter.set_level(if logged || on_trial { ctx.keys.level() } else { crate::LEVEL });
+        let level = if logged || on_trial { ctx.keys.level() } else { crate::LEVEL };
+        vm.set_rules(level, ctx.limits.script_memory_max);
         vm.shared.host().begin(ctx, keys, read_only, flags, &bounds);
         let shared = vm.shared.clone();
         let mut out = Vec::new();
@@ -291,10 +295,10 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 /// Adds a library, and gives its name.
 fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>, CommandError> {
     check_length(ctx, code).map_err(|text| error(format!("Error compiling function: {text}")))?;
-    let level = ctx.keys.level();
+    let (level, memory_max) = (ctx.keys.level(), ctx.limits.script_memory_max);
     let space = ctx.keys.space();
     let (name, functions) =
-        space.scripting.register_library(code, replace, level).map_err(error)?;
+        space.scripting.register_library(code, replace, level, memory_max).map_err(error)?;
     // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
     if level >= 16 && !bugs::active(Bug::RegistrationsFree) {
         let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();

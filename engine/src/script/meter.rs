@@ -22,6 +22,24 @@ const ORDERED: u8 = 3;
 const BUGS: [(Bug, u8); 3] =
     [(Bug::UnpackOverflows, 1), (Bug::BindingStackShort, 2), (Bug::GarbageCounts, 3)];
 
+/// What compiling has taken, the same on all replicas. A part is about [`Parts::BYTES`] bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Parts {
+    /// `luaW_emit`: instructions, upvalues, constants and functions.
+    pub(super) emitted: usize,
+    /// `luaW_hold`: those, locals and words.
+    pub(super) held: usize,
+}
+
+impl Parts {
+    pub(super) const BYTES: usize = 8;
+
+    /// Half of what a word takes is the compiler's note of it.
+    pub(super) fn lasting(self) -> usize {
+        self.emitted.midpoint(self.held)
+    }
+}
+
 /// `lua_Meter` of `lua.h`.
 #[repr(C)]
 struct Raw {
@@ -40,6 +58,7 @@ struct Raw {
     numbers: c_uint,
     cleared: usize,
     parts: usize,
+    bulk: usize,
     level: u16,
     unseen: u8,
     bug: u8,
@@ -183,15 +202,16 @@ impl Meter {
         result
     }
 
-    /// Runs `compile`, which fails when it has made `parts_max` parts (`luaW_emit`), and tells how many it has come to. Within [`Self::apart`].
-    pub(super) fn counting_parts<R>(
-        &self,
-        parts_max: usize,
-        compile: impl FnOnce() -> R,
-    ) -> (R, usize) {
+    /// Runs `compile`, which fails when it comes to either bound, and tells what it has come to. Within [`Self::apart`].
+    pub(super) fn counting_parts<R>(&self, max: Parts, compile: impl FnOnce() -> R) -> (R, Parts) {
+        let raw = self.raw.as_ptr();
         // SAFETY: as in `raw`.
-        unsafe { (*self.raw.as_ptr()).parts = parts_max };
-        (compile(), parts_max - self.raw().parts)
+        unsafe { ((*raw).parts, (*raw).bulk) = (max.emitted, max.held) };
+        let result = compile();
+        (
+            result,
+            Parts { emitted: max.emitted - self.raw().parts, held: max.held - self.raw().bulk },
+        )
     }
 
     fn raw(&self) -> &Raw {

@@ -266,6 +266,7 @@ impl Scripting {
         code: &[u8],
         replace: bool,
         level: u16,
+        memory_max: usize,
     ) -> Result<(Vec<u8>, Vec<Function>), String> {
         let (name, body) = shebang::of_library(code)?;
         if !replace && self.libraries.get(&name).is_some() {
@@ -274,7 +275,7 @@ impl Scripting {
         }
         let mut vm = self.take_vm();
         let before = vm.lasting_memory();
-        vm.shared.meter.set_level(level);
+        vm.set_rules(level, memory_max);
         let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
         self.has_loaded_much |= vm.lasting_memory().saturating_sub(before) > self.bounds.share;
@@ -290,7 +291,12 @@ impl Scripting {
     ) -> Result<(), String> {
         let (name, functions) = match functions {
             Some(known) => (shebang::of_library(code)?.0, known),
-            None => self.register_library(code, false, crate::level::FIRST)?,
+            None => self.register_library(
+                code,
+                false,
+                crate::level::FIRST,
+                crate::config::SCRIPT_MEMORY_MAX,
+            )?,
         };
         self.libraries.insert(&name, code, functions, false)
     }

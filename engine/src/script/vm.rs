@@ -6,20 +6,20 @@ use super::cache::Sha;
 use super::host::{Failure, Host, Registered};
 use super::kept::{InterpreterBounds, Kept};
 use super::library;
-use super::meter::{self, Meter, Stop};
+use super::meter::{self, Meter, Parts, Stop};
 use super::trial::{self, Turns};
 use crate::config::SCRIPT_MEMORY_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
 use mlua::{ChunkMode, Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Instructions that compiling a script may take. It is not charged to the script: whether it has to be
 /// compiled depends on the replica.
 const COMPILE_BUDGET: u64 = 100_000_000;
 /// The interpreter is made anew when it holds more than this beside compiled code after a script, or has compiled so
-/// many scripts, or so many bytes: their code takes up to twenty times as much.
+/// many scripts, or so many bytes, or as many [`Parts`] as one script may have.
 const KEPT_MEMORY_MAX: usize = 16 * 1024 * 1024;
 const KEPT_SCRIPTS_MAX: usize = 1024;
 const KEPT_SOURCE_MAX: usize = 4 * 1024 * 1024;
@@ -160,13 +160,16 @@ pub(crate) struct Vm {
     /// Binds a function to its keys and arguments.
     bind: Function,
     /// Where compiled scripts and libraries stand in `functions`.
-    compiled: BTreeMap<Sha, usize>,
-    /// Of those, what a later level would not have compiled.
-    too_dense: BTreeSet<Sha>,
+    compiled: BTreeMap<Sha, (usize, Parts)>,
+    /// `script-memory-max`, as of the present command.
+    memory_max: usize,
     /// Instructions that compiling them took.
     compiled_work: u64,
     /// Their length.
     compiled_len: usize,
+    compiled_parts: usize,
+    /// What was not compiled under these bounds, and how far it came: that takes as long each time.
+    refused: BTreeMap<Sha, (Parts, Parts)>,
     /// Memory that no collection would free: what compiling took, and what the last one left.
     lasting_memory: usize,
     kept: Kept,
@@ -227,9 +230,11 @@ impl Vm {
             xpcall: raw.get("xpcall")?,
             describe: api::describe(&lua, &shared)?,
             compiled: BTreeMap::new(),
-            too_dense: BTreeSet::new(),
+            memory_max: SCRIPT_MEMORY_MAX,
             compiled_work: 0,
             compiled_len: 0,
+            compiled_parts: 0,
+            refused: BTreeMap::new(),
             lasting_memory: lua.used_memory(),
             kept: Kept::default(),
             functions: lua.create_table()?,
@@ -262,9 +267,10 @@ impl Vm {
     /// for each call what another one keeps.
     pub(super) fn tidy(&mut self, garbage_max: usize) -> bool {
         let is_fit = !self.spoiled
-            && self.compiled.len() < KEPT_SCRIPTS_MAX
+            && self.compiled.len() + self.refused.len() < KEPT_SCRIPTS_MAX
             && self.compiled_work < KEPT_WORK_MAX
-            && self.compiled_len < KEPT_SOURCE_MAX;
+            && self.compiled_len < KEPT_SOURCE_MAX
+            && self.compiled_parts < self.memory_max / Parts::BYTES;
         let memory = self.lua.used_memory() + self.shared.host().error_bytes;
         // A collection goes through all that lasts, so it waits for half as much.
         let garbage_max = garbage_max.max(self.lasting_memory / 2).min(KEPT_MEMORY_MAX);
@@ -344,6 +350,32 @@ impl Vm {
         Ok(ok.then_some(registered.functions))
     }
 
+    /// For the next command.
+    pub(super) fn set_rules(&mut self, level: u16, memory_max: usize) {
+        self.shared.meter.set_level(level);
+        self.memory_max = memory_max;
+    }
+
+    /// For so many bytes of code. An instruction or upvalue is one part, a constant 4, a function 24. A table of digits
+    /// has one for every two bytes, nested functions have eight for each.
+    fn parts_max(&self, code_len: usize) -> Parts {
+        let bound = |level, bug, parts| {
+            if self.shared.meter.level() >= level && !bugs::active(bug) {
+                parts
+            } else {
+                usize::MAX
+            }
+        };
+        Parts {
+            emitted: bound(29, Bug::AnyDensity, (1 << 16) + code_len),
+            held: bound(30, Bug::CompilerHoldsAnything, self.memory_max / Parts::BYTES),
+        }
+    }
+
+    fn refusal(&self, sha: &Sha, max: Parts) -> Option<Parts> {
+        self.refused.get(sha).filter(|(under, _)| *under == max).map(|(_, parts)| *parts)
+    }
+
     /// Compiles a script or library, or says what is wrong with it.
     pub(super) fn compile(
         &mut self,
@@ -351,14 +383,23 @@ impl Vm {
         code: &[u8],
         name: &str,
     ) -> Result<Function, String> {
-        let is_bounded = self.shared.meter.level() >= 29 && !bugs::active(Bug::AnyDensity);
-        let too_many = || format!("{}: it compiles to too much for its length", &name[1..]);
-        if is_bounded && self.too_dense.contains(sha) {
-            return Err(too_many());
+        let max = self.parts_max(code.len());
+        let check = |parts: Parts| match &name[1..] {
+            name if parts.emitted >= max.emitted => {
+                Err(format!("{name}: it compiles to too much for its length"))
+            }
+            name if parts.held >= max.held => {
+                Err(format!("{name}: compiling it takes more than script-memory-max"))
+            }
+            _ => Ok(()),
+        };
+        if let Some(parts) = self.refusal(sha, max) {
+            check(parts)?;
         }
         let place = match self.compiled.get(sha) {
-            Some(&place) => match self.functions.raw_get(place) {
-                Ok(Some(function)) => return Ok(function),
+            // It may have been compiled under other bounds. Which of two is met first, only compiling tells.
+            Some(&(place, parts)) => match self.functions.raw_get(place) {
+                Ok(Some(function)) if check(parts).is_ok() => return Ok(function),
                 _ => place,
             },
             None => self.compiled.len() + 1,
@@ -367,26 +408,24 @@ impl Vm {
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(globals.clone());
         let (meter, memory) = (&self.shared.meter, self.lua.used_memory());
-        let bound = parts_max(code.len());
         let ((function, parts), left) = meter.apart(COMPILE_BUDGET, || {
             let compile = || chunk.into_function().map_err(|error| syntax_text(&error));
-            (
-                meter.counting_parts(if is_bounded { bound } else { usize::MAX }, compile),
-                meter.left(),
-            )
+            (meter.counting_parts(max, compile), meter.left())
         });
-        if parts >= bound && is_bounded {
-            return Err(too_many());
+        if let Err(text) = check(parts) {
+            self.refused.insert(*sha, (max, parts));
+            return Err(text);
         }
         if left == 0 {
             return Err(format!("{}: it takes too long to compile", &name[1..]));
         }
         let function = function?;
         self.functions.raw_set(place, &function).map_err(|error| error.to_string())?;
-        self.compiled.insert(*sha, place);
-        self.too_dense.extend((parts >= bound).then_some(*sha));
+        self.compiled.insert(*sha, (place, parts));
         self.compiled_work += COMPILE_BUDGET - left;
         self.compiled_len += code.len();
+        self.compiled_parts +=
+            if bugs::active(Bug::DenseScriptsPileUp) { 0 } else { parts.lasting() };
         self.lasting_memory += self.lua.used_memory().saturating_sub(memory);
         Ok(function)
     }
@@ -401,6 +440,7 @@ impl Vm {
         reply: impl FnOnce(&Lua, &Value),
     ) -> Result<(), Failure> {
         let function = matches!(code, Code::Function(..));
+        let (Code::Script(sha, source) | Code::Function(sha, source, _)) = code;
         let Bounds { budget, promised, busy, mut turns } = bounds;
         super::json::reset(&self.shared.json);
         let order = busy.as_deref().map(BusyScript::order);
@@ -419,7 +459,9 @@ impl Vm {
             let text = stopped_text(stop, budget, memory, function).into();
             return Err(Failure { text, place, stopped: Some(stop) });
         }
-        self.spoiled |= outcome.is_err();
+        // Nothing has run of what was refused, and a new interpreter would compile it again.
+        self.spoiled |=
+            outcome.is_err() && self.refusal(sha, self.parts_max(source.len())).is_none();
         let failure = self.shared.host().failure.take();
         match outcome {
             Ok(true) => Ok(()),
@@ -479,12 +521,6 @@ impl Vm {
         }
         Ok(table)
     }
-}
-
-/// Of so many bytes of code; each takes about 8 bytes. An instruction or upvalue is one, a constant 4, a function 24. A table of digits
-/// has one for every two bytes, nested functions have eight for each.
-fn parts_max(code_len: usize) -> usize {
-    (1 << 16) + code_len
 }
 
 /// What a library of so many bytes may hold while it registers its functions: all shards of a node do that at once.
@@ -594,7 +630,7 @@ mod tests {
         // What is only loaded does not take that room.
         let mut alone = shards.into_iter().last().unwrap();
         let library = format!("#!lua name=l\n{long} redis.register_function('f', function() end)");
-        alone.register_library(library.as_bytes(), false, crate::LEVEL).unwrap();
+        alone.register_library(library.as_bytes(), false, crate::LEVEL, SCRIPT_MEMORY_MAX).unwrap();
         alone.end_record();
         assert!(alone.vm.is_none());
     }

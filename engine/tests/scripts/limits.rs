@@ -230,6 +230,26 @@ fn going_through_packed_values_is_charged() {
 }
 
 #[test]
+fn each_place_that_is_looked_up_in_a_packed_value_is_charged() {
+    for (command, each) in [
+        ("'geoadd', 'k'", ", 1, 1, 127"),
+        ("'geopos', 'k'", ", 'none'"),
+        ("'geosearchstore', 'd', 'k', 'byradius', 1, 'm'", ", 'frommember', 127"),
+    ] {
+        let cost_at = |level| {
+            let mut engine = Logged::new();
+            engine.level = level;
+            engine.eval("for i = 1, 128 do redis.call('geoadd', 'k', i, 1, i) end");
+            let call = format!("redis.call({command}{})", each.repeat(70));
+            let script = format!("for i = 1, 100 do {call} end return tostring(os.clock())");
+            engine.text(&script).parse::<f64>().unwrap()
+        };
+        let (before, now) = (cost_at(29), cost_at(30));
+        assert!(now > 2.0 * before, "{command}: {before} s, and now {now} s");
+    }
+}
+
+#[test]
 fn streams_are_not_gone_through_thousands_of_times() {
     let mut engine = Logged::new();
     engine.eval("for i = 1, 1e4 do redis.call('xadd', 's', i, 'f', 'v') end");

@@ -379,9 +379,15 @@ impl SetAside {
     }
 }
 
-/// One watched key: which counter of the shard's fixed table of versions, and what it was.
+/// One watched key: which counters of the shard's fixed table of versions, and what they were.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watch {
     pub index: u32,
     pub version: u64,
+}
+
+impl Watch {
+    /// In place of an index, once for each WATCH: the version is the time at which the first of the keys expires. No counter
+    /// changes before that key is deleted.
+    pub const DEADLINE: u32 = u32::MAX;
 }
