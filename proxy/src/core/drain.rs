@@ -33,6 +33,7 @@ impl WorkerCore {
             || client.parked.is_some()
             || client.transaction.is_some()
             || client.watches.is_some()
+            || client.unguarded.is_some()
 // A WATCH that is not answered yet, for one.
 || client.stall != Stall::None && client.blocked.is_none();
         // As if its time were up: an element that is on its way still arrives.

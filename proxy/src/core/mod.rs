@@ -732,6 +732,10 @@ impl WorkerCore {
                 self.take_watches(index, request, payload);
                 self.clients.answer(index, reply, encode::OK);
             }
+            (Kind::Read(ReadOp::WatchVersions), _) => {
+                self.lose_watches(index, commands::Unguarded::Lost);
+                self.clients.answer(index, reply, payload);
+            }
             (Kind::Write(RecordOp::Exec), _) => {
                 self.finish_exec(index, reply, payload, &request.body);
             }

@@ -10,7 +10,9 @@ use super::open_reads::OpenReads;
 use super::pace::Pace;
 use super::replies::{Item, ReplyMode};
 use super::withheld::Withheld;
-use crate::core::commands::{Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction};
+use crate::core::commands::{
+    Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction, Unguarded,
+};
 use crate::core::index::ShardIndex;
 use crate::core::upstream::Handle;
 use bytes::BytesMut;
@@ -21,6 +23,7 @@ use holdfast_proto::resp::{Decoder, RawRequest};
 use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -63,14 +66,23 @@ pub(crate) struct LastWrite {
 pub(crate) struct Watches {
     pub(crate) shard: ShardIndex,
     pub(crate) slot: Slot,
-    pub(crate) list: Vec<Watch>,
+    /// By [`Watch::index`]: a key that is watched again keeps its first one, as in Redis.
+    pub(crate) versions: BTreeMap<u32, u64>,
     /// Of the keys: the versions mean nothing on another shard.
-    pub(crate) slots: Vec<Slot>,
+    pub(crate) slots: BTreeSet<Slot>,
 }
 
 impl Watches {
+    pub(crate) fn add(&mut self, Watch { index, version }: Watch) {
+        let kept = self.versions.entry(index).or_insert(version);
+        if index == Watch::DEADLINE {
+            *kept = version.min(*kept);
+        }
+    }
+
+    /// The nodes of a tree may be half empty.
     fn held_bytes(&self) -> usize {
-        self.list.capacity() * size_of::<Watch>() + self.slots.capacity() * size_of::<Slot>()
+        2 * (self.versions.len() * size_of::<Watch>() + self.slots.len() * size_of::<Slot>())
     }
 }
 
@@ -137,8 +149,12 @@ pub(crate) struct Client {
     pub(crate) watches: Option<Box<Watches>>,
     /// Of the EXEC in flight.
     pub(crate) exec_rest: Option<Box<ExecRest>>,
-    /// WATCH found that its keys cannot be watched together any more: EXEC answers null.
-    pub(crate) watch_broken: bool,
+    /// The next EXEC fails.
+    pub(crate) unguarded: Option<Unguarded>,
+    /// The last one did for [`Unguarded::Beyond`].
+    pub(crate) watched_beyond: bool,
+    /// The shards were asked for the script of the parked request.
+    pub(crate) has_looked_for_script: bool,
     pub(crate) stall: Stall,
     /// The request that could not be taken because its shard is full.
     pub(crate) parked: Option<Box<RawRequest>>,
@@ -231,7 +247,9 @@ impl Client {
             transaction: None,
             watches: None,
             exec_rest: None,
-            watch_broken: false,
+            unguarded: None,
+            watched_beyond: false,
+            has_looked_for_script: false,
             stall: Stall::None,
             parked: None,
             held_since_us: None,
@@ -269,7 +287,9 @@ impl Client {
     }
 
     pub(crate) fn watched_keys(&self) -> usize {
-        self.watches.as_ref().map_or(0, |watches| watches.list.len())
+        self.watches.as_deref().map_or(0, |Watches { versions, .. }| {
+            versions.len() - usize::from(versions.contains_key(&Watch::DEADLINE))
+        })
     }
 
     /// The last write to a shard, if it is remembered.

@@ -340,6 +340,7 @@ impl Clients {
             let limit_us =
                 if client.authenticated { timeout_us } else { UNAUTHENTICATED_TIMEOUT_US };
             let waits = client.outstanding() > 0
+                || client.parked.is_some()
                 || matches!(client.stall, Stall::Throttled | Stall::Turn)
                 || client.subscriptions.is_some()
                 || client.monitor;

@@ -45,6 +45,7 @@ pub(crate) use snapshot_read::SnapshotRead;
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub(crate) use users::{Account, RefusalLog, Users};
+pub(crate) use watch::Unguarded;
 
 use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
 use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
@@ -77,13 +78,20 @@ impl WorkerCore {
         if client.reply_mode == ReplyMode::SkipNext {
             client.reply_mode = ReplyMode::Skip;
         }
+        let ends_caching =
+            client.tracking.is_some() && !request.arg(0).eq_ignore_ascii_case(b"client");
         self.dispatch_checked(index, request);
-        // What has to wait comes here again, and its reply is still to be dropped.
-        if let Some(client) = self.clients.get_mut(index)
-            && client.parked.is_none()
-            && client.reply_mode == ReplyMode::Skip
-        {
+        // What has to wait comes here again, and what was said before it still holds.
+        let Some(client) = self.clients.get_mut(index).filter(|client| client.parked.is_none())
+        else {
+            return;
+        };
+        if client.reply_mode == ReplyMode::Skip {
             client.reply_mode = ReplyMode::On;
+        }
+        client.has_looked_for_script = false;
+        if ends_caching {
+            client.end_tracked_command();
         }
     }
 

@@ -131,7 +131,9 @@ impl WorkerCore {
         let moved = client.watches.take_if(|watches| {
             watches.slots.iter().any(|slot| map.shard_of(*slot) != Some(watches.shard))
         });
-        client.watch_broken |= moved.is_some();
+        if moved.is_some() {
+            client.lose_watches(super::Unguarded::Lost);
+        }
         self.place_transaction_again(index);
         None
     }
@@ -143,7 +145,9 @@ impl WorkerCore {
         let all: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         for index in all {
             let Some(client) = self.clients.get_mut(index) else { continue };
-            client.watch_broken |= client.watches.take().is_some();
+            if client.watches.is_some() {
+                client.lose_watches(super::Unguarded::Lost);
+            }
             client.forget_slots_of_reads();
             if let Some(handle) = client.blocked {
                 self.upstream.unblock_if_outdated(handle);

@@ -48,9 +48,18 @@ pub(crate) struct Scripts {
     /// Oldest first.
     order: VecDeque<Sha>,
     bytes: usize,
-    /// Shards that have a script, or were just asked in vain.
+    /// Shards that have a script, or were asked for one that is too long to keep.
     places: BTreeSet<(ShardIndex, Sha)>,
     lookups: Slab<Lookup>,
+}
+
+/// A command as its shard can execute it.
+pub(crate) struct WithScript {
+    pub(crate) request: RawRequest,
+    /// If that was another one.
+    as_sent: Option<RawRequest>,
+    /// The script whose body it has.
+    brings: Option<Sha>,
 }
 
 /// A client waits to hear of a script.
@@ -122,13 +131,18 @@ impl WorkerCore {
         resolved: Resolved,
         request: RawRequest,
     ) {
-        let Some(request) = self.with_script(index, resolved, request) else { return };
+        let Some(WithScript { request, as_sent, brings }) =
+            self.with_script(index, resolved, request)
+        else {
+            return;
+        };
         let db = self.clients.get(index).map_or(0, |client| client.db);
         match self.script_place(db, resolved, &request) {
             Ok((shard, slot, keyless)) => {
                 if let Some(full) = self.upstream.without_room_for_script(shard, request.raw.len())
                 {
-                    return self.park_for_shard(index, full, request);
+                    // Its user may not have the right to EVAL.
+                    return self.park_for_shard(index, full, as_sent.unwrap_or(request));
                 }
                 self.take_census(index, resolved.spec, &request);
                 let logged = resolved.spec.is_logged();
@@ -139,6 +153,10 @@ impl WorkerCore {
                 let Some(client) = self.clients.get(index) else { return };
                 let raw = client.account.script_body(&request, self.rules_of_scripts().as_deref());
                 let sent = self.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
+                // A read leaves no script behind.
+                if let Some(sha) = brings.filter(|_| logged && sent.is_some()) {
+                    self.scripts.note_place(shard, sha);
+                }
                 if !logged
                     && let Some((number, _)) = sent
                     && let Some(client) = self.clients.get_mut(index)
@@ -194,46 +212,44 @@ impl WorkerCore {
         index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
-    ) -> Option<RawRequest> {
+    ) -> Option<WithScript> {
+        let as_it_is = |request| Some(WithScript { request, as_sent: None, brings: None });
         let (by_sha, eval) = match resolved.spec.name {
             "eval" | "eval_ro" => (false, ""),
             "evalsha" => (true, "EVAL"),
             "evalsha_ro" => (true, "EVAL_RO"),
-            _ => return Some(request),
+            _ => return as_it_is(request),
         };
-        let db = self.clients.get(index).map_or(0, |client| client.db);
-        let Ok((shard, ..)) = self.script_place(db, resolved, &request) else {
-            return Some(request);
+        let client = self.clients.get(index)?;
+        let (in_multi, has_looked) = (client.transaction.is_some(), client.has_looked_for_script);
+        let Ok((shard, ..)) = self.script_place(client.db, resolved, &request) else {
+            return as_it_is(request);
         };
-        let in_multi = self.clients.get(index).is_some_and(|client| client.transaction.is_some());
         if !by_sha {
             let body = request.arg(1);
             let sha = sha1::digest(body);
             self.scripts.remember(sha, body);
-            // A read leaves no script behind, and a transaction may not be executed.
-            if resolved.spec.is_logged() && !in_multi {
-                self.scripts.note_place(shard, sha);
-            }
-            return Some(request);
+            return Some(WithScript { request, as_sent: None, brings: Some(sha) });
         }
-        let Some(sha) = sha1::from_hex(request.arg(1)) else { return Some(request) };
+        let Some(sha) = sha1::from_hex(request.arg(1)) else { return as_it_is(request) };
         // What happens to the cache before EXEC is not known yet.
         if !in_multi && self.scripts.places.contains(&(shard, sha)) {
-            return Some(request);
+            return as_it_is(request);
         }
         if let Some(body) = self.scripts.bodies.get(&sha) {
-            let (request, len) = (rewritten(&request, eval, body), body.len());
+            let (with_body, len) = (rewritten(&request, eval, body), body.len());
             if in_multi {
                 // No shard holds it back: the transaction may be discarded.
                 self.book_copy(index, len);
             }
-            if resolved.spec.is_logged() && !in_multi {
-                self.scripts.note_place(shard, sha);
-            }
-            return request;
+            return Some(WithScript {
+                request: with_body?,
+                as_sent: Some(request),
+                brings: Some(sha),
+            });
         }
-        if self.scripts.places.contains(&(shard, sha)) || !self.look_up(index, shard, sha) {
-            return Some(request);
+        if has_looked || !self.look_up(index, shard, sha) {
+            return as_it_is(request);
         }
         self.clients.park(index, request, Stall::Script);
         None
@@ -299,8 +315,12 @@ impl WorkerCore {
             // The shard answers, be it that it has no such script.
             Some(body) if weight(body) > BODIES_BYTES_MAX => self.scripts.note_place(shard, sha),
             Some(body) => self.scripts.remember(sha, body),
-            None if last => self.scripts.note_place(shard, sha),
+            // That is not remembered: the shard that has it may be away.
+            None if last => {}
             None => return,
+        }
+        if let Some(client) = self.clients.of_generation(client.0, client.1) {
+            client.has_looked_for_script = true;
         }
         self.clients.unstall(vec![client]);
     }

@@ -165,12 +165,21 @@ impl Client {
         self.tracking.as_deref().is_some_and(|tracking| tracking.mode != Mode::Broadcast)
     }
 
-    /// A command begins: what CLIENT CACHING said is about this one, or is over.
+    /// A command begins, or one that had to wait begins again: what CLIENT CACHING said is about this one.
     pub(crate) fn begin_tracked_command(&mut self) {
         if let Some(tracking) = &mut self.tracking
             && self.transaction.is_none()
         {
-            tracking.caching_now = std::mem::take(&mut tracking.caching);
+            tracking.caching_now = tracking.caching;
+        }
+    }
+
+    /// One that is not CLIENT is sent, answered or refused.
+    pub(crate) fn end_tracked_command(&mut self) {
+        if let Some(tracking) = &mut self.tracking
+            && self.transaction.is_none()
+        {
+            tracking.caching = false;
         }
     }
 }

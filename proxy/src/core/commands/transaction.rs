@@ -167,7 +167,7 @@ impl WorkerCore {
         }
         let request = if matches!(resolved.handler, Handler::Script) {
             match self.with_script(index, resolved, request) {
-                Some(request) => request,
+                Some(script) => script.request,
                 None => return,
             }
         } else {
@@ -426,13 +426,15 @@ impl WorkerCore {
             return self.reply_error(index, respond::EXEC_WITHOUT_MULTI);
         };
         let watches = client.watches.take();
-        let broken = std::mem::take(&mut client.watch_broken);
+        let unguarded = client.take_unguarded();
         let resp3 = client.resp3;
         if transaction.aborted {
             return self.reply_error(index, respond::EXECABORT);
         }
-        if broken {
-            return self.reply_with(index, |out| encode::null_array(out, resp3));
+        match unguarded {
+            Some(Some(error)) => return self.reply_error(index, error),
+            Some(None) => return self.reply_with(index, |out| encode::null_array(out, resp3)),
+            None => {}
         }
         if self.is_watched() {
             for request in transaction.requests() {
@@ -483,7 +485,7 @@ impl WorkerCore {
 
     /// The shard that a client's transaction is for, if too much waits for that already.
     fn full_shard_of_exec(&self, index: ClientIndex) -> Option<ShardIndex> {
-        let client = self.clients.get(index).filter(|client| !client.watch_broken)?;
+        let client = self.clients.get(index).filter(|client| client.unguarded.is_none())?;
         let transaction = client.transaction.as_ref().filter(|it| !it.aborted)?;
         let has_records = transaction.queue.iter().any(|q| matches!(q, Queued::Shard(_)));
         let (shard, _) = self.place_of_exec(transaction, client.watches.as_deref()).ok()?;
@@ -646,6 +648,7 @@ impl WorkerCore {
             }
         }
         let ExecRest { reply, out, subscriptions, record, .. } = *rest;
+        self.clients.get_mut(index).into_iter().for_each(|client| client.end_tracked_command());
         self.charge_local_work(index);
         self.answer_after(subscriptions, index, reply, out);
         self.invalidate_exec_reads(index, reply, &record);
@@ -831,12 +834,12 @@ fn encode_exec(
     account: &Account,
     rules: Option<&str>,
 ) -> Bytes {
-    let watches = watches.map_or(&[][..], |watches| &watches.list);
-    let mut body = BytesMut::with_capacity(8 + watches.len() * 12 + transaction.bytes);
-    body.put_u16_le(watches.len() as u16);
-    for watch in watches {
-        body.put_u32_le(watch.index);
-        body.put_u64_le(watch.version);
+    let count = watches.map_or(0, |watches| watches.versions.len());
+    let mut body = BytesMut::with_capacity(8 + count * 12 + transaction.bytes);
+    body.put_u16_le(count as u16);
+    for (index, version) in watches.iter().flat_map(|watches| &watches.versions) {
+        body.put_u32_le(*index);
+        body.put_u64_le(*version);
     }
     let records = transaction.queue.iter().filter_map(|queued| match queued {
         Queued::Shard(request) => Some(request),
@@ -874,9 +877,12 @@ fn is_script(request: &RawRequest) -> bool {
 
 /// By the shard's answer to a transaction, whose replies may have been too long or lost.
 fn was_executed(payload: &[u8]) -> bool {
-    const WITHOUT_REPLY: &[u8] = b"-ERR the command was executed, but";
-    let start = payload.get(..WITHOUT_REPLY.len()).unwrap_or_default();
-    elements_of(payload).is_some() || start.eq_ignore_ascii_case(WITHOUT_REPLY)
+    let begins = |words: &str| {
+        payload.get(..words.len()).is_some_and(|it| it.eq_ignore_ascii_case(words.as_bytes()))
+    };
+    elements_of(payload).is_some()
+        || begins("-ERR the command was executed, but")
+        || begins("-ERR the transaction was executed, but")
 }
 
 /// What follows the header of an array reply; `None` for a null or an error.

@@ -31,6 +31,19 @@ fn a_blocked_command_survives_a_failover() {
 }
 
 #[test]
+fn the_reply_is_released_of_a_wait_that_was_not_heard_of() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "BLPOP q 1");
+    world.received_one(0);
+    world.disconnect(0);
+    world.primary_is(1, 1, 2);
+    let again = world.received_one(1);
+    world.reply(1, &again, "*-1\r\n");
+    assert_eq!(world.received_one(1).header().op, RecordOp::Unblock);
+}
+
+#[test]
 fn a_blocking_command_that_is_given_up_waits_no_more() {
     let mut world = World::new(1);
     let client = world.client();

@@ -602,7 +602,8 @@ fn so_do_watched_keys() {
     let client = world.client();
     world.send(client, &format!("WATCH{}", " a".repeat(10_000)));
     let tag = world.received_one(0).tag();
-    world.answer(0, tag, AnswerStatus::WatchVersions, &[0; 12 * 10_000]);
+    let watches = (0..10_000u32).flat_map(|index| [index, 0, 0]).flat_map(u32::to_le_bytes);
+    world.answer(0, tag, AnswerStatus::WatchVersions, &watches.collect::<Vec<_>>());
     read_all(&mut world, client);
     assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
 }

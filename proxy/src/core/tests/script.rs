@@ -129,6 +129,18 @@ fn an_unknown_script_is_looked_for_on_all_shards() {
 }
 
 #[test]
+fn a_transaction_looks_again_for_a_script_that_was_not_found() {
+    let mut world = World::new(1);
+    let client = world.client();
+    for _ in 0..2 {
+        world.send(client, &format!("MULTI\nEVALSHA {} 1 a\nDISCARD", sha()));
+        let asked = world.received_one(0);
+        world.reply(0, &asked, "-CLUSTERDOWN\r\n");
+        assert_eq!(world.told(client), "+OK\r\n+QUEUED\r\n+OK\r\n");
+    }
+}
+
+#[test]
 fn a_script_that_nobody_has_is_an_error_and_is_looked_for_again() {
     let mut world = World::new(2);
     let a = key_of_shard(1, 2);
@@ -313,6 +325,28 @@ fn a_long_request_for_all_shards_is_not_copied_for_each() {
         (0..2).for_each(|link| world.reply(link, &sent[link][at], "*0\r\n"));
         assert_eq!(texts(&world.received(0))[0] == "DBSIZE", is_others);
     }
+}
+
+#[test]
+fn evalsha_waits_for_its_shard_as_it_was_sent() {
+    let mut world = World::new(1);
+    let [loads, fills, client] = [(); 3].map(|()| world.client());
+    world.send(loads, &format!("EVAL_RO {BODY} 1 a"));
+    world.send(fills, &format!("SET a {}", "x".repeat(2 * world.core.config.held_bytes_max)));
+    let sent = world.received(0);
+    world.send(client, &format!("EVALSHA {} 1 a", sha()));
+    assert!(
+        world
+            .core
+            .clients
+            .get(client.index)
+            .unwrap()
+            .parked
+            .as_ref()
+            .is_some_and(|it| it.arg(0) == b"EVALSHA")
+    );
+    sent.iter().for_each(|request| world.reply(0, request, "+OK\r\n"));
+    assert_eq!(world.received_one(0).text(), format!("EVAL {BODY} 1 a"));
 }
 
 #[test]

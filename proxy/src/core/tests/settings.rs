@@ -45,6 +45,17 @@ fn only_clients_that_wait_for_nothing_are_idle() {
 }
 
 #[test]
+fn nor_is_one_whose_command_is_paused() {
+    let mut world = world(&[("timeout", "5")]);
+    let [pauses, writes] = [(); 2].map(|()| world.client());
+    world.send(pauses, "CLIENT PAUSE 9000 WRITE");
+    world.send(writes, "SET a 1");
+    assert!(world.received(0).is_empty());
+    world.pass(7_000, &[0, 1, 2]);
+    assert!(!world.is_closing(writes));
+}
+
+#[test]
 fn normal_clients_have_the_limits_that_are_set_for_them() {
     let mut world = world(&[("client-output-buffer-limit", "normal 4mb 1mb 10")]);
     let [hard, soft, reads] = [(); 3].map(|()| world.client());

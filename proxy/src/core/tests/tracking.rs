@@ -162,6 +162,26 @@ fn a_late_answer_of_an_old_primary_is_not_to_be_kept() {
 }
 
 #[test]
+fn caching_is_about_the_next_command_whether_that_waits_or_is_refused() {
+    let mut world = World::new(1);
+    let opt_in = world.tracking_client(" OPTIN");
+    world.send(opt_in, &format!("CLIENT CACHING YES\nEVALSHA_RO {} 1 a", "0".repeat(40)));
+    let look_up = world.received_one(0);
+    world.reply(0, &look_up, "-NOSCRIPT\r\n");
+    let Received::Read(read) = world.received_one(0) else { panic!("not a read") };
+    assert_eq!(read.flags & TRACK, TRACK);
+    let opt_out = world.tracking_client(" OPTOUT");
+    world.send(opt_out, "CLIENT CACHING NO\nGET");
+    world.told(opt_out);
+    assert_eq!(world.reads(opt_out, "a") & TRACK, TRACK);
+    world.send(opt_out, "MULTI\nCLIENT CACHING NO\nGET a\nEXEC");
+    let exec = world.received_one(0);
+    world.reply(0, &exec, "*1\r\n+v\r\n");
+    world.told(opt_out);
+    assert_eq!(world.reads(opt_out, "b") & TRACK, TRACK);
+}
+
+#[test]
 fn modes_choose_what_is_remembered() {
     let mut world = World::new(1);
     let opt_in = world.tracking_client(" OPTIN");

@@ -134,6 +134,71 @@ fn watched_versions_travel_with_exec() {
 }
 
 #[test]
+fn a_key_that_is_watched_again_counts_once_with_its_first_version() {
+    let mut world = World::new(1);
+    let client = world.client();
+    let watches = |version: u64, deadline: u64| {
+        [&5u32.to_le_bytes()[..], &version.to_le_bytes(), &[0xff; 4], &deadline.to_le_bytes()]
+            .concat()
+    };
+    for (version, deadline) in [(6, 900), (7, 800), (8, 1000)] {
+        world.send(client, "WATCH a");
+        let tag = world.received_one(0).tag();
+        world.answer(0, tag, AnswerStatus::WatchVersions, &watches(version, deadline));
+    }
+    world.send(client, "MULTI\nINCR a\nEXEC");
+    let exec = world.received_one(0);
+    assert_eq!(exec_body(&exec).0, 2);
+    let Received::Write { body, .. } = &exec else { panic!() };
+    assert_eq!(body[2..26], watches(6, 800));
+}
+
+fn watch(world: &mut World, client: ClientKey, key: &str, link: usize) {
+    world.send(client, &format!("WATCH {key}"));
+    let tag = world.received_one(link).tag();
+    world.answer(link, tag, AnswerStatus::WatchVersions, &[0; 12]);
+    assert_eq!(world.told(client), "+OK\r\n");
+}
+
+#[test]
+fn no_transaction_goes_unguarded_behind_a_watch_that_has_failed() {
+    let (one, two) = (key_of_shard(1, 2), key_of_shard(2, 2));
+    let mut world = World::new(2);
+    let client = world.client();
+    let transaction = format!("MULTI\nINCR {one}\nEXEC");
+    world.send(client, &format!("WATCH {one}\n{transaction}"));
+    let sent = world.received_one(0);
+    world.reply(0, &sent, "-CLUSTERDOWN\r\n");
+    assert_eq!(world.told(client), "-CLUSTERDOWN\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
+    for end in ["*-1\r\n", "or over 65534\r\n"] {
+        world.send(client, &format!("WATCH {one} {two}\n{transaction}"));
+        let told = world.told(client);
+        assert!(told.starts_with("-CROSSSLOT") && told.ends_with(end), "{told}");
+    }
+    assert!(world.received(0).is_empty());
+}
+
+#[test]
+fn a_forgotten_watch_on_another_shard_costs_one_try() {
+    let (one, two) = (key_of_shard(1, 2), key_of_shard(2, 2));
+    let mut world = World::new(2);
+    let client = world.client();
+    let transaction = format!("MULTI\nINCR {two}\nEXEC");
+    for _ in 0..2 {
+        watch(&mut world, client, &one, 0);
+        watch(&mut world, client, &two, 1);
+        world.send(client, &transaction);
+        assert_eq!(world.told(client), "+OK\r\n+QUEUED\r\n*-1\r\n");
+        watch(&mut world, client, &two, 1);
+        world.send(client, &transaction);
+        let exec = world.received_one(1);
+        assert_eq!(exec_body(&exec).0, 1);
+        world.reply(1, &exec, "*1\r\n:1\r\n");
+        world.told(client);
+    }
+}
+
+#[test]
 fn unwatch_inside_multi_changes_nothing() {
     let mut world = World::new(1);
     let client = world.client();
@@ -155,7 +220,7 @@ fn it_is_one_record_for_all_slots_of_a_shard() {
     let client = world.client();
     world.send(client, &format!("WATCH {b} {a}"));
     let watch = world.received_one(1);
-    world.answer(1, watch.tag(), AnswerStatus::WatchVersions, &[0; 24]);
+    world.answer(1, watch.tag(), AnswerStatus::WatchVersions, &[[0; 12], [1; 12]].concat());
     world.send(client, &format!("MULTI\nSET {a} 1\nRENAME {b} {a}\nEXEC"));
     let exec = world.received_one(1);
     let commands = vec![format!("SET {a} 1"), format!("RENAME {b} {a}")];
@@ -222,9 +287,11 @@ fn without_shards_a_transaction_without_keys_is_not_served() {
 
 #[test]
 fn a_select_holds_if_only_the_reply_to_its_transaction_is_missing() {
-    for (answer, db) in
-        [("*-1", "db=0"), ("-ERR the command was executed, but its reply is too long", "db=1")]
-    {
+    for (answer, db) in [
+        ("*-1", "db=0"),
+        ("-ERR the command was executed, but its reply is too long", "db=1"),
+        ("-ERR The transaction was executed, but its reply was dropped", "db=1"),
+    ] {
         let mut world = World::new(1);
         let client = world.client();
         world.send(client, "MULTI\nSELECT 1\nGET a\nEXEC\nCLIENT INFO");

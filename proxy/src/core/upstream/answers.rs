@@ -226,7 +226,8 @@ impl Upstream {
     /// Final answer: the request is forgotten here.
     pub(super) fn complete(&mut self, index: RequestIndex) -> Request {
         let request = self.take_out(index);
-        if request.was_blocked {
+        // The news that it has blocked may have been lost with a link.
+        if request.was_blocked || request.attempts > 1 && super::blocked::may_block(&request) {
             self.release_kept_reply(&request);
         }
         request

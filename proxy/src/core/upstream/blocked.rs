@@ -140,7 +140,7 @@ pub(super) fn blocked_bytes(request: &Request) -> usize {
     if request.was_blocked { request.body.len() + REQUEST_OVERHEAD_BYTES } else { 0 }
 }
 
-fn may_block(request: &Request) -> bool {
+pub(super) fn may_block(request: &Request) -> bool {
     let mut args = SmallVec::<[&[u8]; 8]>::new();
     let spec =
         parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
