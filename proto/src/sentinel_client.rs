@@ -73,6 +73,10 @@ struct Shared {
 struct State {
     /// Configured addresses first, then those learnt from topologies.
     addrs: Vec<String>,
+    /// Those in the last topology that a sentinel has sent.
+    named: Vec<String>,
+    /// Where the last try has reached nobody, the latest last. Over the years there can be more than a call has time for.
+    silent: Vec<String>,
     channels: BTreeMap<String, Channel>,
     /// Where the next call goes first.
     preferred: Option<String>,
@@ -104,6 +108,8 @@ impl SentinelClient {
     ) -> Self {
         let state = State {
             addrs: addrs.into_iter().map(Into::into).collect(),
+            named: Vec::new(),
+            silent: Vec::new(),
             channels: BTreeMap::new(),
             preferred: None,
         };
@@ -140,6 +146,11 @@ impl SentinelClient {
         self.state().addrs.clone()
     }
 
+    /// Those that the sentinels have by their own last word; none before that.
+    pub fn present_addrs(&self) -> Vec<String> {
+        self.state().named.clone()
+    }
+
     /// `node.id` 0 registers a new node; a known instance gets its id again.
     pub async fn register_node(
         &self,
@@ -162,7 +173,10 @@ impl SentinelClient {
             known,
             address_elsewhere,
         };
-        self.change(request, |mut stub, r| async move { stub.register_node(r).await }).await
+        let reply =
+            self.change(request, |mut stub, r| async move { stub.register_node(r).await }).await?;
+        reply.topology.iter().for_each(|topology| self.learn(topology));
+        Ok(reply)
     }
 
     /// Gets new worker ids. A repeated call wastes ids, nothing else.
@@ -175,7 +189,10 @@ impl SentinelClient {
             secret: self.shared.secret.clone(),
             ..request
         };
-        self.change(request, |mut stub, r| async move { stub.register_proxy(r).await }).await
+        let reply =
+            self.change(request, |mut stub, r| async move { stub.register_proxy(r).await }).await?;
+        reply.topology.iter().for_each(|topology| self.learn(topology));
+        Ok(reply)
     }
 
     /// Keeps the proxy's workers alive; `failovers` are what it saw since the last call.
@@ -589,11 +606,19 @@ impl SentinelClient {
     /// Adds sentinels that the configuration did not name.
     fn learn(&self, topology: &v1::Topology) {
         let mut state = self.state();
-        for sentinel in &topology.sentinels {
-            if !sentinel.api_addr.is_empty() && !state.addrs.contains(&sentinel.api_addr) {
-                state.addrs.push(sentinel.api_addr.clone());
+        let named = topology.sentinels.iter().map(|sentinel| sentinel.api_addr.clone());
+        state.named = named.filter(|addr| !addr.is_empty()).collect();
+        for addr in state.named.clone() {
+            if !state.addrs.contains(&addr) {
+                state.addrs.push(addr);
             }
         }
+    }
+
+    fn note_silence(&self, addr: &str, is_silent: bool) {
+        let mut state = self.state();
+        state.silent.retain(|it| it != addr);
+        state.silent.extend(is_silent.then(|| addr.to_owned()));
     }
 
     async fn change<Q, A, F, Fut>(&self, request: Q, send: F) -> Result<A, ClientError>
@@ -630,6 +655,7 @@ impl SentinelClient {
                     Ok(stub) => timeout(attempt, send(stub, request.clone())).await,
                     Err(error) => Ok(Err(error)),
                 };
+                self.note_silence(&addr, is_broken(&outcome));
                 if is_broken(&outcome) || leads_elsewhere(&addr, &outcome) {
                     self.state().channels.remove(&addr);
                 }
@@ -678,6 +704,7 @@ impl SentinelClient {
         let state = self.state();
         let mut order: Vec<String> = state.preferred.iter().cloned().collect();
         order.extend(state.addrs.iter().filter(|a| Some(*a) != state.preferred.as_ref()).cloned());
+        order.sort_by_key(|addr| state.silent.iter().position(|it| it == addr));
         order
     }
 
@@ -791,6 +818,16 @@ mod tests {
         assert!(matches!(judge::<()>("a:1", Ok(Err(refused))), Err(Verdict::Final(_))));
         let absent = Status::unavailable("connection refused");
         assert!(matches!(judge::<()>("a:1", Ok(Err(absent))), Err(Verdict::Next(_))));
+    }
+
+    #[tokio::test]
+    async fn a_call_goes_on_behind_the_addresses_that_the_last_one_has_tried_in_vain() {
+        let client = SentinelClient::new("", "", ["a:1", "b:1", "c:1"]);
+        let silence = |_, ()| std::future::pending::<Result<tonic::Response<()>, Status>>();
+        for next in ["b:1", "c:1", "a:1"] {
+            assert!(client.call(Duration::ZERO, Duration::ZERO, (), silence).await.is_err());
+            assert_eq!(client.order()[0], next);
+        }
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 
 use crate::core::registration::{self, Registration};
 use crate::core::{Change, ChangeError, Stats};
+use crate::own_address::OwnAddress;
 use crate::siblings;
 use crate::worker::{FromWorker, ToWorker};
 use holdfast_proto::placement;
@@ -144,7 +145,7 @@ pub(crate) struct ControlLoop {
     pub(crate) client_addr: String,
     /// What clients speak there.
     pub(crate) tls: bool,
-    pub(crate) admin_addr: String,
+    pub(crate) admin_addr: watch::Receiver<OwnAddress>,
     pub(crate) proof: siblings::Proof,
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
     pub(crate) inbox: mpsc::UnboundedReceiver<FromWorker>,
@@ -194,7 +195,8 @@ impl ControlLoop {
             }
             FromWorker::AskProxies { request, reply } => {
                 let topology = self.topology.borrow().clone();
-                let (own, proof) = (self.admin_addr.clone(), self.proof.clone());
+                let (own, proof) =
+                    (self.admin_addr.borrow().present.to_string(), self.proof.clone());
                 tokio::spawn(async move {
                     let answers =
                         siblings::ask(siblings::COMMAND, &topology, &own, &proof, request).await;
@@ -203,7 +205,8 @@ impl ControlLoop {
             }
             FromWorker::Propose { worker, ask, change } => {
                 let (sentinels, workers) = (self.sentinels.clone(), self.workers.clone());
-                let (own, proof) = (self.admin_addr.clone(), self.proof.clone());
+                let (own, proof) =
+                    (self.admin_addr.borrow().present.to_string(), self.proof.clone());
                 let topology = self.topology.clone();
                 tokio::spawn(async move {
                     let result = propose(&sentinels, change).await;
@@ -234,11 +237,19 @@ impl ControlLoop {
                 registration::Effect::Register(request) => {
                     let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
                     let client_addr = self.client_addr.clone();
-                    let (admin_addr, tls) = (self.admin_addr.clone(), self.tls);
+                    let (admin_addr, tls) =
+                        (self.admin_addr.borrow().present.to_string(), self.tls);
                     let founding = self.topology.borrow().founding().0;
                     let request = v1::RegisterProxyRequest {
                         client_addr,
                         admin_addr,
+                        former_admin_addrs: self
+                            .admin_addr
+                            .borrow()
+                            .former
+                            .iter()
+                            .map(ToString::to_string)
+                            .collect(),
                         tls,
                         founding,
                         ..request
@@ -269,7 +280,7 @@ impl ControlLoop {
             failovers,
             tls,
             colocation_rules: Some(rules),
-            admin_addr: self.admin_addr.clone(),
+            admin_addr: self.admin_addr.borrow().present.to_string(),
             founding: self.topology.borrow().founding().0,
             ..Default::default()
         };

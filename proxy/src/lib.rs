@@ -25,6 +25,7 @@ mod config;
 mod control;
 pub mod core;
 mod link_io;
+mod own_address;
 mod proxy_protocol;
 mod serve;
 mod siblings;

@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::control::{self, ControlLoop, Workers};
 use crate::core::registration::Registration;
 use crate::core::{CoreConfig, SharedLimits};
+use crate::own_address::{self, OwnAddress};
 use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
@@ -16,7 +17,7 @@ use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1;
 use rustix::process::{Resource, getrlimit};
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -26,9 +27,6 @@ use tokio::sync::{Notify, mpsc};
 
 /// Connections that may wait to be accepted by one worker.
 const BACKLOG: i32 = 4096;
-/// One of them may be wrong for good.
-const OTHER_NAMES_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_UP_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// Runs a proxy until SIGTERM or SIGINT, or until its cluster is founded anew.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -78,8 +76,9 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     // Taken also without TLS: it must not end the process.
     let hangup = signal(SignalKind::hangup())?;
+    let admin_bound = admin_listener.local_addr()?;
     let admin_addr = tokio::select! {
-        addr = await_reachable(admin_listener.local_addr()?, &config.sentinels) => addr?.to_string(),
+        addr = own_address::await_reachable(admin_bound, &config.sentinels) => addr?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
@@ -93,7 +92,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         SentinelClient::new(cluster_id.to_vec(), secret.to_vec(), config.sentinels.clone())
             .with_connector(grpc::connector(&mtls, Role::Sentinel));
     let workers = worker_count as u32;
-    let (client, admin) = (client_addr.clone(), admin_addr.clone());
+    let (client, admin) = (client_addr.clone(), admin_addr.to_string());
     let request = v1::RegisterProxyRequest {
         client_addr: client,
         admin_addr: admin,
@@ -158,6 +157,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     let superseded = Arc::new(Notify::new());
     let control = ControlLoop {
+        admin_addr: OwnAddress::follow(admin_bound, admin_addr, sentinels.clone()),
         topology,
         sentinels,
         workers: workers.clone(),
@@ -165,7 +165,6 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         answers: mpsc::unbounded_channel(),
         client_addr,
         tls: config.listen.is_some(),
-        admin_addr,
         proof: Proof { token: internal::token(&secret), mtls },
         inbox,
         superseded: Arc::clone(&superseded),
@@ -186,47 +185,6 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     workers.drain();
     let joined = tokio::task::spawn_blocking(move || join_all(threads));
     joined.await.context("waiting for the workers")?
-}
-
-/// It is told to the other proxies for as long as this one lives, so it is not guessed.
-async fn await_reachable(bound: SocketAddr, sentinels: &[String]) -> anyhow::Result<SocketAddr> {
-    let (began, mut has_warned) = (tokio::time::Instant::now(), false);
-    loop {
-        let (sentinels, is_late) = (sentinels.to_vec(), began.elapsed() > OTHER_NAMES_WITHIN);
-        let found = tokio::task::spawn_blocking(move || reachable(bound, &sentinels, is_late));
-        if let Some(addr) = found.await? {
-            return Ok(addr);
-        }
-        if !std::mem::replace(&mut has_warned, true) {
-            tracing::warn!(
-                "waiting until the names of the sentinels resolve, and a route leads there"
-            );
-        }
-        tokio::time::sleep(LOOK_UP_AGAIN_AFTER).await;
-    }
-}
-
-/// An address under which other machines of the cluster reach `bound`: if that is every address of this one, the
-/// one that it has towards a sentinel, best on another machine. `None`: no way to any is known now; unless
-/// `is_late`, also if only the loopback is and a name does not resolve.
-fn reachable(bound: SocketAddr, sentinels: &[String], is_late: bool) -> Option<SocketAddr> {
-    // A sandbox may allow no such sockets as are used below.
-    if !bound.ip().is_unspecified() || UdpSocket::bind("0.0.0.0:0").is_err() {
-        return Some(bound);
-    }
-    let towards = |sentinel: SocketAddr| {
-        let any = if sentinel.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        // Nothing is sent: the system only looks for the way.
-        let socket = UdpSocket::bind(any).ok()?;
-        socket.connect(sentinel).ok()?;
-        socket.local_addr().ok()
-    };
-    let found: Vec<_> = sentinels.iter().filter_map(|name| name.to_socket_addrs().ok()).collect();
-    let is_final = is_late || found.len() == sentinels.len();
-    let own = found.into_iter().flatten().filter_map(towards).map(|addr| addr.ip());
-    // Nothing of IPv6 reaches 0.0.0.0.
-    let own = own.min_by_key(|own| (bound.is_ipv4() && own.is_ipv6(), own.is_loopback()))?;
-    (is_final || !own.is_loopback()).then(|| SocketAddr::new(own, bound.port()))
 }
 
 fn tls_files(config: &Config) -> Option<TlsFiles> {
@@ -330,24 +288,4 @@ fn join_all(threads: Threads) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_admin_port_on_every_address_is_announced_by_one() {
-        let sentinels = ["no-such-host.invalid:1".to_owned(), "127.0.0.1:7".to_owned()];
-        let announced =
-            |bound: &str| reachable(bound.parse().unwrap(), &sentinels, true).unwrap().to_string();
-        assert_eq!(announced("10.1.2.3:9"), "10.1.2.3:9");
-        assert_eq!(announced("0.0.0.0:9"), "127.0.0.1:9");
-        assert_eq!(announced("[::]:9"), "127.0.0.1:9");
-        let any = "0.0.0.0:9".parse().unwrap();
-        assert_eq!(reachable(any, &sentinels[..1], true), None);
-        assert_eq!(reachable(any, &sentinels, false), None);
-        let of_both_kinds = ["[::1]:7".to_owned(), "127.0.0.1:7".to_owned()];
-        assert!(reachable(any, &of_both_kinds, false).unwrap().is_ipv4());
-    }
 }

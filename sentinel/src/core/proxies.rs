@@ -25,6 +25,8 @@ const SHARDS_SERVE_WITHIN: Duration = Duration::from_secs(60);
 const LEAP_SPREAD: u64 = 1 << 16;
 /// Every build that knows this behaviour level heeds a floor.
 const FLOOR_LEVEL: u32 = 18;
+/// And with this one, that a proxy has another address. Below it that becomes a new proxy.
+const MOVES_LEVEL: u32 = 30;
 
 const NEVER_GIVEN: u64 = u64::MAX;
 
@@ -47,9 +49,14 @@ pub fn register(
             return Err("the shards have not told yet which worker ids they know");
         }
     }
+    let was_there = |it: &v1::ProxyInfo| {
+        it.id == request.proxy_id && request.former_admin_addrs.contains(&it.admin_addr)
+    };
+    let has_moved =
+        view.topology.level >= MOVES_LEVEL && view.topology.proxies.iter().any(was_there);
     let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
     // Like one that was retired it becomes a new proxy. Or each of the two would retire the other's workers, for good.
-    let is_taken = is_of_another(&view.topology, request.proxy_id, &admin_addr);
+    let is_taken = !has_moved && is_of_another(&view.topology, request.proxy_id, &admin_addr);
     let proxy = if is_taken { NEVER_GIVEN } else { request.proxy_id };
     let floor = worker_floor(now, view);
     Ok(Command::RegisterProxy(RegisterProxy {
@@ -60,6 +67,7 @@ pub fn register(
         keeps,
         tls,
         floor,
+        has_moved,
     }))
 }
 
@@ -197,6 +205,30 @@ mod tests {
             }
         };
         assert_eq!(["a:1", "b:1"].map(registered_as), [NEVER_GIVEN, 5]);
+    }
+
+    #[test]
+    fn a_proxy_whose_machine_has_another_address_stays_who_it_is() {
+        let registered_at = |level, former: &str| {
+            let mut view = three_nodes();
+            let topology = topology_mut(&mut view);
+            topology.level = level;
+            topology.proxies =
+                vec![v1::ProxyInfo { id: 5, admin_addr: "b:1".to_owned(), ..Default::default() }];
+            let request = v1::RegisterProxyRequest {
+                proxy_id: 5,
+                admin_addr: "a:1".to_owned(),
+                former_admin_addrs: vec![former.to_owned()],
+                ..Default::default()
+            };
+            match register(Now { monotonic: ms(0), unix_ms: 0 }, &view, request) {
+                Ok(Command::RegisterProxy(command)) => (command.proxy, command.has_moved),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(registered_at(30, "b:1"), (5, true));
+        assert_eq!(registered_at(30, "c:1"), (NEVER_GIVEN, false));
+        assert_eq!(registered_at(29, "b:1"), (NEVER_GIVEN, false));
     }
 
     #[test]

@@ -221,6 +221,9 @@ pub struct RegisterProxy {
     /// The new ids are higher than this one.
     #[prost(uint64, tag = "7")]
     pub floor: u64,
+    /// A known proxy is at `admin_addr` from now on.
+    #[prost(bool, tag = "8")]
+    pub has_moved: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -385,6 +385,9 @@ impl Metadata {
             let text = format!("a proxy has 1 to {PROXY_WORKERS_MAX} workers, not {count}");
             return Err(Rejection::Invalid(text));
         }
+        if command.has_moved {
+            check_names([&command.admin_addr])?;
+        }
         let passed = self.last_worker_id.max(self.worker_ids_passed());
         let first = passed.max(command.floor) + 1;
         let next_worker = first + u64::from(count);
@@ -392,6 +395,9 @@ impl Metadata {
         let topology = self.topology_mut()?;
         let known = topology.proxies.iter_mut().find(|p| p.id == command.proxy);
         let id = if let Some(known) = known {
+            if command.has_moved {
+                known.admin_addr.clone_from(&command.admin_addr);
+            }
             known.workers.retain(|id| command.keeps.contains(id));
             known.workers.extend(&workers);
             retire_workers(topology, next_worker);
