@@ -108,6 +108,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "no backup was drilled for more than 8 days"
+      - alert: HoldfastNeverDrilled
+        expr: max(holdfast_backup_last_verified_timestamp_seconds) == 0 and max(holdfast_backup_last_success_timestamp_seconds) > 0
+        for: 1d
+        labels: { severity: ticket }
+        annotations:
+          summary: "backups are made, and none was drilled yet: see holdfast events"
       - alert: HoldfastBackupDamaged
         expr: max(holdfast_backup_damaged) > 0
         labels: { severity: page }

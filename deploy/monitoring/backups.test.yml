@@ -33,3 +33,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations: { summary: "the last drill failed: see holdfast status" }
+  - interval: 1h
+    input_series:
+      - { series: holdfast_backup_last_success_timestamp_seconds, values: "0x5 1x40" }
+      - { series: holdfast_backup_last_verified_timestamp_seconds, values: "0x46" }
+    alert_rule_test:
+      - { eval_time: 28h, alertname: HoldfastNeverDrilled, exp_alerts: [] }
+      - eval_time: 32h
+        alertname: HoldfastNeverDrilled
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: "backups are made, and none was drilled yet: see holdfast events" }

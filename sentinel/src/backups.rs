@@ -1,5 +1,6 @@
 //! Begins backups when they are due, and carries their orders to the nodes, while this sentinel leads.
 
+use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -13,6 +14,8 @@ use crate::core::backups::{Answer, Order, Task};
 use crate::core::group::Published;
 use crate::core::metadata::Command;
 use crate::core::metadata::backups::{BackupChange, BackupStep, VerifiedBackup};
+use crate::core::metadata::command::RecordEvent;
+use crate::core::view::ClusterView;
 use crate::orders::Addressee;
 use crate::shared::Sentinel;
 
@@ -20,6 +23,8 @@ use crate::shared::Sentinel;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// When no node could do it; twice as long after each further failure, four times: it may have ended that node.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(600);
+/// So many in a row make an event.
+const FAILURES_TOLD: u32 = 3;
 /// Between two looks at the schedule.
 const SCHEDULE_EVERY: Duration = Duration::from_secs(10);
 
@@ -28,6 +33,8 @@ struct Verifying {
     is_under_way: AtomicBool,
     /// In a row.
     failures: AtomicU32,
+    /// Of those, what nodes have answered themselves.
+    refusals: AtomicU32,
 }
 
 /// Runs until the metadata group's thread has ended.
@@ -95,7 +102,12 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying
     if log_trouble.is_empty() && (1..backup.ended_ms).contains(&log_until_ms) {
         return;
     }
-    let Some(node) = reader(sentinel, &group.topology) else { return };
+    let refusals = verifying.refusals.load(Ordering::Relaxed);
+    let Some(node) =
+        reader(sentinel.observer().view(), &group.topology, refusals).map(Addressee::of)
+    else {
+        return;
+    };
     if verifying.is_under_way.swap(true, Ordering::Relaxed) {
         return;
     }
@@ -105,6 +117,7 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying
         match sentinel.orders.verify_backup(&node, &id).await {
             Ok(v1::VerifyBackupReply { damage }) => {
                 verifying.failures.store(0, Ordering::Relaxed);
+                verifying.refusals.store(0, Ordering::Relaxed);
                 let step = Some(BackupStep::Verify(VerifiedBackup { id, damage }));
                 // Unrecorded, it is done again.
                 let _ = sentinel.group.propose(Command::Backup(BackupChange { step })).await;
@@ -112,6 +125,20 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying
             Err(status) => {
                 tracing::warn!(id, reason = status.message(), "a backup is not verified yet");
                 let before = verifying.failures.fetch_add(1, Ordering::Relaxed);
+                // A drill that ends its node is not to reach the others.
+                verifying.refusals.fetch_add(status.source().is_none().into(), Ordering::Relaxed);
+                if before + 1 == FAILURES_TOLD {
+                    let text = format!(
+                        "backup {id} is not drilled: {FAILURES_TOLD} tries have failed, the last with: {}",
+                        status.message()
+                    );
+                    let event = RecordEvent {
+                        kind: "backup-not-drilled".to_owned(),
+                        text,
+                        ..Default::default()
+                    };
+                    let _ = sentinel.group.propose(Command::RecordEvent(event)).await;
+                }
                 sleep(VERIFY_AGAIN_AFTER * (1 << before.min(4))).await;
             }
         }
@@ -119,15 +146,19 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying
     });
 }
 
-/// The control address of a live node with a store: one without a primary, if there is one.
-fn reader(sentinel: &Sentinel, topology: &v1::Topology) -> Option<Addressee> {
-    let observer = sentinel.observer();
-    let view = observer.view();
+/// A live node with a store: one without a primary, if there is one, and after each refusal the next.
+fn reader<'a>(
+    view: &ClusterView,
+    topology: &'a v1::Topology,
+    refusals: u32,
+) -> Option<&'a v1::NodeInfo> {
     let nodes = topology.nodes.iter().filter(|node| node.stores_backups && view.is_live(node.id()));
     let leads = |node: &v1::NodeInfo| {
         topology.shards.iter().filter(|shard| shard.primary_node == node.id).count()
     };
-    nodes.min_by_key(|node| (leads(node), node.id)).map(Addressee::of)
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.sort_by_key(|node| (leads(node), node.id));
+    Some(nodes[(refusals as usize).checked_rem(nodes.len())?])
 }
 
 /// `None`: there is nowhere to store any.

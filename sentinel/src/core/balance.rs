@@ -21,8 +21,10 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(5);
 const QUIET_BEFORE: Duration = Duration::from_secs(10);
 /// Nor for this long after an operator has moved a primary.
 const OPERATOR_PAUSE: Duration = Duration::from_secs(600);
-/// A replica is caught up when at most this many entries are missing (as TiKV's transfer check).
+/// A replica is caught up when at most this many entries are still to be applied (as TiKV's transfer check).
 const LAG_ENTRIES_MAX: u64 = 128;
+/// And this many missing in its log. What two nodes report is up to 150 ms apart; the primary looks again, at the real lag.
+const MISSING_ENTRIES_MAX: u64 = 1024;
 /// A primary whose fsync takes longer hands over (DESIGN: elections, "no storms").
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
@@ -293,7 +295,7 @@ fn check_target(
     let primary = shard.replicas.iter().find(|r| r.node() == from);
     let primary = primary.and_then(|p| view.status(from, shard.id(), RaftId(p.raft_id)));
     let goal = primary.map_or(0, |p| p.last_index);
-    if status.last_index + LAG_ENTRIES_MAX < goal {
+    if status.last_index + MISSING_ENTRIES_MAX < goal {
         return Err("it has not caught up");
     }
     Ok(())
@@ -583,9 +585,17 @@ mod tests {
                 status.last_index = 0;
             }
         }
-        for status in &mut view.nodes.get_mut(&NodeId(1)).unwrap().replicas {
-            status.last_index = 129;
-        }
+        let lead_by = |view: &mut ClusterView, entries| {
+            for status in &mut view.nodes.get_mut(&NodeId(1)).unwrap().replicas {
+                status.last_index = entries;
+            }
+        };
+        lead_by(&mut view, 750);
+        assert!(
+            planned(&view, ShardId(1), NodeId(2)).is_ok(),
+            "a busy shard's reports are so far apart"
+        );
+        lead_by(&mut view, 1025);
         assert_eq!(towards_balance(&view), None);
         let lag = NoTransfer::Unfit {
             shard: ShardId(1),

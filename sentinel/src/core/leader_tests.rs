@@ -475,3 +475,28 @@ fn nodes_that_come_and_go_do_not_take_all_places() {
     let newest = Command::RemoveNode(RemoveNode { node: 10 + GONE_KEPT_MAX as u64 });
     assert!(matches!(&out[..], [Effect::Propose(command)] if *command == newest), "{out:?}");
 }
+
+#[test]
+fn lost_only_copies_are_placed_one_after_the_other() {
+    let mut view = settled();
+    let topology = topology_mut(&mut view);
+    topology.level = 2;
+    topology.nodes.iter_mut().for_each(|node| node.stores_backups = true);
+    for id in [2, 3] {
+        let lost = v1::ReplicaInfo { node: 9, raft_id: u64::from(id) * 10, ..Default::default() };
+        topology.shards.push(v1::ShardInfo { id, replicas: vec![lost], ..Default::default() });
+    }
+    let restored = |view: &ClusterView| -> Vec<(u32, u64)> {
+        let effects = step(&mut Leader::new(ms(1000)), 1000, view);
+        let orders = effects.iter().filter_map(|effect| match effect {
+            Effect::Propose(Command::RefoundShard(it)) => Some((it.shard, it.from?.node)),
+            _ => None,
+        });
+        orders.collect()
+    };
+    let first = restored(&view);
+    let [(2, heir)] = first[..] else { panic!("{first:?}") };
+    topology_mut(&mut view).shards[1].replicas[0].node = heir;
+    let second = restored(&view);
+    assert!(matches!(second[..], [(3, node)] if node != heir), "{second:?}");
+}
