@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use super::{growth_bytes_max, surges};
+use super::{growth_bytes_max, surges, tops};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -85,6 +85,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         surges::take(layout.size());
+        tops::note(layout.size());
         let block = block_for(layout);
         // SAFETY: see above.
         block
@@ -95,6 +96,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         surges::take(layout.size());
+        tops::note(layout.size());
         // SAFETY: see above.
         unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
     }
@@ -110,6 +112,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         surges::give_back(layout.size());
         surges::take(size);
+        tops::note(size);
         // SAFETY: the caller vouches for the new size. A kept block is another one than the caller's, and both hold
         // what is copied. For the rest see above.
         unsafe {

@@ -6,6 +6,7 @@ pub(crate) mod bursts;
 mod long_writes;
 mod pressure;
 pub(crate) mod surges;
+mod tops;
 
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
@@ -40,6 +41,7 @@ pub enum Heap {
 /// Gives back what is free. Each part of the heap is locked meanwhile.
 #[allow(unsafe_code)]
 pub(crate) fn trim() {
+    tops::shorten();
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, touches only free memory, and may be called from any thread.
     unsafe {
@@ -93,8 +95,8 @@ pub fn tune_allocator(allocator: &'static Allocator, heap: Heap) -> std::io::Res
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and only sets numbers under the allocator's lock.
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, 2 << 20);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, tops::MMAP_BYTES as i32);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, tops::TRIM_BYTES as i32);
         // Small blocks are merged when they are freed. Otherwise the next thread to need a large one merges millions.
         libc::mallopt(libc::M_MXFAST, 0);
     }
