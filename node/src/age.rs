@@ -15,6 +15,7 @@ use holdfast_proto::ids::RaftId;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -106,21 +107,42 @@ impl Age {
 
 /// Asks each sentinel until it answers. They need no leader for that.
 pub(crate) struct Inquiry {
-    open: JoinSet<v1::FolderMemory>,
-    /// So many need not answer.
-    minority: usize,
+    sentinels: SentinelClient,
+    instance: String,
+    open: JoinSet<(String, v1::FolderMemory)>,
+    /// The addresses in the node's file, and those that the sentinels have told of since: the file may be years old.
+    groups: Vec<Vec<String>>,
+    answered: BTreeSet<String>,
     /// The most that any has said.
     pub(crate) known: v1::FolderMemory,
-    pub(crate) has_answer: bool,
 }
 
 impl Inquiry {
     /// `last_raft_id` is that of the folder's own topology: a sentinel may lag.
     pub(crate) fn begin(sentinels: &SentinelClient, instance: &str, last_raft_id: u64) -> Self {
-        let ask = |addr| ask(sentinels.clone(), addr, instance.to_owned());
-        let open: JoinSet<_> = sentinels.addrs().into_iter().map(ask).collect();
-        let known = v1::FolderMemory { last_raft_id, ..Default::default() };
-        Self { minority: open.len().saturating_sub(1) / 2, open, known, has_answer: false }
+        let mut inquiry = Self {
+            sentinels: sentinels.clone(),
+            instance: instance.to_owned(),
+            open: JoinSet::new(),
+            groups: Vec::new(),
+            answered: BTreeSet::new(),
+            known: v1::FolderMemory { last_raft_id, ..Default::default() },
+        };
+        inquiry.ask_group(sentinels.addrs());
+        inquiry
+    }
+
+    fn ask_group(&mut self, group: Vec<String>) {
+        for addr in group.iter().filter(|addr| !self.groups.iter().any(|it| it.contains(addr))) {
+            let (addr, said) =
+                (addr.clone(), ask(self.sentinels.clone(), addr.clone(), self.instance.clone()));
+            self.open.spawn(async { (addr, said.await) });
+        }
+        self.groups.push(group);
+    }
+
+    pub(crate) fn has_answer(&self) -> bool {
+        !self.answered.is_empty()
     }
 
     /// Waits for a majority; for all if those have lost what they knew of a folder that has aged.
@@ -133,16 +155,26 @@ impl Inquiry {
     }
 
     fn has_majority(&self) -> bool {
-        self.open.len() <= self.minority
+        self.groups.iter().any(|group| {
+            group.iter().filter(|addr| !self.answered.contains(*addr)).count()
+                <= group.len().saturating_sub(1) / 2
+        })
     }
 
-    /// Waits for one more answer.
+    /// Waits for one more answer, or a while; then it asks where the sentinels say that they are.
     async fn hear(&mut self) {
-        if let Some(Ok(said)) = self.open.join_next().await {
+        if let Ok(Some(Ok((addr, said)))) =
+            tokio::time::timeout(PERIOD, self.open.join_next()).await
+        {
             self.known.age = self.known.age.max(said.age);
             self.known.incarnation = self.known.incarnation.max(said.incarnation);
             self.known.last_raft_id = self.known.last_raft_id.max(said.last_raft_id);
-            self.has_answer = true;
+            self.answered.insert(addr);
+            return;
+        }
+        let present = self.sentinels.present_addrs();
+        if !present.is_empty() && !self.groups.contains(&present) {
+            self.ask_group(present);
         }
     }
 }
@@ -252,5 +284,16 @@ mod tests {
             |raft_id| v1::ReplicaStatus { raft_id, put_back: raft_id <= 7, ..Default::default() };
         assert_eq!(age.logs_that_count([3, 8].into_iter().map(replica)), None);
         assert_eq!(age.logs_that_count([9, 8].into_iter().map(replica)).unwrap().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_majority_of_the_present_sentinels_ends_the_inquiry_whatever_the_file_says() {
+        let mut inquiry =
+            Inquiry::begin(&SentinelClient::new("", "", ["a:1", "b:1", "c:1"]), "a", 0);
+        inquiry.answered.insert("a:1".to_owned());
+        inquiry.ask_group(["a:1", "d:1", "e:1"].map(str::to_owned).into());
+        assert!(!inquiry.has_majority() && inquiry.open.len() == 5);
+        inquiry.answered.insert("e:1".to_owned());
+        assert!(inquiry.has_majority());
     }
 }

@@ -294,8 +294,12 @@ pub(crate) fn load_checkpoint(
             _ => return Err(error),
         };
         // Any RDB file would load.
-        if CheckpointSummary::read(std::fs::File::open(checkpoint_files::rdb_path(folder, index))?).is_err() {
-            return Err(error);
+        if let Err(unread) = CheckpointSummary::read(std::fs::File::open(checkpoint_files::rdb_path(folder, index))?) {
+            let unread = anyhow::Error::from(unread);
+            let mut causes = unread.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+            // To seek before the start of a short file is invalid; any other refusal of the system may pass.
+            let may_pass = causes.any(|it| it.raw_os_error().is_some() && it.kind() != std::io::ErrorKind::InvalidInput);
+            return Err(if may_pass { unread } else { error });
         }
         let engine = load_described(folder, shard, file, config)?;
         let described = checkpoint_files::describe(folder, file);

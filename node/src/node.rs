@@ -368,7 +368,7 @@ impl Joining<'_> {
         if age.compare(&inquiry.known, false).context("note the age of the data folder")? {
             tracing::warn!("the sentinels remember a later state of this data folder");
         }
-        let patience = if inquiry.has_answer { SENTINELS_TIMEOUT } else { Duration::ZERO };
+        let patience = if inquiry.has_answer() { SENTINELS_TIMEOUT } else { Duration::ZERO };
         let info = v1::NodeInfo {
             id: identity.node_id,
             instance: identity.instance.clone(),

@@ -799,3 +799,26 @@ fn engine_error(error: raft_engine::Error) -> LogError {
         other => LogError::Corrupt(other.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_that_is_moved_again_and_again_is_not_damaged() {
+        let read = |text: &str, failures: u32| {
+            let mut tries = 0;
+            let found = despite_purge(|| {
+                tries += 1;
+                match tries > failures {
+                    true => Ok(()),
+                    false => Err(raft_engine::Error::Corruption(text.to_owned())),
+                }
+            });
+            (found.is_ok(), tries)
+        };
+        assert_eq!(read("file seqno out of range", 5), (true, 6));
+        assert_eq!(read("Checksum expected 1 but got 2", 5), (false, 2));
+        assert!(!read("file seqno out of range", u32::MAX).0);
+    }
+}

@@ -13,8 +13,16 @@ use holdfast_platform::{faults, power};
 /// An empty file beside the log.
 const NOTE: &str = "sync-failed";
 
+#[cfg(test)]
+thread_local! {
+    /// The files that this thread has synced.
+    pub(super) static SYNCED: std::cell::RefCell<Vec<PathBuf>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
 /// Syncs the log's file `path`, or ends the process.
 pub(super) fn sync_or_end(path: &Path, sync: impl FnOnce() -> io::Result<()>) {
+    #[cfg(test)]
+    SYNCED.with_borrow_mut(|synced| synced.push(path.to_owned()));
     let noting = || sync().inspect_err(|_| drop(File::create(path.with_file_name(NOTE))));
     if let Err(error) = faults::before_sync().and_then(|()| power::sync(path, noting)) {
         durable::fail("sync the log", error);

@@ -359,4 +359,42 @@ mod tests {
         open("0000000000000001.raftlog").unwrap();
         assert!(matches!(open("0000000000000002.raftlog"), Err(raft_engine::Error::Io(_))));
     }
+
+    fn take_synced() -> Vec<PathBuf> {
+        crate::log::failed_sync::SYNCED.take()
+    }
+
+    fn begin(files: &LogFiles, path: &Path) -> LogFileWriter {
+        files.new_writer(Arc::new(files.create(path).unwrap())).unwrap()
+    }
+
+    #[test]
+    fn the_newest_file_is_synced_when_an_old_one_goes() {
+        let (folder, files) = (tempfile::tempdir().unwrap(), LogFiles::default());
+        let [old, newest, rewritten] =
+            ["0000000000000001.raftlog", "0000000000000002.raftlog", "0000000000000001.rewrite"]
+                .map(|name| folder.path().join(name));
+        for path in [&old, &newest, &rewritten] {
+            begin(&files, path).write_all(b"vote").unwrap();
+        }
+        take_synced();
+        files.delete(&old).unwrap();
+        assert_eq!(take_synced(), [newest]);
+    }
+
+    #[test]
+    fn each_batch_that_is_copied_a_second_time_is_synced() {
+        let (folder, files) = (tempfile::tempdir().unwrap(), LogFiles::default());
+        let [appended, rewritten, copy] =
+            ["0000000000000001.raftlog", "0000000000000001.rewrite", "0000000000000002.rewrite"]
+                .map(|name| folder.path().join(name));
+        let mut writer = begin(&files, &copy);
+        let syncs = [appended, rewritten].map(|source| {
+            files.new_reader(Arc::new(files.create(source).unwrap())).unwrap();
+            take_synced();
+            (0..2).for_each(|_| writer.write_all(b"batch").unwrap());
+            take_synced().len()
+        });
+        assert_eq!(syncs, [0, 2]);
+    }
 }

@@ -215,4 +215,40 @@ mod tests {
         crate::mark::forgive_folders([folder.path().to_owned()].into_iter());
         assert_eq!(tried(0), Ok(()));
     }
+
+    #[test]
+    fn only_a_copy_that_is_damaged_is_not_waited_for() {
+        use holdfast_consensus::LogError;
+        use holdfast_engine::{LoadError, replay::ReplayError};
+        use holdfast_proto::ids::LogIndex;
+        use std::io::{Error, ErrorKind, Read};
+
+        fn load(file: impl Read) -> anyhow::Error {
+            Engine::load(EngineConfig::default(), file).err().unwrap().into()
+        }
+        let (shard, folder) = (ShardId(1), tempfile::tempdir().unwrap());
+        let failed = || Error::from(rustix::io::Errno::IO);
+        let whole: [anyhow::Error; 7] = [
+            // The system refuses to read a folder.
+            load(std::fs::File::open(folder.path()).unwrap()),
+            LogError::Io(failed()).into(),
+            Error::from(ErrorKind::StorageFull).into(),
+            LoadError::Level(9999).into(),
+            ReplayError::Newer { index: 7, level: 9999 }.into(),
+            Later { shard, seconds: 1, given_up: false }.into(),
+            Deadly { shard, index: LogIndex(7) }.into(),
+        ];
+        for error in whole {
+            let error = error.context("keep it");
+            assert!(may_be_read_later(&error), "{error:#}");
+        }
+        let damaged: [anyhow::Error; 3] = [
+            load(&b"REDIS"[..]),
+            LogError::Corrupt("checksum".to_owned()).into(),
+            Error::from(rustix::io::Errno::NOENT).into(),
+        ];
+        for error in damaged {
+            assert!(!may_be_read_later(&error), "{error:#}");
+        }
+    }
 }
