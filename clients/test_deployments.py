@@ -67,9 +67,9 @@ class Compose(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder:
             folder = pathlib.Path(folder)
             init = [cluster.binary, "init", "--dir", folder / "all", "--config-dir=/config", "--backup-store=file:///b", *flags]
-            # The files of a deployment that exists are handed out too.
+            # The files of a deployment that exists are handed out too, whatever the variables say by now.
             run(*init)
-            run(*init, env={**os.environ, "HOLDFAST_HAND_OUT": str(folder)})
+            run(*init, "--shards=2", env={**os.environ, "HOLDFAST_HAND_OUT": str(folder)})
             for name, volume in volumes.items():
                 self.assertIn(f"- {volume}:/processes/{name}\n", text)
                 own = folder / name

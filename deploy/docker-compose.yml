@@ -57,6 +57,8 @@ services:
       dockerfile: deploy/Dockerfile
     network_mode: none
     cap_drop: [ALL]
+    # What `docker compose cp` puts into `config` belongs to the user who ran it.
+    cap_add: [DAC_OVERRIDE, FOWNER]
     command: >-
       init
       --dir=/config

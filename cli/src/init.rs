@@ -41,6 +41,7 @@ pub(crate) struct InitArgs {
     #[arg(long)]
     dir: PathBuf,
     /// Also copy into FOLDER/node-1 and so on what that process needs, and nothing else; again at each run.
+    /// Flags that differ from the first run's are then only warned of.
     #[arg(long, env = "HOLDFAST_HAND_OUT", value_name = "FOLDER")]
     hand_out: Option<PathBuf>,
     /// Where this folder will lie on the machines [default: --dir].
@@ -187,7 +188,10 @@ impl InitArgs {
         if asked.is_some_and(|asked| Some(asked) != first.as_ref() && !is_plain(asked)) {
             wrong.push("--password was another one".to_owned());
         }
-        if !wrong.is_empty() {
+        // Docker compose has stopped the processes by now, and starts them only if this succeeds.
+        if !wrong.is_empty() && self.hand_out.is_some() {
+            say!("warning: the cluster stays as it was founded ({})", wrong.join(", "));
+        } else if !wrong.is_empty() {
             bail!(
                 "{} has the files of another deployment ({}): nothing is changed. Change its files by hand, \
                  or choose another folder",

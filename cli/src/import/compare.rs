@@ -165,9 +165,6 @@ impl Seen {
         }
         let kind = answers[0].as_bytes().map(|kind| String::from_utf8_lossy(kind).into_owned());
         let ttl_ms = answers[1].as_integer().unwrap_or(-1);
-        // An import that is not finished has put it off.
-        let later_ms = LATER_MS as i64;
-        let ttl_ms = if ttl_ms > later_ms / 2 { ttl_ms - later_ms } else { ttl_ms };
         let (content, dump) = match answers.get(2) {
             Some(Value::Bulk(dump)) => {
                 (content_digest(dump).context("a value cannot be read")?.to_vec(), dump.clone())
@@ -195,12 +192,20 @@ impl Seen {
             return Some("another value".to_owned());
         }
         let expire = (self.ttl_ms < 0, here.ttl_ms < 0);
-        let far = (self.ttl_ms - here.ttl_ms).abs() > TTL_TOLERANCE_MS;
-        if expire.0 != expire.1 || (!expire.0 && far) {
+        // An import that is not finished has put it off.
+        let later_ms = LATER_MS as i64;
+        let settled_ms =
+            if here.ttl_ms > later_ms / 2 { here.ttl_ms - later_ms } else { here.ttl_ms };
+        let far = [here.ttl_ms, settled_ms]
+            .iter()
+            .all(|ms| self.ttl_ms.saturating_sub(*ms).abs() > TTL_TOLERANCE_MS);
+        // The last moments that there are cannot be put off.
+        let is_end_of_time = self.ttl_ms.min(here.ttl_ms) > 1 << 62;
+        if expire.0 != expire.1 || (!expire.0 && far && !is_end_of_time) {
             let ttl = |ttl_ms: i64| {
                 if ttl_ms < 0 { "never".to_owned() } else { format!("in {ttl_ms} ms") }
             };
-            return Some(format!("expires {} there, {} here", ttl(self.ttl_ms), ttl(here.ttl_ms)));
+            return Some(format!("expires {} there, {} here", ttl(self.ttl_ms), ttl(settled_ms)));
         }
         None
     }

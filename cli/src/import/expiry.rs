@@ -47,7 +47,9 @@ pub(super) fn delay(name: &str, command: &mut Command) {
     if let Some((at, unit_ms)) = found
         && let Some(moment @ 1..) = number(command, at)
     {
-        command[at] = moment.saturating_add(LATER_MS / unit_ms).to_string().into();
+        // There is room to add the present time to it.
+        let farthest = (i64::MAX as u64 - LATER_MS) / unit_ms;
+        command[at] = moment.saturating_add(LATER_MS / unit_ms).min(farthest).to_string().into();
     }
 }
 
@@ -147,5 +149,19 @@ mod tests {
         let (now, year_9999) = (1_800_000_000_000, 253_402_300_799_000);
         let moments = [now + 5, now + 5 + LATER_MS, now - 5 + LATER_MS, year_9999];
         assert_eq!(moments.map(|at| undelayed(at, now)), [now + 5, now + 5, now - 5, year_9999]);
+    }
+
+    #[test]
+    fn the_end_of_time_is_not_put_off_beyond_it() {
+        for line in [
+            "PEXPIREAT a 9223372036854775807",
+            "EXPIREAT a 9223372036854775",
+            "PEXPIRE a 9223370000000000000",
+        ] {
+            let (mut scratch, mut expire) = (Scratch::new(1, 1_800_000_000_000), command(line));
+            scratch.call(0, &command("SET a 1")).unwrap();
+            delay(&line.split(' ').next().unwrap().to_lowercase(), &mut expire);
+            assert_eq!(scratch.call(0, &expire).unwrap().as_integer(), Some(1), "{line}");
+        }
     }
 }
