@@ -17,7 +17,8 @@
 x-process: &process
   image: ${HOLDFAST_IMAGE:-holdfast:local}
   restart: unless-stopped
-  init: false
+  # A container's first process gets no signal that it does not handle yet: a stop during its start would be lost.
+  init: true
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -58,7 +59,7 @@ services:
     network_mode: none
     cap_drop: [ALL]
     # What `docker compose cp` puts into `config` belongs to the user who ran it.
-    cap_add: [DAC_OVERRIDE, FOWNER]
+    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
     command: >-
       init
       --dir=/config

@@ -250,7 +250,7 @@ fn what_functions_make_for_a_script_ends_at_its_bound() {
         ("cmsgpack.pack({('y'):rep(6e7),('x'):rep(6e7)})", 250),
         ("local\ts=('x'):rep(1e8)s:gsub('^'..('x'):rep(1e6),('%0'):rep(130))", 350),
         (r"string.format('%q',('\0'):rep(6e7))", 200),
-        ("loadstring(('function\tf()return{'..('function()end,'):rep(2e5)..'}end\t'):rep(9))", 300),
+        ("loadstring(('function\tf()return{'..('function()end,'):rep(2e5)..'}end\t'):rep(9))", 150),
         ("redis.setresp(3)redis.call('zrandmember','z',-2500000,'withscores')", 450),
         (
             r#"local--[[]]f='t["'..('\255'):rep(3e6)..'"]'loadstring('local\tt={}'..f..'=function(d)if(d==0)then\tbit.tobit()end\t'..f..'(d-1)end\t'..f..'(30)')()"#,

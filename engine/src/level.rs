@@ -73,7 +73,7 @@
 //! | 29 | `RESTORE` takes nodes of lists and streams with the shorter back lengths of newer servers |
 //! | 29 | a script or library compiles to at most 65,536 parts (instructions, upvalues, constants, functions), and one more for each byte |
 //! | 30 | a change of a key counts in two of the counters that `WATCH` compares; scripts pay for each place that a command looks up in a packed value |
-//! | 30 | what compiling holds, with locals and words, is bounded by `script-memory-max` |
+//! | 30 | what compiling holds, with locals and words, is bounded by `script-memory-max`; for `loadstring` by a quarter of what the script may hold |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

@@ -32,8 +32,10 @@ impl OwnAddress {
             while bound.ip().is_unspecified() && !tell.is_closed() {
                 // Nothing else tells of it.
                 tokio::time::sleep(CHECK_INTERVAL).await;
+                // For want of a socket, `bound` itself is found.
                 if tell.borrow().is_in_doubt()
                     && let Ok(found) = await_reachable(bound, &sentinels.addrs()).await
+                    && !found.ip().is_unspecified()
                 {
                     tell.send_if_modified(|own| own.change_to(found));
                 }

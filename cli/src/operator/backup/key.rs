@@ -30,8 +30,8 @@ pub(super) fn rotate(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result
     let _lock = lock(path.parent().unwrap_or(&path))?;
     let text = format!("{}\n{}", random_hex::<32>(), std::fs::read_to_string(&path)?);
     write_secret(&path, text.as_bytes())?;
-    // Nodes may run as another user than the operator.
-    chown(&path, Some(owner.uid()), Some(owner.gid()))?;
+    // Nodes may run as another user than the operator. A failure has been warned of, and must not hide that the key is there.
+    let _ = chown(&path, Some(owner.uid()), Some(owner.gid()));
     std::fs::set_permissions(&path, owner.permissions())?;
     let id = KeyRing::load(&path)?.current().id();
     if cluster.json {
