@@ -687,6 +687,8 @@ bugs! {
         DenseScriptsPileUp,
         /// Locals with ever new names make the compiler hold thirty times the length of the code.
         CompilerHoldsAnything,
+        /// A group keeps the room of the most consumers that it has ever had.
+        DeletedConsumersKeepTheirRoom,
     }
 }
 

@@ -232,6 +232,9 @@ impl Hash {
             let Some(at) = find(packed, field) else { return false };
             if let Some(deadlines) = deadlines {
                 deadlines.remove(index_of(packed, at));
+                if deadlines.len() <= deadlines.capacity() / 4 {
+                    deadlines.shrink_to(2 * deadlines.len());
+                }
             }
             packed.remove_run(at, 2);
             return true;
@@ -516,6 +519,9 @@ impl Fields {
         self.memory -= removed.memory();
         if removed.deadline().is_some() {
             self.deadlines.as_mut().expect(COUNTED).count -= 1;
+        }
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.bounds.fit(self.table.len());
         }
         true
     }

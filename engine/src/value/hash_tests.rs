@@ -180,3 +180,21 @@ fn a_search_for_some_due_fields_does_not_look_at_all() {
     assert!((100..400).contains(&hash.look_for_due(5, 100)));
     assert_eq!(hash.look_for_due(5, usize::MAX), 10_000);
 }
+
+#[test]
+fn the_room_for_deadlines_of_deleted_fields_is_given_back() {
+    crate::hash::enter(3);
+    for (fields, limits) in [(500, PACKED), (50_000, TABLE)] {
+        let [mut plain, mut dated] = [(); 2].map(|()| Hash::new());
+        let name = |number: u32| number.to_string().into_bytes();
+        for hash in [&mut plain, &mut dated] {
+            (0..fields).for_each(|number| _ = hash.set(&name(number), b"v", &limits));
+        }
+        dated.set_deadline(b"0", Some(7));
+        for hash in [&mut plain, &mut dated] {
+            (1..fields).for_each(|number| assert!(hash.remove(&name(number))));
+        }
+        assert!(dated.memory() < plain.memory() + 512, "{} bytes", dated.memory());
+        assert_eq!(dated.get_dated(b"0").and_then(|(_, at)| at), Some(7));
+    }
+}

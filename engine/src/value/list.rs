@@ -9,6 +9,9 @@ use crate::memory::allocated;
 use holdfast_proto::bugs::{self, Bug};
 use std::collections::VecDeque;
 
+/// Neighbours that are no longer than this together become one node.
+const JOINED_BYTES_MAX: usize = 1 << 10;
+
 /// A list of byte strings.
 #[derive(Clone, Debug)]
 pub struct List(Repr);
@@ -89,7 +92,6 @@ impl List {
     /// Appends all elements of `packed` as one node: for loading. Very short nodes are joined, as far as that does not show in
     /// the encoding: each takes some 48 bytes, which no count by content knows of.
     pub(crate) fn append_packed(&mut self, packed: Packed) {
-        const JOINED_BYTES_MAX: usize = 1 << 10;
         if packed.is_empty() {
             return;
         }
@@ -152,6 +154,8 @@ impl List {
                         let at = packed.seek(at as i64).expect("located above");
                         packed.replace(at, bytes);
                     });
+                    nodes.join_short(node..node + 1);
+                    self.repack();
                 } else {
                     self.remove_run(index, 1);
                     self.insert(index, bytes, limits);
@@ -204,7 +208,7 @@ impl List {
                     });
                     seen += 1;
                 }
-                nodes.remove_empty(if end == End::Front { 0..seen } else { all - seen..all });
+                nodes.join_short(if end == End::Front { 0..seen } else { all - seen..all });
                 self.repack();
                 removed
             }
@@ -292,12 +296,14 @@ impl List {
         }
     }
 
-    /// Gives up the deque when one small node is left, or none.
+    /// Gives up the deque when one small node is left, or none, and its room when most of that is empty.
     fn repack(&mut self) {
         let Repr::Nodes(nodes) = &mut self.0 else { return };
         if nodes.nodes.len() <= 1 {
             let packed = nodes.nodes.pop_front().map_or_else(Packed::new, |node| node.packed);
             self.0 = Repr::Packed(packed);
+        } else if nodes.nodes.len() <= nodes.nodes.capacity() / 4 {
+            nodes.nodes.shrink_to(2 * nodes.nodes.len());
         }
     }
 }
@@ -414,11 +420,20 @@ impl Nodes {
         emptied
     }
 
-    /// Removes the empty ones of these nodes, in one pass.
-    fn remove_empty(&mut self, among: std::ops::Range<usize>) {
+    /// Removes the empty ones of these nodes, and joins short ones with their neighbours as loading does, in one pass.
+    fn join_short(&mut self, among: std::ops::Range<usize>) {
+        let among = among.start.saturating_sub(1)..self.nodes.len().min(among.end + 1);
         let mut kept = among.start;
         for index in among.clone() {
-            if self.nodes[index].count > 0 {
+            let bytes = |index: usize| self.nodes[index].packed.byte_len();
+            if self.nodes[index].count == 0 {
+                continue;
+            }
+            if kept > among.start && bytes(kept - 1) + bytes(index) <= JOINED_BYTES_MAX {
+                let mut short = Packed::new();
+                self.change_in_place(index, |packed| std::mem::swap(packed, &mut short));
+                self.change_in_place(kept - 1, |packed| packed.append(&short));
+            } else {
                 self.nodes.swap(kept, index);
                 kept += 1;
             }
@@ -589,6 +604,32 @@ mod tests {
             assert!(nodes.nodes.iter().all(|node| node.count > 0));
             let memory: usize = nodes.nodes.iter().map(|node| node.packed.memory()).sum();
             assert_eq!(nodes.memory, memory);
+        }
+    }
+
+    #[test]
+    fn the_room_of_nodes_that_went_is_given_back() {
+        let limits = EngineLimits { list_max_listpack_bytes: 200, ..EngineLimits::REDIS };
+        let mut list = List::new();
+        (0..1000).for_each(|_| list.push(End::Back, &[b'x'; 150], &limits));
+        list.remove_run(0, 998);
+        assert!(list.memory() < 1000, "{} bytes", list.memory());
+    }
+
+    #[test]
+    fn short_nodes_are_joined_when_long_elements_go() {
+        let (limits, long) = (EngineLimits::REDIS, [b'x'; 9000]);
+        let (mut removed, mut replaced) = (List::new(), List::new());
+        for index in 0..2000 {
+            removed.push(End::Back, b"1", &limits);
+            removed.push(End::Back, &long, &limits);
+            replaced.push(End::Back, &long, &limits);
+            replaced.set(index, b"1", &limits);
+        }
+        assert_eq!(removed.remove_equal(&long, usize::MAX, End::Front), 2000);
+        for list in [removed, replaced] {
+            check(&list, &vec![b"1".to_vec(); 2000]);
+            assert!(list.memory() < 8000, "{} bytes", list.memory());
         }
     }
 

@@ -142,6 +142,11 @@ impl<K: Copy> Ordered<K> {
         }
     }
 
+    /// Changes each key so that it keeps its place in the caller's order.
+    pub(crate) fn change_all(&mut self, change: impl Fn(&mut K)) {
+        self.root.change_all(&change);
+    }
+
     /// Calls `visit` with the keys of ranks `from..until`, upwards, until it returns false.
     pub(crate) fn visit(&self, from: usize, until: usize, mut visit: impl FnMut(K) -> bool) {
         let mut rank = from;
@@ -273,6 +278,18 @@ impl<K: Copy> Node<K> {
                     merge_if_sparse(children, index, added);
                 }
                 key
+            }
+        }
+    }
+
+    fn change_all(&mut self, change: &impl Fn(&mut K)) {
+        match self {
+            Self::Leaf(keys) => keys.iter_mut().for_each(change),
+            Self::Inner(children) => {
+                for child in children {
+                    child.node.change_all(change);
+                    child.first = child.node.first_key();
+                }
             }
         }
     }

@@ -8,6 +8,9 @@ use crate::memory::allocated;
 use crate::value::ordered::Ordered;
 use holdfast_proto::bugs::{self, Bug};
 
+/// To renumber the owners of so many pending entries costs about as much as to delete one consumer.
+const PENDING_PER_GAP: usize = 32;
+
 /// An entry that was delivered and not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pending {
@@ -65,9 +68,9 @@ pub(crate) struct Group {
     setbacks: u64,
     /// The first of those that were passed to which the log has not come yet.
     first_ahead: Option<StreamId>,
-    /// Indexes stay as long as their consumers.
+    /// Indexes stay until [`Self::close_gaps`].
     consumers: Vec<Option<Consumer>>,
-    /// Indexes of the consumers in the order of their names.
+    /// Indexes of the consumers in the order of their names, then those of the gaps.
     by_name: Vec<u32>,
     /// Bytes of the consumers' names and pending entries.
     consumers_memory: usize,
@@ -124,12 +127,21 @@ impl Group {
     // ---- consumers -----------------------------------------------------------------------------
 
     pub(crate) fn consumer_count(&self) -> usize {
-        self.by_name.len()
+        let is_used = |&index: &u32| self.consumers[index as usize].is_some();
+        match self.by_name.last().is_none_or(is_used) {
+            true => self.by_name.len(),
+            false => self.by_name.partition_point(is_used),
+        }
+    }
+
+    /// In the order of their names.
+    fn indexes(&self) -> &[u32] {
+        &self.by_name[..self.consumer_count()]
     }
 
     /// In the order of their names.
     pub(crate) fn consumers(&self) -> impl Iterator<Item = &Consumer> {
-        self.by_name.iter().map(|&index| self.consumer(index))
+        self.indexes().iter().map(|&index| self.consumer(index))
     }
 
     pub(crate) fn consumer(&self, index: u32) -> &Consumer {
@@ -146,7 +158,7 @@ impl Group {
     }
 
     fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
-        self.by_name.binary_search_by(|&index| (*self.consumer(index).name).cmp(name))
+        self.indexes().binary_search_by(|&index| (*self.consumer(index).name).cmp(name))
     }
 
     /// Makes a consumer; `None` if the name is taken.
@@ -158,13 +170,14 @@ impl Group {
     /// Makes a consumer from a file, where they may stand in any order: to put each in its place would move all others.
     /// None is found by its name until [`Self::sort_consumers`].
     pub(crate) fn load_consumer(&mut self, name: &[u8], seen_ms: u64) -> u32 {
-        self.insert_consumer(self.by_name.len(), name, seen_ms)
+        self.insert_consumer(self.consumer_count(), name, seen_ms)
     }
 
     /// False: a name stands twice.
     pub(crate) fn sort_consumers(&mut self) -> bool {
+        let count = self.consumer_count();
         let mut by_name = std::mem::take(&mut self.by_name);
-        by_name.sort_unstable_by_key(|&index| &self.consumer(index).name);
+        by_name[..count].sort_unstable_by_key(|&index| &self.consumer(index).name);
         self.by_name = by_name;
         self.consumers().is_sorted_by(|a, b| a.name < b.name)
     }
@@ -173,15 +186,37 @@ impl Group {
         let consumer =
             Consumer { name: name.into(), seen_ms, active_ms: None, pending: Ordered::new() };
         self.consumers_memory += consumer.memory();
-        let has_gap = self.by_name.len() < self.consumers.len();
-        let gap = has_gap.then(|| self.consumers.iter().position(Option::is_none)).flatten();
-        let free = gap.unwrap_or_else(|| {
+        let count = self.consumer_count();
+        if count == self.by_name.len() {
             self.consumers.push(None);
-            self.consumers.len() - 1
+            self.by_name.push(count as u32);
+        }
+        let free = self.by_name[count];
+        self.by_name[place..=count].rotate_right(1);
+        self.consumers[free as usize] = Some(consumer);
+        free
+    }
+
+    /// Gives the room of deleted consumers back, once that is most of it: a replica that has loaded its checkpoint does not
+    /// have it, and as a primary would let in more than the others can hold.
+    fn close_gaps(&mut self) {
+        let count = self.consumer_count();
+        if self.consumers.len() <= 2 * count + self.pending.len() / PENDING_PER_GAP
+            || bugs::active(Bug::DeletedConsumersKeepTheirRoom)
+        {
+            return;
+        }
+        let mut renumbered = vec![0; self.consumers.len()];
+        let mut consumers = Vec::with_capacity(count);
+        for (new, &old) in (0..).zip(&self.by_name[..count]) {
+            renumbered[old as usize] = new;
+            consumers.push(self.consumers[old as usize].take());
+        }
+        self.consumers = consumers;
+        self.by_name = (0..count as u32).collect();
+        self.pending.change_all(|pending| {
+            pending.consumer = pending.consumer.map(|old| renumbered[old as usize]);
         });
-        self.consumers[free] = Some(consumer);
-        self.by_name.insert(place, free as u32);
-        free as u32
     }
 
     /// The consumer of this name, seen now, and whether it had to be made.
@@ -199,7 +234,8 @@ impl Group {
     /// there is no such consumer.
     pub(crate) fn delete_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let place = self.place_of(name).ok()?;
-        let index = self.by_name.remove(place);
+        let (index, count) = (self.by_name[place], self.consumer_count());
+        self.by_name[place..count].rotate_left(1);
         let consumer = self.consumers[index as usize].take()?;
         self.consumers_memory -= consumer.memory();
         consumer.pending.visit(0, usize::MAX, |id| {
@@ -419,7 +455,7 @@ impl Group {
             true
         });
         self.released().for_each(|id| digest_id(digest, id));
-        digest.number(self.by_name.len() as u64);
+        digest.number(self.consumer_count() as u64);
         for consumer in self.consumers() {
             digest.bytes(&consumer.name);
             digest.number(consumer.seen_ms);
@@ -432,7 +468,7 @@ impl Clone for Group {
     fn clone(&self) -> Self {
         let mut copy = Self::new(&self.name, self.last_id, self.entries_read);
         let mut indexes = vec![0; self.consumers.len()];
-        for &own in &self.by_name {
+        for &own in self.indexes() {
             let consumer = self.consumer(own);
             let (index, _) = copy.see_consumer(&consumer.name, consumer.seen_ms);
             indexes[own as usize] = index;
@@ -577,6 +613,7 @@ impl Groups {
         for group in &mut self.list {
             let before = group.memory();
             if group.remove_pending(id) {
+                group.close_gaps();
                 self.memory = self.memory + group.memory() - before;
             }
         }
@@ -588,7 +625,7 @@ impl Groups {
     }
 }
 
-/// A group to be changed, whose memory is accounted when that is done.
+/// A group to be changed, whose memory is accounted when that is done. The index of a consumer holds until then.
 pub(crate) struct GroupMut<'a> {
     group: &'a mut Group,
     total: &'a mut usize,
@@ -611,6 +648,7 @@ impl std::ops::DerefMut for GroupMut<'_> {
 
 impl Drop for GroupMut<'_> {
     fn drop(&mut self) {
+        self.group.close_gaps();
         *self.total = *self.total + self.group.memory() - self.before;
     }
 }

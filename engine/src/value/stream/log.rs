@@ -200,10 +200,20 @@ impl Log {
     fn drop_nodes(&mut self, places: &BTreeSet<usize>) {
         const FEW: usize = 64;
         if places.len() <= FEW {
-            return places.iter().rev().for_each(|at| drop(self.nodes.remove(*at)));
+            places.iter().rev().for_each(|at| drop(self.nodes.remove(*at)));
+        } else {
+            let (mut all, mut places) = (0.., places.iter().copied().peekable());
+            self.nodes.retain(|_| all.next().is_some_and(|at| places.next_if_eq(&at).is_none()));
         }
-        let (mut all, mut places) = (0.., places.iter().copied().peekable());
-        self.nodes.retain(|_| all.next().is_some_and(|at| places.next_if_eq(&at).is_none()));
+        self.give_room_back();
+    }
+
+    fn give_room_back(&mut self) {
+        let len = self.nodes.len();
+        // A short stream's length goes up and down by more than its half.
+        if self.nodes.capacity() > (2 * len + 64).min(4 * len + 4) {
+            self.nodes.shrink_to(len + len / 4);
+        }
     }
 
     /// Shortens the stream from the front; returns how many entries went.
@@ -243,9 +253,7 @@ impl Log {
             }
             break;
         }
-        if self.nodes.capacity() > 2 * self.nodes.len() + 64 {
-            self.nodes.shrink_to(self.nodes.len() + self.nodes.len() / 4);
-        }
+        self.give_room_back();
         if removed > 0 || self.len == 0 {
             self.find_first_id();
         }

@@ -150,20 +150,25 @@ proptest! {
 
     #[test]
     fn pending_entries_equal_a_map(
-        ops in prop::collection::vec((0u8..5, 0u64..40, 0u8..4), 0..300),
+        ops in prop::collection::vec((0u8..5, 0u64..40, 0u8..6), 0..300),
+        deleted_below in prop_oneof![Just(4u64), Just(40)],
     ) {
-        let mut group = Group::new(b"g", StreamId::MIN, None);
+        let mut groups = group::Groups::default();
+        groups.insert(Group::new(b"g", StreamId::MIN, None));
         let mut model = std::collections::BTreeMap::new();
+        let mut names = std::collections::BTreeSet::new();
         for (op, n, who) in ops {
             let name = [b'a' + who];
+            let mut group = groups.get_mut(b"g").expect("made above");
             match op {
                 0 => {
                     prop_assert_eq!(group.remove_pending(id(n, 0)), model.remove(&n).is_some());
                 }
-                1 if n < 4 => {
+                1 | 2 if n < deleted_below => {
                     let before = model.len();
                     model.retain(|_, &mut owner| owner != who);
                     prop_assert_eq!(group.delete_consumer(&name).unwrap_or(0), before - model.len());
+                    names.remove(&name);
                 }
                 _ => {
                     let (consumer, _) = group.see_consumer(&name, n);
@@ -171,10 +176,14 @@ proptest! {
                         Pending { id: id(n, 0), delivered_ms: n, deliveries: 1, consumer: Some(consumer) };
                     group.set_pending(pending);
                     model.insert(n, who);
+                    names.insert(name);
                 }
             }
         }
-        for group in [&group, &group.clone()] {
+        let group = groups.get(b"g").expect("made above");
+        for group in [group, &group.clone()] {
+            prop_assert_eq!(group.consumer_count(), names.len());
+            prop_assert!(group.consumers().map(|it| &*it.name).eq(names.iter().map(|it| &it[..])));
             let mut found = Vec::new();
             group.visit_pending(StreamId::MIN, |pending| {
                 let name = group.owner(pending)[0] - b'a';
@@ -266,4 +275,42 @@ fn groups_account_for_their_memory() {
     assert!(stream.groups_mut().remove(b"one"));
     assert!(stream.groups_mut().remove(b"two"));
     assert_eq!(stream.groups().map(group::Groups::len), Some(0));
+}
+
+#[test]
+fn the_room_of_deleted_consumers_is_given_back() {
+    let name = |n: u64| format!("consumer:{n}").into_bytes();
+    for pending in [0, 1, 40_000] {
+        let mut stream = Stream::default();
+        stream.groups_mut().insert(Group::new(b"g", StreamId::MIN, None));
+        let mut group = stream.groups_mut().get_mut(b"g").expect("made above");
+        let last = (0..1000).map(|n| group.see_consumer(&name(n), 0).0).last();
+        for n in 0..pending {
+            let entry = Pending { id: id(n, 0), delivered_ms: n, deliveries: 1, consumer: last };
+            group.set_pending(entry);
+        }
+        drop(group);
+        for n in 0..999 {
+            stream.groups_mut().get_mut(b"g").expect("made above").delete_consumer(&name(n));
+        }
+        // With many pending entries the gaps stay until those are confirmed.
+        for n in 0..pending {
+            let mut group = stream.groups_mut().get_mut(b"g").expect("made above");
+            assert_eq!(group.owner(group.pending(id(n, 0)).expect("not confirmed")), name(999));
+            assert!(group.remove_pending(id(n, 0)));
+        }
+        let groups = stream.groups().expect("made above");
+        assert!(groups.memory() < groups.clone().memory() + 2048, "{} bytes", groups.memory());
+    }
+}
+
+#[test]
+fn the_room_of_deleted_nodes_is_given_back() {
+    for at_once in [1, 1000] {
+        let mut log = Log::default();
+        let ids: Vec<_> = (1..=1000).map(|n| id(n, 0)).collect();
+        ids.iter().for_each(|&id| append(&mut log, id, &[b"f".to_vec(), vec![b'v'; 5000]]));
+        ids.chunks(at_once).for_each(|ids| _ = log.delete(ids));
+        assert!(log.memory() < 256, "{} bytes", log.memory());
+    }
 }
