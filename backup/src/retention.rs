@@ -17,6 +17,8 @@ const DAYS_BEFORE_MONDAY: u64 = 3;
 const ABANDONED_AFTER_MS: u64 = DAY_MS;
 /// A backup from before most keys of a shard went stays this long: nobody may have wanted that.
 const BEFORE_LOSS_MS: u64 = 14 * DAY_MS;
+/// A daily backup may begin so much later than the one of another day.
+const LATE_MS: u64 = 5 * 60 * 1000;
 /// The object that keeps a backup.
 const PIN: &str = "pinned";
 /// Before the time at which a restore began.
@@ -24,11 +26,13 @@ const READ: &str = "read-at-";
 
 /// Of how many of the last days, weeks and months that have scheduled backups some are kept: all of a day, the
 /// first of a week or month.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     pub days: u64,
     pub weeks: u64,
     pub months: u64,
+    /// The log is archived: what leads to any moment of the last `days` times 24 hours stays too.
+    pub moments: bool,
 }
 
 /// What keeps a backup, whatever its age.
@@ -86,8 +90,10 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     let (days, weeks, months) =
         (last(keep.days, day), last(keep.weeks, week), last(keep.months, month));
     let before_loss = before_loss(&newest_first);
+    let moments_ms = first_for_moments_ms(backups, keep);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
+            || backup.begun_ms >= moments_ms
             || before_loss.contains(backup.id.as_str())
             || (weeks.contains(&week(backup)) && is_first_of(backup, week))
             || (months.contains(&month(backup)) && is_first_of(backup, month))
@@ -128,16 +134,33 @@ fn month(backup: &Manifest) -> u64 {
 /// By shard, the last entry of the archived log that no moment of the last days needs. Nothing before there are
 /// backups of more days than are kept: the log leads to moments before the first one too.
 pub fn needless_log(backups: &[Manifest], keep: &Keep) -> BTreeMap<u32, u64> {
-    let Some(first) = first_kept_day(backups, keep) else {
+    let Some(first) = log_kept_from_ms(backups, keep) else {
         return BTreeMap::new();
     };
     let mut needless = BTreeMap::new();
-    let recent = backups.iter().filter(|backup| day(backup) >= first);
+    let recent = backups.iter().filter(|backup| backup.begun_ms >= first);
     for part in recent.flat_map(|backup| &backup.shards) {
         let index = needless.entry(part.shard).or_insert(part.index);
         *index = part.index.min(*index);
     }
     needless
+}
+
+fn log_kept_from_ms(backups: &[Manifest], keep: &Keep) -> Option<u64> {
+    let first = (first_kept_day(backups, keep)? * DAY_MS).min(first_for_moments_ms(backups, keep));
+    Some(first).filter(|ms| *ms > 0)
+}
+
+/// When the last backup began that is as old as moments are to reach back, by the newest; 0: none is. Dates would not do: the
+/// first backup of a day would take the log up to its own second, and so a mistake of a minute ago.
+fn first_for_moments_ms(backups: &[Manifest], keep: &Keep) -> u64 {
+    if !keep.moments {
+        return u64::MAX;
+    }
+    let begun = || backups.iter().map(|backup| backup.begun_ms);
+    let reach_ms = keep.days.max(1).saturating_mul(DAY_MS) - LATE_MS;
+    let since_ms = begun().max().unwrap_or(0).saturating_sub(reach_ms);
+    begun().filter(|ms| *ms <= since_ms).max().unwrap_or(0)
 }
 
 fn first_kept_day(backups: &[Manifest], keep: &Keep) -> Option<u64> {
@@ -179,6 +202,10 @@ pub async fn prune(
     // Those of another founding were kept by its rules, and its log counts other entries.
     let newest = finished.iter().max_by_key(|backup| backup.begun_ms).cloned().unwrap_or_default();
     spared.extend(finished.extract_if(.., |backup| backup.is_foreign_to(&newest)));
+    // The archiving may be switched off for a while, as after a loss.
+    let since_ms = newest.begun_ms.saturating_sub(keep.days.saturating_mul(DAY_MS));
+    let moments = keep.moments || has_log_after(store, cluster_id, since_ms).await?;
+    let keep = &Keep { moments, ..*keep };
     let old =
         finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest.begun_ms);
     let old = old.map(|backup| backup.id.as_str()).max().unwrap_or_default();
@@ -204,17 +231,28 @@ pub async fn prune(
             return outcome(removed);
         }
     }
-    let needless = needless_log(&finished, keep);
+    let (needless, from_ms) = (needless_log(&finished, keep), log_kept_from_ms(&finished, keep));
     for shard in store.log_shards(cluster_id).await? {
         // A shard that is in no recent backup is new, or was removed.
         let is_needless = |piece: &Piece| match needless.get(&shard) {
             Some(index) => piece.last <= *index,
-            None => first_kept_day(&finished, keep)
-                .is_some_and(|first| piece.from_ms.max(piece.until_ms) / DAY_MS < first),
+            None => from_ms.is_some_and(|first| piece.from_ms.max(piece.until_ms) < first),
         };
         removed.bytes += prune_log(store, cluster_id, shard, is_needless).await?;
     }
     outcome(removed)
+}
+
+async fn has_log_after(store: &Store, cluster_id: &str, ms: u64) -> Result<bool, BackupError> {
+    for shard in store.log_shards(cluster_id).await? {
+        let look = move |found: &mut bool, object: Object| {
+            *found |= Piece::parse(&object.name).is_some_and(|piece| piece.until_ms > ms);
+        };
+        if store.fold_objects(&archive::folder(cluster_id, shard), look).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Removes what backups have left that failed since the last finished one, now that `present` is under way: there is only one
@@ -317,7 +355,7 @@ mod tests {
     #[test]
     fn days_weeks_and_months_are_kept() {
         let mut backups = two_months();
-        let keep = Keep { days: 3, weeks: 2, months: 2 };
+        let keep = Keep { days: 3, weeks: 2, months: 2, moments: false };
         // 28 February is a Sunday: its week began on the 22nd, the one before on the 15th.
         let expected = ["0101", "0201", "0215", "0222", "0226", "0227", "0228"];
         assert_eq!(kept(&backups, keep), expected);
@@ -326,12 +364,15 @@ mod tests {
             expired(&backups, &keep).iter().map(|backup| backup.id.clone()).collect();
         backups.retain(|backup| !gone.contains(&backup.id));
         assert_eq!(kept(&backups, keep), expected);
-        assert_eq!(kept(&two_months(), Keep { days: 1, weeks: 0, months: 0 }), ["0228"]);
+        assert_eq!(
+            kept(&two_months(), Keep { days: 1, weeks: 0, months: 0, moments: false }),
+            ["0228"]
+        );
     }
 
     #[test]
     fn the_last_one_and_what_somebody_asked_for_stay() {
-        let nothing = Keep { days: 0, weeks: 0, months: 0 };
+        let nothing = Keep { days: 0, weeks: 0, months: 0, moments: false };
         let mut backups = two_months();
         assert_eq!(kept(&backups, nothing), ["0228"]);
         backups[7].scheduled = false;
@@ -351,7 +392,7 @@ mod tests {
             };
             backup.shards.push(ShardPart { shard: 1, keys, ..ShardPart::default() });
         }
-        let nothing = Keep { days: 0, weeks: 0, months: 0 };
+        let nothing = Keep { days: 0, weeks: 0, months: 0, moments: false };
         assert_eq!(kept(&backups[..24], nothing), ["0110", "0120", "0124"]);
         assert_eq!(kept(&backups[..25], nothing), ["0120", "0125"]);
         backups[10].shards[0].shard = 2;
@@ -379,12 +420,34 @@ mod tests {
             backup.shards.push(part(number * 100));
         }
         let needless = |backups: &[Manifest], days| {
-            needless_log(backups, &Keep { days, weeks: 0, months: 0 }).get(&1).copied()
+            needless_log(backups, &Keep { days, weeks: 0, months: 0, moments: false })
+                .get(&1)
+                .copied()
         };
         assert_eq!(needless(&backups, 3), Some(5700));
         assert_eq!(needless(&backups[..3], 3), None, "moments before the first backup count too");
         assert_eq!(needless(&backups[..4], 3), Some(200));
         assert_eq!(needless(&backups, 0), Some(5900));
+    }
+
+    #[test]
+    fn moments_reach_back_whole_days_whenever_the_last_backup_was_made() {
+        let mut backups = two_months();
+        for (number, backup) in (1..).zip(&mut backups) {
+            backup.shards.push(ShardPart { shard: 1, index: number * 100, ..ShardPart::default() });
+        }
+        let keep = Keep { days: 1, moments: true, ..Keep::default() };
+        let left = |backups: &[Manifest]| {
+            (kept(backups, keep), needless_log(backups, &keep).get(&1).copied())
+        };
+        let from = |days: &[&str], index| (days.iter().map(|&day| day.into()).collect(), index);
+        assert_eq!(left(&backups), from(&["0227", "0228"], Some(5800)));
+        backups[57].begun_ms += 10_000;
+        assert_eq!(left(&backups), from(&["0227", "0228"], Some(5800)), "one was a little late");
+        // At 23:00 of one day, and at 01:00 of the next.
+        backups[57].begun_ms += 22 * DAY_MS / 24;
+        assert_eq!(left(&backups), from(&["0226", "0227", "0228"], Some(5700)));
+        assert_eq!(left(&backups[57..]), from(&["0227", "0228"], None));
     }
 
     #[test]

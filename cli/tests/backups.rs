@@ -530,6 +530,8 @@ async fn only_copies_come_back_although_slots_have_moved_since_their_backup() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(2, 1)).await.unwrap();
     json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=0"]).await;
+    // Or a backup follows the move.
+    json_or_nothing(&cluster.folder, &["backup", "schedule", "off"]).await;
     let mut client = cluster.connect().await.unwrap();
     // Slots 3300, 7365 and 15495.
     call(&mut client, &["MSET", "b", "moves", "c", "stays", "a", "stays"]).await;
@@ -540,7 +542,13 @@ async fn only_copies_come_back_although_slots_have_moved_since_their_backup() {
     while client.call(&["MSET", "{a}1", "", "{b}1", "", "{c}1", ""]).await.unwrap().is_error() {
         assert!(Instant::now() < deadline, "{:?}", cluster.access().events_after(0).await);
     }
-    json(&cluster.folder, &["restore", backup["id"].as_str().unwrap(), "--only", "b"]).await;
+    let id = backup["id"].as_str().unwrap();
+    // Or the next scheduled backup could be the end of those keys.
+    let text = event(&cluster, "shard-lacks-keys").await;
+    assert!(text.contains(&format!("{id} is pinned")), "{text}");
+    json(&cluster.folder, &["backup", "create"]).await;
+    assert!(refused(&cluster.folder, &["backup", "delete", id]).await.contains("is pinned"));
+    json(&cluster.folder, &["restore", id, "--only", "b"]).await;
     assert_eq!(call(&mut client, &["EXISTS", "a", "b", "c"]).await.as_integer(), Some(3));
     assert_eq!(
         call(&mut client, &["DBSIZE"]).await.as_integer(),

@@ -165,8 +165,8 @@ impl Backups {
             store.finish_backup(&manifest).await.map(|()| store)
         };
         let store = stored.await.map_err(|error| Failure::from(anyhow::Error::from(error)))?;
-        if let Some(v1::KeepBackups { days, weeks, months }) = keep {
-            let keep = Keep { days, weeks, months };
+        if let Some(v1::KeepBackups { days, weeks, months, moments }) = keep {
+            let keep = Keep { days, weeks, months, moments };
             tokio::spawn(prune(Arc::clone(node), store, keep, events.clone()));
         }
         Ok(())

@@ -460,7 +460,7 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
         None if has_run(disk, shard, raft_id) => return Ok(()),
         None => {}
     }
-    let Restored { index, term, last_term, lacks, from_kept } =
+    let Restored { index, term, last_term, lacks, pinned, from_kept } =
         disk.restore(&node.cluster_id, what)?;
     if from_kept {
         let text = format!(
@@ -470,8 +470,12 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
         node.consensus.send(ToConsensus::Tell(report));
     }
     if let Some(why) = lacks {
+        let pinned = match pinned {
+            Some(id) => format!("{id} is pinned for that, until `holdfast backup unpin`"),
+            None => "`holdfast backup pin` it before the next one pushes it out".to_owned(),
+        };
         let text = format!(
-            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has; \
+            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has ({pinned}); \
              `holdfast doctor` tells if it lacks libraries of functions"
         );
         node.consensus.send(ToConsensus::Tell(HostEvent::Report {

@@ -10,6 +10,7 @@ use holdfast_backup::StoreConfig;
 use holdfast_backup::archive::ShardLog;
 use holdfast_backup::manifest::{self, Manifest, founding_of};
 use holdfast_backup::rebuild::{ShardArchive, Vault};
+use holdfast_backup::retention::pin_name;
 use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
@@ -37,6 +38,8 @@ pub(crate) struct Restored {
     pub(crate) last_term: Term,
     /// Why more may be missing than the last writes.
     pub(crate) lacks: Option<&'static str>,
+    /// The backup that is kept because of that.
+    pub(crate) pinned: Option<String>,
     /// It was made of the former only copy instead.
     pub(crate) from_kept: bool,
 }
@@ -107,25 +110,43 @@ pub(crate) fn run(
         );
         Replay::new(Engine::new(empty))
     };
+    // With the backup that may have what is missing.
     let lacks = match end {
-        None => Some("the store has nothing of it: it goes on empty"),
-        _ if is_behind => Some("the store lacks its last backup: it goes on from an earlier state"),
-        _ if replay.engine().slots_epoch() != shard.slots_epoch => {
-            Some("slots have moved since it was archived: keys that came with them are missing")
+        None => Some(("the store has nothing of it: it goes on empty", backups.last())),
+        _ if is_behind => {
+            Some(("the store lacks its last backup: it goes on from an earlier state", None))
         }
-        _ if is_short && kept.is_none() => Some(
+        _ if replay.engine().slots_epoch() != shard.slots_epoch => Some((
+            "slots have moved since it was archived: keys that came with them are missing",
+            backups.last(),
+        )),
+        _ if is_short && kept.is_none() => Some((
             "its archived log does not lead from a backup to its end: later writes are missing, and any that a recovery gave up are back",
-        ),
-        _ if kept.is_none() && is_misdated(&backups) => Some(
+            None,
+        )),
+        _ if kept.is_none() && is_misdated(&backups) => Some((
             "the dates of its backups contradict their logs, which decide: if the cluster was put back, abandoned writes are back",
-        ),
+            backups.iter().max_by_key(|backup| backup.begun_ms),
+        )),
         _ => None,
     };
+    let (lacks, remedy) = lacks.unzip();
+    let remedy = remedy.flatten().filter(|_| !is_behind && !shard.slots.is_empty());
     let (index, term) = end.unwrap_or((1, 1));
     write(replay, what, folder, LogIndex(index))?;
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
-    Ok(Restored { index, term, last_term, lacks, from_kept: kept.is_some() })
+    let pinned = remedy.and_then(|backup| pin(&vault, cluster_id, backup));
+    Ok(Restored { index, term, last_term, lacks, pinned, from_kept: kept.is_some() })
+}
+
+/// Keeps a backup that may have keys which the shard lacks: the next one, seconds later, could push it out.
+fn pin(vault: &Vault, cluster_id: &str, backup: &Manifest) -> Option<String> {
+    let name = pin_name(cluster_id, &backup.id);
+    // A store that takes nothing must not keep the shard away.
+    let pinned = vault.runtime.block_on(vault.store.put(&name, Vec::new()));
+    pinned.inspect_err(|error| tracing::warn!(%error, "a backup is not pinned")).ok()?;
+    Some(backup.id.clone())
 }
 
 /// What is wrong with the manifest of the last backup that was finished.
@@ -164,7 +185,7 @@ pub(crate) fn without_slots(
 ) -> anyhow::Result<Restored> {
     let (index, term) = (LogIndex(1), Term(1));
     write(Replay::new(Engine::new(empty)), what, folder, index)?;
-    Ok(Restored { index, term, last_term: term, lacks: None, from_kept: false })
+    Ok(Restored { index, term, last_term: term, lacks: None, pinned: None, from_kept: false })
 }
 
 fn write(mut replay: Replay, what: &Opening, folder: &Path, index: LogIndex) -> anyhow::Result<()> {

@@ -248,6 +248,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
                 days: settings.backup_keep_days,
                 weeks: settings.backup_keep_weeks,
                 months: settings.backup_keep_months,
+                moments: settings.backup_log_interval > 0,
             });
             sentinel.orders.store_manifest(&node, backup.clone(), *databases, keep).await?;
             Ok(Answer::ManifestStored)

@@ -190,9 +190,29 @@ async fn a_backup_from_the_future_does_not_push_the_others_out() {
         let name = manifest::manifest_name(CLUSTER, id);
         store.put(&name, backup.to_json().into_bytes()).await.unwrap();
     }
-    let keep = retention::Keep { days: 1, weeks: 0, months: 0 };
+    let keep = retention::Keep { days: 1, weeks: 0, months: 0, moments: false };
     let removed = retention::prune(&store, CLUSTER, &keep, 2 * DAY_MS).await.unwrap();
     assert_eq!(removed.backups, ["old"]);
+}
+
+#[tokio::test]
+async fn a_recent_log_keeps_its_backup_though_archiving_is_off() {
+    const DAY_MS: u64 = 86_400_000;
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let store = Store::open(&StoreConfig::new(url, "")).unwrap();
+    let (from_ms, until_ms) = (DAY_MS, DAY_MS + 9);
+    let piece =
+        Piece { first: 1, last: 9, before: 1, term: 1, from_ms, until_ms, sets_aside: false };
+    store.put(&format!("{}/{}", archive::folder(CLUSTER, 1), piece.name()), vec![0]).await.unwrap();
+    let keep = retention::Keep { days: 1, ..Default::default() };
+    for (day, gone) in [(1, vec![]), (2, vec![]), (3, vec!["2", "1"])] {
+        let backup = Manifest { id: day.to_string(), begun_ms: day * DAY_MS, ..manifest() };
+        let name = manifest::manifest_name(CLUSTER, &backup.id);
+        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
+        let removed = retention::prune(&store, CLUSTER, &keep, day * DAY_MS).await.unwrap();
+        assert_eq!(removed.backups, gone);
+    }
 }
 
 #[tokio::test]
@@ -221,7 +241,7 @@ async fn backups_of_another_founding_are_not_pushed_out() {
         let name = manifest::manifest_name(CLUSTER, id);
         store.put(&name, backup.to_json().into_bytes()).await.unwrap();
     }
-    let keep = retention::Keep { days: 1, weeks: 0, months: 0 };
+    let keep = retention::Keep { days: 1, weeks: 0, months: 0, moments: false };
     let removed = retention::prune(&store, CLUSTER, &keep, 3 * DAY_MS).await.unwrap();
     assert_eq!(removed.backups, ["old"]);
 }

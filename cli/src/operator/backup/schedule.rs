@@ -65,6 +65,7 @@ pub(super) async fn prune(
         days: settings.backup_keep_days,
         weeks: settings.backup_keep_weeks,
         months: settings.backup_keep_months,
+        moments: settings.backup_log_interval > 0,
     };
     let cluster_id = cluster.file()?.cluster_id;
     let now_ms = cluster.access()?.client().time_ms(now_ms()).await?;
