@@ -769,9 +769,6 @@ fn open_log(
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
     let stored = stored_replicas(&mut store).context("read the log")?;
-    // Old checkpoints go by what the log records, and the last process may have ended before it synced that.
-    store.write(&[], true).context("sync the log")?;
-    store.syncer().map_or(Ok(()), |mut syncer| syncer.sync()).context("sync the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
         for &(shard, number) in written {

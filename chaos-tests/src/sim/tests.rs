@@ -127,6 +127,12 @@ fn a_leaver_that_only_votes_stays_instead_of_one_that_does_not() {
     assert_eq!(run_caught(&plan, false).violation, None);
 }
 
+/// It is killed between the first write of a replica and its sync, and loses power just after its next start.
+#[test]
+fn a_node_syncs_its_log_before_it_records_what_is_there() {
+    assert_eq!(run_caught(&PlanKind::Moves.plan(1_799_036_700_056), false).violation, None);
+}
+
 /// Its node is drained. It has answered a deadly record, and leads again before the sentinels have recorded its vote.
 #[test]
 fn a_learner_that_leads_is_not_dropped() {

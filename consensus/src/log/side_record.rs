@@ -166,6 +166,12 @@ impl SideRecord {
         policy: SyncPolicy,
         log: &mut dyn LogStore,
     ) -> Result<(), LogError> {
+        // The last process may have ended between a write and its sync. This one goes by all that it finds: it records the
+        // groups, acknowledges their entries and removes old checkpoints.
+        match log.syncer() {
+            Some(mut syncer) => syncer.sync()?,
+            None => log.write(&[], true)?,
+        }
         let is_cut = self.is_cut(boot_id);
         let record = &mut self.record;
         self.cut_within_boot = is_cut && record.boot_id == boot_id;
@@ -479,6 +485,20 @@ mod tests {
         assert_eq!(decide(&side), Decision::Run);
         side.condemn(SHARD, RaftId(8)).unwrap();
         assert!(matches!(decide(&side), Decision::Amnesiac(_)));
+    }
+
+    #[test]
+    fn what_a_process_finds_in_the_log_outlasts_a_loss_of_power() {
+        let (dir, mut log) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+        open(dir.path(), "a", SyncPolicy::Always, &log);
+        let reset = Some(stored(1, 1).checkpoint);
+        let write = LogWrite { shard: SHARD, raft_id: RaftId(7), reset, ..LogWrite::default() };
+        // Killed before the sync.
+        log.write(&[write], false).unwrap();
+        open(dir.path(), "a", SyncPolicy::Always, &log);
+        log.crash(0);
+        let side = open(dir.path(), "b", SyncPolicy::Always, &log);
+        assert_eq!(side.decide(SHARD, RaftId(7), log.load(SHARD).unwrap().as_ref()), Decision::Run);
     }
 
     #[test]
