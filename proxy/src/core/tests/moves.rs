@@ -254,6 +254,21 @@ fn a_wait_that_is_under_way_when_a_rule_takes_its_key_elsewhere_is_ended() {
 }
 
 #[test]
+fn an_old_wait_follows_its_slot_to_a_shard_that_nobody_has_asked_since_its_failover() {
+    let (mut world, client, [key, _]) = resharding();
+    world.send(client, &format!("BLPOP {key} 0"));
+    let sent = world.received_one(0);
+    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
+    world.primary_is(2, 2, 2);
+    world.pass(11_000, &[0, 1, 2]);
+    commit(&mut world, &key);
+    world.pass(1_000, &[0, 1, 2]);
+    assert_eq!(world.told(client), "");
+    reply_to(&mut world, 2, &format!("BLPOP {key} 0"), "+it\r\n");
+    assert_eq!(world.told(client), "+it\r\n");
+}
+
+#[test]
 fn a_wait_whose_client_has_left_is_not_sent_again_after_a_move() {
     let (mut world, client, [key, _]) = resharding();
     world.send(client, &format!("BLPOP {key} 0"));

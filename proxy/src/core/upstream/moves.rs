@@ -51,6 +51,10 @@ impl Upstream {
                     self.requests.renew_tag(index);
                     let request = self.requests.get_mut(index);
                     (request.progress, request.lost) = (Progress::Waiting, 0);
+                    if request.was_blocked || request.long || self.steps.is_advancing(request) {
+                        // It has not waited for a primary so far. The new owner may count as silent only since nobody has asked it.
+                        request.received_us = self.now_us;
+                    }
                     self.move_to_shard(index, owner);
                 }
                 let request = self.requests.get_mut(index);
