@@ -3,6 +3,9 @@
 //! Holes that short values have left in the heap take no long ones, and no page can be given back while one value is left in
 //! it. All replicas would be killed for that at the same entry, and again at each replay of the log.
 //!
+//! Collections that have shrunk keep room too, up to several times what they take when they are loaded. That is counted, but only by
+//! who has it: a primary that has restarted lets in more than its followers can hold.
+//!
 //! The file is no checkpoint: nobody else learns of it, so it may be made between any two entries. To everybody else the
 //! executor is slow for a while. Followers go first, one at a time if there is room for that. A primary hands over to one that is through, and
 //! is a follower then; one that cannot lets its clients wait.
@@ -44,6 +47,7 @@ pub(super) struct Repack {
     packed: (u64, u64),
     /// The same when the allocator last had to look. Not all that is taken counts as growth.
     looked_at: (u64, u64),
+    density: Density,
     handed_over: Option<Instant>,
     /// When the last try failed, and what it had taken.
     failed: Option<(Instant, Duration)>,
@@ -55,11 +59,50 @@ impl Repack {
     /// The state is as dense as it gets.
     pub(super) fn note_packed(&mut self, engine: &Engine) {
         self.packed = (engine.growth(), engine.memory_used() as u64);
+        self.density.note_loaded(data_bytes(engine));
     }
 
     fn has_changed(&self, engine: &Engine) -> bool {
         let used = engine.memory_used() as u64;
         change(self.packed, (engine.growth(), used)) >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
+    }
+}
+
+/// Loading does not shrink what clients hold, and a primary may bear that beyond its share.
+fn data_bytes(engine: &Engine) -> u64 {
+    engine.memory_used().saturating_sub(engine.clients_memory()) as u64
+}
+
+/// Tells when a follower takes notably more than its primary would let in.
+#[derive(Default)]
+struct Density {
+    /// Of `maxmemory`.
+    share: Option<usize>,
+    /// The data may really take so much: they did when they were loaded, or the share has fallen below them.
+    bytes: u64,
+    /// Loading has shown that. Otherwise it is the least since the share has changed.
+    is_known: bool,
+}
+
+impl Density {
+    fn note(&mut self, used: u64, share: Option<usize>) {
+        if self.share != share {
+            *self = Self { share, bytes: used, is_known: false };
+        } else if !self.is_known {
+            self.bytes = self.bytes.min(used);
+        }
+    }
+
+    /// So bursts that the primary lets in, too, cost one repacking and not one each.
+    fn note_loaded(&mut self, used: u64) {
+        (self.bytes, self.is_known) = (used, true);
+    }
+
+    fn is_loose(&mut self, used: u64, share: Option<usize>) -> bool {
+        self.note(used, share);
+        share.map(|share| self.bytes.max(share as u64)).is_some_and(|dense| {
+            used.saturating_sub(dense) >= CHANGED_BYTES_MIN.max(dense / CHANGED_PART)
+        })
     }
 }
 
@@ -83,10 +126,16 @@ impl Executor {
         let now = (self.engine.growth(), self.shared.used_memory.load(Ordering::Relaxed));
         if change(self.repack.looked_at, now) >= self.node.memory_bytes / LOOK_EVERY_PART {
             self.repack.looked_at = now;
+            self.repack.density.note(data_bytes(&self.engine), self.memory.max());
             allocator::look();
         }
         let seen = || allocator::waste().filter(|_| self.repack.has_changed(&self.engine));
         if let Some(waste) = self.repack.imagined.or_else(seen) {
+            self.heed_waste(waste);
+        } else if let Some(waste) = allocator::nearness()
+            && !self.shared.is_leader()
+            && self.repack.density.is_loose(data_bytes(&self.engine), self.memory.max())
+        {
             self.heed_waste(waste);
         }
     }
@@ -131,7 +180,7 @@ impl Executor {
 
     fn repack(&mut self) {
         let (shard, node, begun) = (self.shared.shard, self.node.node, clock::instant());
-        tracing::warn!(%shard, "the heap has too many holes: the replica is repacked");
+        tracing::warn!(%shard, "deleted values have left too much room: the replica is repacked");
         self.replies.flush();
         crate::allocator::surges::hand_on();
         self.shared.loads.store(true, Ordering::Relaxed);
@@ -200,5 +249,26 @@ impl CheckpointOutlet for ScratchOutlet {
         {
             *file = Err(error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of each of these sizes in turn. All in MiB.
+    fn loose<const N: usize>(density: &mut Density, share: usize, used: [u64; N]) -> [bool; N] {
+        used.map(|used| density.is_loose(used << 20, Some(share << 20)))
+    }
+
+    #[test]
+    fn a_follower_far_beyond_its_share_is_loose_unless_its_data_take_that() {
+        let mut density = Density::default();
+        assert!(!density.is_loose(1 << 40, None));
+        assert_eq!(loose(&mut density, 160, [0, 179, 180]), [false, false, true]);
+        density.note_loaded(176 << 20);
+        assert_eq!(loose(&mut density, 160, [150, 197, 198]), [false, false, true], "a burst");
+        // The shard is split.
+        assert_eq!(loose(&mut density, 80, [160, 179, 70, 90]), [false, false, false, true]);
     }
 }
