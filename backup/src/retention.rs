@@ -15,7 +15,7 @@ const DAYS_BEFORE_MONDAY: u64 = 3;
 /// A backup without manifest that is older than a finished one of this age is not under way any more; nor is
 /// a restore after this time.
 const ABANDONED_AFTER_MS: u64 = DAY_MS;
-/// A backup from before most keys of a shard went stays this long: nobody may have wanted that.
+/// A backup from before most keys of a shard went, or before a recovery, stays this long: nobody may have wanted that.
 const BEFORE_LOSS_MS: u64 = 14 * DAY_MS;
 /// A daily backup may begin so much later than the one of another day.
 const LATE_MS: u64 = 5 * 60 * 1000;
@@ -89,7 +89,8 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     };
     let (days, weeks, months) =
         (last(keep.days, day), last(keep.weeks, week), last(keep.months, month));
-    let before_loss = before_loss(&newest_first);
+    let mut before_loss = before_loss(&newest_first);
+    before_loss.extend(around_breaks(&newest_first));
     let moments_ms = first_for_moments_ms(backups, keep);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
@@ -116,6 +117,16 @@ fn before_loss<'a>(newest_first: &[&'a Manifest]) -> BTreeSet<&'a str> {
     };
     let of_shards = newest.shards.iter().flat_map(|now| kept(&|it| Some(it.part(now.shard)?.keys)));
     of_shards.chain(kept(&|it| Some(it.keys()))).flatten().collect()
+}
+
+/// The last backup before each recent break in the cluster's history; and the first after it, by which that is known.
+fn around_breaks<'a>(newest_first: &[&'a Manifest]) -> Vec<&'a str> {
+    // One may have waited for that very recovery.
+    let is_recent =
+        |it: &Manifest| it.begun_ms.max(it.ended_ms) + BEFORE_LOSS_MS >= newest_first[0].begun_ms;
+    let pairs = newest_first.windows(2);
+    let breaks = pairs.filter(|pair| is_recent(pair[0]) && pair[0].breaks_with(pair[1]));
+    breaks.flatten().map(|backup| backup.id.as_str()).collect()
 }
 
 fn day(backup: &Manifest) -> u64 {
@@ -202,9 +213,9 @@ pub async fn prune(
     // Those of another founding were kept by its rules, and its log counts other entries.
     let newest = finished.iter().max_by_key(|backup| backup.begun_ms).cloned().unwrap_or_default();
     spared.extend(finished.extract_if(.., |backup| backup.is_foreign_to(&newest)));
-    // The archiving may be switched off for a while, as after a loss.
+    // The archiving may be switched off for a while, as after a loss. An error shows when the log is pruned.
     let since_ms = newest.begun_ms.saturating_sub(keep.days.saturating_mul(DAY_MS));
-    let moments = keep.moments || has_log_after(store, cluster_id, since_ms).await?;
+    let moments = keep.moments || has_log_after(store, cluster_id, since_ms).await.unwrap_or(true);
     let keep = &Keep { moments, ..*keep };
     let old =
         finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest.begun_ms);
@@ -327,12 +338,13 @@ mod tests {
     fn backup(day: u64, id: &str) -> Manifest {
         Manifest {
             format: FORMAT,
-            id: id.to_owned(),
+            id: format!("{id}-{}", day + 1),
             cluster_id: "0a".to_owned(),
             holdfast: String::new(),
             begun_ms: FRIDAY_MS + day * DAY_MS,
             ended_ms: 0,
             scheduled: true,
+            recoveries: 0,
             databases: 16,
             shards: Vec::new(),
         }
@@ -340,9 +352,9 @@ mod tests {
 
     /// One each day of January and February 2027.
     fn two_months() -> Vec<Manifest> {
-        let january = (0..31).map(|day| backup(day, &format!("202701{:02}T010000Z-1", day + 1)));
+        let january = (0..31).map(|day| backup(day, &format!("202701{:02}T010000Z", day + 1)));
         let february =
-            (0..28).map(|day| backup(31 + day, &format!("202702{:02}T010000Z-1", day + 1)));
+            (0..28).map(|day| backup(31 + day, &format!("202702{:02}T010000Z", day + 1)));
         january.chain(february).collect()
     }
 
@@ -397,6 +409,31 @@ mod tests {
         assert_eq!(kept(&backups[..25], nothing), ["0120", "0125"]);
         backups[10].shards[0].shard = 2;
         assert_eq!(kept(&backups[..11], nothing), ["0110", "0111"], "the shard was removed");
+    }
+
+    #[test]
+    fn the_last_one_before_a_recovery_or_an_earlier_state_stays_for_two_weeks() {
+        let (mut recovered, mut put_back) = (two_months(), two_months());
+        for day in 10..30 {
+            recovered[day].recoveries = 1;
+            put_back[day].id = format!("202701{}T010000Z-{}", day + 1, day - 3);
+        }
+        let keep = Keep { days: 1, ..Keep::default() };
+        for all in [recovered, put_back] {
+            // Pruned after each, as it happens.
+            let mut left = Vec::new();
+            for (day, backup) in all.into_iter().enumerate().take(30) {
+                left.push(backup);
+                let stay = kept(&left, keep);
+                left.retain(|backup| stay.contains(&backup.id[4..8].to_owned()));
+                match day {
+                    10 => assert_eq!(stay, ["0110", "0111"]),
+                    24 => assert_eq!(stay, ["0110", "0111", "0125"]),
+                    9 | 25.. => assert_eq!(stay.len(), 1),
+                    _ => {}
+                }
+            }
+        }
     }
 
     #[test]

@@ -153,13 +153,11 @@ impl Backups {
     pub(crate) async fn store_manifest(
         &self,
         node: &Arc<NodeShared>,
-        backup: v1::Backup,
-        databases: u32,
+        manifest: Manifest,
         keep: Option<v1::KeepBackups>,
         events: &mpsc::UnboundedSender<HostEvent>,
     ) -> Result<(), Status> {
         let config = self.config()?;
-        let manifest = manifest_of(to_hex(&node.cluster_id), backup, databases);
         let stored = async {
             let store = Store::open(config)?;
             store.finish_backup(&manifest).await.map(|()| store)
@@ -335,18 +333,25 @@ fn read_summary(path: &Path) -> anyhow::Result<CheckpointSummary> {
     Ok(CheckpointSummary::read(std::fs::File::open(path)?)?)
 }
 
-fn manifest_of(cluster_id: String, backup: v1::Backup, databases: u32) -> Manifest {
+pub(crate) fn manifest_of(
+    node: &NodeShared,
+    topology: &v1::Topology,
+    backup: v1::Backup,
+    databases: u32,
+) -> Manifest {
+    let recoveries = topology.shards.iter().filter_map(|shard| shard.recovery.as_ref());
     let ended_ms = backup.parts.iter().map(|part| part.stored_ms).max().unwrap_or_default();
     let mut shards: Vec<ShardPart> = backup.parts.into_iter().map(shard_part).collect();
     shards.sort_by_key(|part| part.shard);
     Manifest {
         format: FORMAT,
         id: backup.id,
-        cluster_id,
+        cluster_id: to_hex(&node.cluster_id),
         holdfast: env!("CARGO_PKG_VERSION").to_owned(),
         begun_ms: backup.begun_ms,
         ended_ms,
         scheduled: backup.due_ms != 0,
+        recoveries: recoveries.map(|recovery| recovery.number).sum(),
         databases,
         shards,
     }

@@ -205,9 +205,9 @@ impl NodeControl for Handlers {
         let request = request.into_inner();
         self.check(&request.secret)?;
         let backup = request.backup.ok_or_else(|| Status::invalid_argument("no backup"))?;
-        let (databases, keep) = (request.databases, request.keep);
-        let stored = self.backups.store_manifest(&self.node, backup, databases, keep, &self.events);
-        stored.await?;
+        let manifest =
+            backups::manifest_of(&self.node, &self.topology.borrow(), backup, request.databases);
+        self.backups.store_manifest(&self.node, manifest, request.keep, &self.events).await?;
         Ok(Response::new(v1::StoreManifestReply {}))
     }
 }
