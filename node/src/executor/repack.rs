@@ -87,7 +87,9 @@ struct Density {
 impl Density {
     fn note(&mut self, used: u64, share: Option<usize>) {
         if self.share != share {
-            *self = Self { share, bytes: used, is_known: false };
+            // What was loose stays so, however often the limit is set.
+            let most = self.share.map_or(used, |former| self.bytes.max(former as u64));
+            *self = Self { share, bytes: used.min(most), is_known: false };
         } else if !self.is_known {
             self.bytes = self.bytes.min(used);
         }
@@ -270,5 +272,6 @@ mod tests {
         assert_eq!(loose(&mut density, 160, [150, 197, 198]), [false, false, true], "a burst");
         // The shard is split.
         assert_eq!(loose(&mut density, 80, [160, 179, 70, 90]), [false, false, false, true]);
+        assert_eq!(loose(&mut density, 79, [90]), [true]);
     }
 }
