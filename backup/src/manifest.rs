@@ -28,9 +28,9 @@ pub struct Manifest {
     /// It was made without being asked for, and goes when it has had its time.
     #[serde(default)]
     pub scheduled: bool,
-    /// How often its shards had been recovered, restored or founded anew, all together.
+    /// The id of the last replica by which a shard was restored or founded anew, which only grow; 0: none is left.
     #[serde(default)]
-    pub recoveries: u64,
+    pub refounded_as: u64,
     /// Logical databases of the cluster.
     pub databases: u32,
     pub shards: Vec<ShardPart>,
@@ -140,11 +140,11 @@ impl Manifest {
         orders().all(Ordering::is_le) && orders().any(Ordering::is_lt) && !self.is_foreign_to(other)
     }
 
-    /// Whether what `earlier` has may have been lost before this one was made: by a recovery, or since the cluster was put back.
+    /// Whether what `earlier` has may have been lost before this one was made: with a shard's copies, or since the cluster was put back.
     pub fn breaks_with(&self, earlier: &Self) -> bool {
         // The sentinels count the backups.
         let number = |it: &Self| it.id.rsplit_once('-')?.1.parse::<u64>().ok();
-        self.recoveries != earlier.recoveries
+        self.refounded_as > earlier.refounded_as
             || number(self).zip(number(earlier)).is_some_and(|(own, other)| own <= other)
             || self
                 .shards
@@ -269,7 +269,7 @@ mod tests {
             begun_ms: 1,
             ended_ms: 2,
             scheduled: false,
-            recoveries: 0,
+            refounded_as: 0,
             databases: 16,
             shards: (1..).zip(slots).map(part).collect(),
         }

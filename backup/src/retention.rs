@@ -1,7 +1,7 @@
 //! Which backups have had their time.
 //!
 //! Days, weeks and months are counted by the backups that there are, not by a clock: as long as no new ones come,
-//! or if a clock goes wrong, nothing is removed. Those whose date is still to come stay, and do not count.
+//! or if a clock goes wrong, nothing is removed; only the stay of those around a loss ends by the clock. Those whose date is still to come stay, and do not count.
 
 use crate::archive::{self, Piece};
 use crate::error::BackupError;
@@ -75,7 +75,7 @@ pub fn read_name(cluster_id: &str, id: &str, now_ms: u64) -> String {
 }
 
 /// The scheduled backups that nothing keeps; never the newest of all.
-pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
+pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep, now_ms: u64) -> Vec<&'a Manifest> {
     let mut newest_first: Vec<&Manifest> = backups.iter().collect();
     newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.begun_ms));
     let scheduled = || newest_first.iter().filter(|backup| backup.scheduled);
@@ -90,7 +90,7 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep) -> Vec<&'a Manifest> {
     let (days, weeks, months) =
         (last(keep.days, day), last(keep.weeks, week), last(keep.months, month));
     let mut before_loss = before_loss(&newest_first);
-    before_loss.extend(around_breaks(&newest_first));
+    before_loss.extend(around_breaks(&newest_first, now_ms));
     let moments_ms = first_for_moments_ms(backups, keep);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
@@ -120,10 +120,9 @@ fn before_loss<'a>(newest_first: &[&'a Manifest]) -> BTreeSet<&'a str> {
 }
 
 /// The last backup before each recent break in the cluster's history; and the first after it, by which that is known.
-fn around_breaks<'a>(newest_first: &[&'a Manifest]) -> Vec<&'a str> {
-    // One may have waited for that very recovery.
-    let is_recent =
-        |it: &Manifest| it.begun_ms.max(it.ended_ms) + BEFORE_LOSS_MS >= newest_first[0].begun_ms;
+fn around_breaks<'a>(newest_first: &[&'a Manifest], now_ms: u64) -> Vec<&'a str> {
+    // One may have waited for that very recovery. And the two may leave no room for a newer one.
+    let is_recent = |it: &Manifest| it.begun_ms.max(it.ended_ms) + BEFORE_LOSS_MS >= now_ms;
     let pairs = newest_first.windows(2);
     let breaks = pairs.filter(|pair| is_recent(pair[0]) && pair[0].breaks_with(pair[1]));
     breaks.flatten().map(|backup| backup.id.as_str()).collect()
@@ -221,7 +220,7 @@ pub async fn prune(
         finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest.begun_ms);
     let old = old.map(|backup| backup.id.as_str()).max().unwrap_or_default();
     let abandoned = unfinished.iter().map(String::as_str).filter(|id| *id < old);
-    let expired = expired(&finished, keep).into_iter().map(|backup| backup.id.as_str());
+    let expired = expired(&finished, keep, now_ms).into_iter().map(|backup| backup.id.as_str());
     let (mut removed, mut failure) = (Removed::default(), None);
     for id in expired.chain(abandoned) {
         if !store.holds(cluster_id, id).await?.hold(now_ms) {
@@ -344,7 +343,7 @@ mod tests {
             begun_ms: FRIDAY_MS + day * DAY_MS,
             ended_ms: 0,
             scheduled: true,
-            recoveries: 0,
+            refounded_as: 0,
             databases: 16,
             shards: Vec::new(),
         }
@@ -359,7 +358,8 @@ mod tests {
     }
 
     fn kept(backups: &[Manifest], keep: Keep) -> Vec<String> {
-        let gone = expired(backups, &keep);
+        let now_ms = backups.iter().map(|backup| backup.begun_ms).max().unwrap();
+        let gone = expired(backups, &keep, now_ms);
         let kept = backups.iter().filter(|backup| !gone.contains(backup));
         kept.map(|backup| backup.id[4..8].to_owned()).collect()
     }
@@ -373,7 +373,7 @@ mod tests {
         assert_eq!(kept(&backups, keep), expected);
         // What is kept once is kept the next day too, when the others are gone.
         let gone: Vec<String> =
-            expired(&backups, &keep).iter().map(|backup| backup.id.clone()).collect();
+            expired(&backups, &keep, 0).iter().map(|backup| backup.id.clone()).collect();
         backups.retain(|backup| !gone.contains(&backup.id));
         assert_eq!(kept(&backups, keep), expected);
         assert_eq!(
@@ -415,11 +415,12 @@ mod tests {
     fn the_last_one_before_a_recovery_or_an_earlier_state_stays_for_two_weeks() {
         let (mut recovered, mut put_back) = (two_months(), two_months());
         for day in 10..30 {
-            recovered[day].recoveries = 1;
+            recovered[day].refounded_as = 1;
             put_back[day].id = format!("202701{}T010000Z-{}", day + 1, day - 3);
         }
         let keep = Keep { days: 1, ..Keep::default() };
         for all in [recovered, put_back] {
+            assert_eq!(expired(&all[9..11], &keep, FRIDAY_MS + 25 * DAY_MS), [&all[9]]);
             // Pruned after each, as it happens.
             let mut left = Vec::new();
             for (day, backup) in all.into_iter().enumerate().take(30) {

@@ -339,7 +339,8 @@ pub(crate) fn manifest_of(
     backup: v1::Backup,
     databases: u32,
 ) -> Manifest {
-    let recoveries = topology.shards.iter().filter_map(|shard| shard.recovery.as_ref());
+    let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
+    let refounded = replicas.filter(|replica| replica.origin.is_some());
     let ended_ms = backup.parts.iter().map(|part| part.stored_ms).max().unwrap_or_default();
     let mut shards: Vec<ShardPart> = backup.parts.into_iter().map(shard_part).collect();
     shards.sort_by_key(|part| part.shard);
@@ -351,7 +352,7 @@ pub(crate) fn manifest_of(
         begun_ms: backup.begun_ms,
         ended_ms,
         scheduled: backup.due_ms != 0,
-        recoveries: recoveries.map(|recovery| recovery.number).sum(),
+        refounded_as: refounded.map(|replica| replica.raft_id).max().unwrap_or(0),
         databases,
         shards,
     }

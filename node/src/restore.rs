@@ -61,6 +61,10 @@ pub(crate) fn run(
     let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard.id))?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
+    // An abandoned log is told of by `status`, and would be taken without a word if its backups were not seen.
+    if let Some(origin) = what.replica.origin.filter(|_| log.end().is_none()) {
+        leave_out_abandoned(&mut backups, shard.id, origin);
+    }
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
     let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
@@ -147,6 +151,16 @@ fn pin(vault: &Vault, cluster_id: &str, backup: &Manifest) -> Option<String> {
     let pinned = vault.runtime.block_on(vault.store.put(&name, Vec::new()));
     pinned.inspect_err(|error| tracing::warn!(%error, "a backup is not pinned")).ok()?;
     Some(backup.id.clone())
+}
+
+/// Those that are older than the last backup which the sentinels know, and yet further in the log: the cluster was put back since.
+fn leave_out_abandoned(backups: &mut Vec<Manifest>, shard: u32, origin: v1::ReplicaOrigin) {
+    let last = Some((origin.backup_term, origin.backup_index));
+    let end = |backup: &Manifest| backup.part(shard).map(|part| (part.term, part.index));
+    let named = backups.iter().filter(|backup| end(backup) == last);
+    if let Some(begun_ms) = named.map(|backup| backup.begun_ms).max() {
+        backups.retain(|backup| backup.begun_ms >= begun_ms || end(backup) <= last);
+    }
 }
 
 /// What is wrong with the manifest of the last backup that was finished.
@@ -244,6 +258,24 @@ mod tests {
         let is_behind = logs.map(|log| is_behind_backup(Some(origin), log));
         assert_eq!(is_behind, [true, true, true, false, false]);
         assert!(!is_behind_backup(Some(v1::ReplicaOrigin::default()), None));
+    }
+
+    #[test]
+    fn a_backup_from_before_the_cluster_was_put_back_does_not_win_by_its_log() {
+        let left = |backup_term, backup_index| {
+            let mut backups = [(1, 2), (2, 8), (3, 4), (4, 5)]
+                .map(|(begun_ms, term)| {
+                    let part =
+                        manifest::ShardPart { shard: 1, term, index: 9, ..Default::default() };
+                    Manifest { begun_ms, shards: vec![part], ..Default::default() }
+                })
+                .to_vec();
+            let origin = v1::ReplicaOrigin { backup_term, backup_index, ..Default::default() };
+            leave_out_abandoned(&mut backups, 1, origin);
+            backups.iter().map(|backup| backup.begun_ms).collect::<Vec<_>>()
+        };
+        assert_eq!(left(4, 9), [1, 3, 4], "the sentinels may not have heard of the last one");
+        assert_eq!(left(0, 0), [1, 2, 3, 4]);
     }
 
     #[test]

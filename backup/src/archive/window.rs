@@ -149,7 +149,7 @@ mod tests {
             begun_ms: 0,
             ended_ms: 0,
             scheduled: true,
-            recoveries: 0,
+            refounded_as: 0,
             databases: 16,
             shards: vec![part(1, first), part(2, second)],
         }

@@ -167,7 +167,7 @@ fn manifest() -> Manifest {
         begun_ms: 1,
         ended_ms: 2,
         scheduled: true,
-        recoveries: 0,
+        refounded_as: 0,
         databases: 16,
         shards: vec![part],
     }
