@@ -201,6 +201,26 @@ fn clients_are_told_the_save_points_that_hold() {
 }
 
 #[test]
+fn waitaof_confirms_no_fsync_that_is_not_known() {
+    use holdfast_proto::v1::PersistenceMode::{AofAlways, AofEverysec, Rdb};
+    for (mode, command, reply) in [
+        (AofAlways, "WAITAOF 1 1 0", "*2\r\n:1\r\n:1\r\n"),
+        (AofEverysec, "WAITAOF 1 1 100", "*2\r\n:0\r\n:0\r\n"),
+        (AofEverysec, "WAITAOF 0 1 0", "-ERR WAITAOF can confirm an fsync only"),
+        (Rdb, "WAITAOF 0 0 0", "*2\r\n:0\r\n:0\r\n"),
+        (Rdb, "WAITAOF 1 0 100", "-ERR WAITAOF cannot be used when numlocal"),
+    ] {
+        let mut topology = topology(1, "");
+        topology.spec.as_mut().unwrap().persistence = mode.into();
+        let mut world = World::with(topology);
+        let client = world.client();
+        world.send(client, command);
+        let told = world.told(client);
+        assert!(told.starts_with(reply), "{mode:?} {command}: {told}");
+    }
+}
+
+#[test]
 fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
     use holdfast_proto::internal::{CROSS_SLOT_COMMANDS, USER, token};
     let mut world = World::new(1);

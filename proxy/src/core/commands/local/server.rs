@@ -10,6 +10,7 @@ use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
+use holdfast_proto::v1::PersistenceMode;
 
 pub(super) fn accept(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::ok(out);
@@ -39,22 +40,39 @@ pub(super) fn wait(
     }
 }
 
+/// Only with `aof-always` is it known that what was acknowledged is synced. Otherwise nothing is confirmed.
 pub(super) fn waitaof(
     core: &mut WorkerCore,
     _: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let numbers = [1, 2, 3].map(|at| number::<i64>(request.arg(at)));
-    if numbers.contains(&None) {
+    let [Some(local), Some(replicas), Some(timeout)] =
+        [1, 2, 3].map(|at| number::<i64>(request.arg(at)))
+    else {
         return encode::error(out, respond::NOT_AN_INTEGER);
-    }
-    if numbers[2].is_some_and(|timeout| timeout < 0) {
+    };
+    if timeout < 0 {
         return encode::error(out, "ERR timeout is negative");
     }
+    let mode = core.topology.spec.as_ref().map(|spec| spec.persistence());
+    let is_synced = mode == Some(PersistenceMode::AofAlways);
+    if local > 0 && matches!(mode, Some(PersistenceMode::Rdb | PersistenceMode::None)) {
+        return encode::error(
+            out,
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        );
+    }
+    // Who waits without a timeout need not look at the numbers.
+    if !is_synced && timeout == 0 && (local > 0 || replicas > 0) {
+        return encode::error(
+            out,
+            "ERR WAITAOF can confirm an fsync only with persistence aof-always",
+        );
+    }
     encode::array(out, 2);
-    encode::integer(out, 1);
-    encode::integer(out, core.acknowledging_replicas());
+    encode::integer(out, is_synced.into());
+    encode::integer(out, if is_synced { core.acknowledging_replicas() } else { 0 });
 }
 
 impl WorkerCore {
