@@ -41,7 +41,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 /// The error for a write that a node has no memory to take just now.
-const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that its node has left: it is held four times on its way";
+const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that a node of its shard has left: it is held four times on its way";
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
@@ -468,7 +468,8 @@ impl<'a> Reader<'a> {
             && let bytes @ LONG_WRITE_BYTES.. =
                 RECORD_HEADER_LEN + weight(header.op, &record[RECORD_HEADER_LEN..])
         {
-            match admit_long_write((header.worker, header.slot, header.seq), bytes) {
+            let at_followers = stage.handle.shared.followers_memory.load(Ordering::Relaxed);
+            match admit_long_write((header.worker, header.slot, header.seq), bytes, at_followers) {
                 Admission::Now => {}
                 Admission::Later => {
                     self.refusals.refresh(&self.node.links);

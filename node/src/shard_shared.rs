@@ -88,6 +88,8 @@ pub(crate) struct ShardShared {
     pub(crate) has_turn: AtomicBool,
     /// By the consensus thread of a follower: so does another one, says the primary.
     pub(crate) another_loads: AtomicBool,
+    /// By the consensus thread of a primary: the least memory that its data leave to a follower's node.
+    pub(crate) followers_memory: AtomicU64,
     /// By the watchdog: its own load has waited for seconds.
     pub(crate) load_hangs: AtomicBool,
     /// By the executor: it needs a checkpoint, and the last attempt has failed.
@@ -246,6 +248,7 @@ impl ShardShared {
             awaits_turn: AtomicBool::new(false),
             has_turn: AtomicBool::new(false),
             another_loads: AtomicBool::new(false),
+            followers_memory: AtomicU64::new(u64::MAX),
             load_hangs: AtomicBool::new(false),
             fails_checkpoints: AtomicBool::new(false),
             misses_checkpoint: AtomicBool::new(false),

@@ -102,6 +102,11 @@ impl Registry {
         lock(&self.shards).values().cloned().collect()
     }
 
+    /// The memory that all replicas count as theirs.
+    pub(crate) fn used_memory(&self) -> u64 {
+        lock(&self.shards).values().map(|it| it.shared.used_memory.load(Ordering::Relaxed)).sum()
+    }
+
     /// Changes whenever a replica comes or goes.
     pub(crate) fn version(&self) -> usize {
         self.version.load(Ordering::Acquire)

@@ -473,6 +473,8 @@ bugs! {
         RepliesBeyondNode,
         /// Long writes are taken whatever memory is left for their copies.
         LongWritesBeyondNode,
+        /// Long writes are taken whatever the data of followers leave of their memory.
+        LongWritesBeyondFollower,
         /// A replica that has taken a wrong one's checkpoint votes like any other.
         CopyOfWrongVotes,
         /// After a restart a limit that was lowered counts as overrun.

@@ -29,6 +29,16 @@ pub(crate) enum Admission {
     Never,
 }
 
+/// Bytes of memory that a long write may take.
+#[derive(Clone, Copy)]
+pub(super) struct Left {
+    /// In this process, just now.
+    pub(super) here: u64,
+    /// What their data leave to the followers: their nodes may be smaller, or hold the same less densely. What passes
+    /// through them does not count, since they may be at writes that are long forgotten here.
+    pub(super) at_followers: u64,
+}
+
 /// A write, also when it is sent again: its lane, and its number there.
 pub(crate) type WriteName = (WorkerId, Slot, u64);
 
@@ -49,7 +59,7 @@ impl LongWrites {
         now: Duration,
         name: WriteName,
         bytes: u64,
-        left: u64,
+        left: Left,
     ) -> Admission {
         self.let_in.retain(|(shows_at, _)| now < *shows_at + PASSES_AFTER);
         self.first.take_if(|(first, at)| *first == name || now >= *at + COMES_AGAIN_WITHIN);
@@ -58,11 +68,13 @@ impl LongWrites {
             such.map(|(_, bytes)| bytes).sum()
         };
         let (needed, coming, shown) = (bytes * COPIES, sum(false), sum(true));
+        let there =
+            if bugs::active(Bug::LongWritesBeyondFollower) { u64::MAX } else { left.at_followers };
         if bugs::active(Bug::LongWritesBeyondNode) {
             Admission::Now
-        } else if needed > left + coming + shown {
+        } else if needed > there.min(left.here + coming + shown) {
             Admission::Never
-        } else if needed + coming > left || self.first.is_some() {
+        } else if needed + coming > there.min(left.here) || self.first.is_some() {
             self.first.get_or_insert((name, now));
             Admission::Later
         } else {
@@ -79,10 +91,22 @@ mod tests {
 
     /// Writes by their lengths, which tell them apart: when each comes, and what is left then.
     fn admitted<const N: usize>(writes: [(u64, u64, u64); N]) -> [Admission; N] {
+        admitted_with(u64::MAX, writes)
+    }
+
+    fn admitted_with<const N: usize>(
+        at_followers: u64,
+        writes: [(u64, u64, u64); N],
+    ) -> [Admission; N] {
         let mut all = LongWrites::new();
         writes.map(|(mib, ms, left_mib)| {
             let name = (WorkerId(1), Slot::default(), mib);
-            all.admit(Duration::from_millis(ms), name, mib << 20, left_mib << 20)
+            all.admit(
+                Duration::from_millis(ms),
+                name,
+                mib << 20,
+                Left { here: left_mib << 20, at_followers },
+            )
         })
     }
 
@@ -98,5 +122,11 @@ mod tests {
         let first = [(8, 0, 150), (45, 1, 150), (9, 2, 150), (45, 100, 150), (46, 101, 150)];
         assert_eq!(admitted(first), [Now, Later, Later, Now, Later]);
         assert_eq!(admitted([(8, 0, 150), (45, 1, 150), (9, 1100, 150)]), [Now, Later, Now]);
+    }
+
+    #[test]
+    fn a_long_write_has_to_fit_beside_the_data_of_the_followers() {
+        let writes = [(60, 0, 400), (50, 1, 400), (49, 2, 400), (49, 600, 250)];
+        assert_eq!(admitted_with(170 << 20, writes), [Never, Now, Later, Now]);
     }
 }

@@ -11,14 +11,14 @@ mod tops;
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
 pub(crate) use pressure::{
-    Waste, growth_bytes_max, is_near_limit, limit_bytes, nearness, note_repacked,
+    Waste, growth_bytes_max, is_near_limit, left_beside, limit_bytes, nearness, note_repacked,
     waiting_bytes_max, waste,
 };
 
 use crate::lock::lock;
 use holdfast_platform::memory::Pool;
 use holdfast_platform::{clock, random};
-use long_writes::{LongWrites, WriteName};
+use long_writes::{Left, LongWrites, WriteName};
 use pressure::{Level, Pressure};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -153,14 +153,14 @@ pub(crate) fn look() {
     }
 }
 
-/// For a write of so many bytes, which the process holds once already.
-pub(crate) fn admit_long_write(name: WriteName, bytes: usize) -> Admission {
+/// For a write of so many bytes, which the process holds once already. `at_followers`: the least of their [`left_beside`].
+pub(crate) fn admit_long_write(name: WriteName, bytes: usize, at_followers: u64) -> Admission {
     static LET_IN: Mutex<LongWrites> = Mutex::new(LongWrites::new());
     if WATCH.get().is_none() {
         return Admission::Now;
     }
     // Not by the watch: that is held while the heap is trimmed.
-    let left = Level::of(&Pool::find()).growth_bytes_max();
+    let left = Left { here: Level::of(&Pool::find()).growth_bytes_max(), at_followers };
     lock(&LET_IN).admit(clock::monotonic(), name, bytes as u64, left)
 }
 

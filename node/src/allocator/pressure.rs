@@ -74,6 +74,13 @@ pub(crate) fn limit_bytes() -> Option<u64> {
     Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
 }
 
+/// What [`growth_bytes_max`] would be if the process held nothing but so many bytes of data.
+pub(crate) fn left_beside(data_bytes: impl FnOnce() -> u64) -> Option<u64> {
+    let limit = limit_bytes()?;
+    let taken = data_bytes();
+    Some(Level { limit, taken, resident: taken }.growth_bytes_max())
+}
+
 /// After a trimming.
 pub(super) fn note_holes(level: Level, bytes: u64) {
     HAS_HOLES.store(bytes >= (level.resident / 7).max(level.limit / 32), Ordering::Relaxed);

@@ -293,6 +293,8 @@ impl Group {
         self.pacing.hear(&message);
         if message.kind == HEARTBEAT_RESPONSE {
             self.heirs.hear(now, from, message.loads);
+            self.heirs.hear_memory(now, from, message.memory_beside_data);
+            self.publish_followers_memory(now);
         }
         let shared = &self.handle.shared;
         if shared.loads.load(Ordering::Relaxed) {
@@ -335,6 +337,7 @@ impl Group {
         self.seen.tick(now, self.attempted());
         self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(now, &shell.node.room);
+        self.publish_followers_memory(now);
         self.drop_entries_beyond_memory(now, shell);
         self.drop_entries_beyond_index(now, shell);
         if self.handle.shared.standstill().is_some() {
@@ -612,6 +615,9 @@ impl Group {
                 HEARTBEAT_RESPONSE => {
                     Heard::from(&*self.handle.shared).tell(message);
                     message.loads = self.handle.shared.loads.load(Ordering::Relaxed);
+                    message.memory_beside_data =
+                        crate::allocator::left_beside(|| shell.node.shards.used_memory())
+                            .unwrap_or(0);
                     let applied = self.handle.shared.applied_index();
                     message.asks_again =
                         self.arrears.asks_again(now, applied, self.decided_within());

@@ -1,7 +1,8 @@
-//! What a primary knows of its followers beside their logs: which of them could not take over, or should not.
+//! What a primary knows of its followers beside their logs: which of them could not take over, or should not, and what memory they have.
 
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::RaftId;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A follower that has said nothing for so long may be gone for good.
@@ -15,6 +16,8 @@ const HAND_OVER_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Heirs {
     /// Followers whose last word was that they load their state, and when.
     loading: Vec<(RaftId, Duration)>,
+    /// What their data leave of their nodes' memory, and when they have said so.
+    memory: BTreeMap<RaftId, (u64, Duration)>,
     /// As the sentinels have said: their states are not the majority's.
     outvoted: Vec<RaftId>,
     /// While this replica loads its own: from when on it looks for an heir.
@@ -26,6 +29,17 @@ impl Heirs {
     pub(super) fn hear(&mut self, now: Duration, from: RaftId, loads: bool) {
         self.loading.retain(|(id, at)| *id != from && now < *at + SAID_FOR);
         self.loading.extend(loads.then_some((from, now)));
+    }
+
+    /// Also of an answer to a heartbeat; 0: not said.
+    pub(super) fn hear_memory(&mut self, now: Duration, from: RaftId, bytes: u64) {
+        self.memory.insert(from, (if bytes == 0 { u64::MAX } else { bytes }, now));
+    }
+
+    /// Of those that are there.
+    pub(super) fn least_memory(&mut self, now: Duration) -> u64 {
+        self.memory.retain(|_, (_, at)| now < *at + SAID_FOR);
+        self.memory.values().map(|(bytes, _)| *bytes).min().unwrap_or(u64::MAX)
     }
 
     /// At each tick. Nobody is served while a primary loads, and its disk may hang meanwhile.
@@ -88,5 +102,15 @@ mod tests {
         heirs.hear(SAID_FOR, b, true);
         heirs.hear(SAID_FOR, b, false);
         assert_eq!(seen(&heirs), [(true, false); 2]);
+    }
+
+    #[test]
+    fn the_follower_with_the_least_memory_counts_until_it_is_gone() {
+        let mut heirs = Heirs::default();
+        heirs.hear_memory(Duration::ZERO, RaftId(2), 100);
+        heirs.hear_memory(SAID_FOR / 2, RaftId(3), 200);
+        heirs.hear_memory(SAID_FOR / 2, RaftId(4), 0);
+        let least = [SAID_FOR / 2, SAID_FOR, 2 * SAID_FOR].map(|now| heirs.least_memory(now));
+        assert_eq!(least, [100, 200, u64::MAX]);
     }
 }

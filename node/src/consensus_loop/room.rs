@@ -196,6 +196,11 @@ impl Group {
         });
     }
 
+    /// For the links, which let long writes in.
+    pub(super) fn publish_followers_memory(&mut self, now: Duration) {
+        self.handle.shared.followers_memory.store(self.heirs.least_memory(now), Ordering::Relaxed);
+    }
+
     fn majority_has_room(&self, room: &Room, bytes: u64) -> bool {
         let own = (self.handle.shared.raft_id, room.longest_entry());
         let heard =
@@ -279,9 +284,7 @@ impl Group {
     /// read them: else each primary in turn would end at the try.
     pub(super) fn drop_entries_beyond_memory(&mut self, now: Duration, shell: &Shell) {
         let Some(long) = *lock(&self.handle.shared.long_entries) else { return };
-        let shards = shell.node.shards.all();
-        let data = shards.iter().map(|it| it.shared.used_memory.load(Ordering::Relaxed)).sum();
-        let is_urgent = !long.are_borne(shell.node.memory_bytes, data);
+        let is_urgent = !long.are_borne(shell.node.memory_bytes, shell.node.shards.used_memory());
         let checkpoint = LogIndex(self.replica.status().checkpoint_index);
         if long.last > checkpoint {
             if is_urgent && now >= self.disks.hurry_from {
