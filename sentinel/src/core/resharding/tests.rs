@@ -299,6 +299,27 @@ fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
 }
 
 #[test]
+fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
+    let mut view = cluster(2);
+    set(&mut view, "maxmemory", 200 * MIB);
+    topology_mut(&mut view).resharded_ms = 1_000;
+    topology_mut(&mut view).shards[0].slots[0].last = 16_382;
+    topology_mut(&mut view).shards[1].slots[0].first = 16_383;
+    let mut due = |mib: [u64; 2], seconds: u64| {
+        for status in view.nodes.values_mut().flat_map(|node| &mut node.replicas) {
+            status.used_memory = mib[status.shard as usize - 1] * MIB;
+        }
+        automatic(&view, seconds * 1_000).and_then(|due| due.order)
+    };
+    assert_eq!([due([85, 0], 30), due([75, 0], 90), due([100, 90], 90)], [None, None, None]);
+    assert_eq!(due([0, 85], 90), None, "the large key is back");
+    assert_eq!(
+        [due([85, 0], 90), due([0, 85], 3_601)],
+        [const { Some(Order::Rebalance(true)) }; 2]
+    );
+}
+
+#[test]
 fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
     use ReshardStep::{AbortMove, Begin, BeginMove, Commit, End, EndMove};
     let view = cluster(1);
