@@ -209,7 +209,9 @@ impl Executor {
     /// Says how much what is proposed from now on may add.
     fn limit_growth(&self, used: usize, excess: usize, of_clients: usize) {
         let grow_to = self.memory.max.map_or(0, |max| {
-            self.memory.ceiling.set(max.min(used.saturating_add(growth_bytes_max() as usize)));
+            let borne =
+                growth_bytes_max().min(self.shared.followers_memory.load(Ordering::Relaxed));
+            self.memory.ceiling.set(max.min(used.saturating_add(borne as usize)));
             // Earlier levels would stop scripts half-way for it.
             let is_overrun = self.memory.is_overrun(excess, nearness(), self.shared.is_serving())
                 || self.memory.is_flooded(of_clients, OVERRUN);
@@ -222,7 +224,7 @@ impl Executor {
                 // The limit is reached all the time; what comes goes beyond it for a moment.
                 _ => left.max(max / 2).max(GROWTH_MIN_EVICTING),
             };
-            self.engine.growth().saturating_add(growth_bytes_max().min(room as u64))
+            self.engine.growth().saturating_add(borne.min(room as u64))
         });
         self.shared.grow_to.store(grow_to, Ordering::Relaxed);
     }
