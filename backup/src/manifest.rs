@@ -28,12 +28,30 @@ pub struct Manifest {
     /// It was made without being asked for, and goes when it has had its time.
     #[serde(default)]
     pub scheduled: bool,
-    /// The id of the last replica by which a shard was restored or founded anew, which only grow; 0: none is left.
+    /// As they were when it was finished; empty: not known.
     #[serde(default)]
-    pub refounded_as: u64,
+    pub groups: Vec<Group>,
     /// Logical databases of the cluster.
     pub databases: u32,
     pub shards: Vec<ShardPart>,
+}
+
+/// The replicas of a shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    pub shard: u32,
+    /// Of any kind, so far.
+    pub recoveries: u64,
+    pub raft_ids: Vec<u64>,
+}
+
+impl Group {
+    /// Whether the shard was restored or founded anew since. A loss of power keeps its replicas, and to replace them is no recovery.
+    fn has_replaced(&self, earlier: &Self) -> bool {
+        self.shard == earlier.shard
+            && self.recoveries != earlier.recoveries
+            && !self.raft_ids.iter().any(|id| earlier.raft_ids.contains(id))
+    }
 }
 
 /// A checkpoint of one shard.
@@ -144,7 +162,7 @@ impl Manifest {
     pub fn breaks_with(&self, earlier: &Self) -> bool {
         // The sentinels count the backups.
         let number = |it: &Self| it.id.rsplit_once('-')?.1.parse::<u64>().ok();
-        self.refounded_as > earlier.refounded_as
+        self.groups.iter().any(|own| earlier.groups.iter().any(|it| own.has_replaced(it)))
             || number(self).zip(number(earlier)).is_some_and(|(own, other)| own <= other)
             || self
                 .shards
@@ -269,7 +287,7 @@ mod tests {
             begun_ms: 1,
             ended_ms: 2,
             scheduled: false,
-            refounded_as: 0,
+            groups: Vec::new(),
             databases: 16,
             shards: (1..).zip(slots).map(part).collect(),
         }

@@ -343,7 +343,7 @@ mod tests {
             begun_ms: FRIDAY_MS + day * DAY_MS,
             ended_ms: 0,
             scheduled: true,
-            refounded_as: 0,
+            groups: Vec::new(),
             databases: 16,
             shards: Vec::new(),
         }
@@ -414,8 +414,19 @@ mod tests {
     #[test]
     fn the_last_one_before_a_recovery_or_an_earlier_state_stays_for_two_weeks() {
         let (mut recovered, mut put_back) = (two_months(), two_months());
+        for (day, backup) in recovered.iter_mut().enumerate() {
+            // A loss of power, a move, a restore, and a move again.
+            let (recoveries, raft_id) = match day {
+                ..3 => (0, 1),
+                3..6 => (1, 1),
+                6..10 => (1, 2),
+                10..12 => (2, 3),
+                _ => (2, 4),
+            };
+            backup.groups =
+                vec![crate::manifest::Group { shard: 1, recoveries, raft_ids: vec![raft_id] }];
+        }
         for day in 10..30 {
-            recovered[day].refounded_as = 1;
             put_back[day].id = format!("202701{}T010000Z-{}", day + 1, day - 3);
         }
         let keep = Keep { days: 1, ..Keep::default() };

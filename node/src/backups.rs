@@ -339,8 +339,11 @@ pub(crate) fn manifest_of(
     backup: v1::Backup,
     databases: u32,
 ) -> Manifest {
-    let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
-    let refounded = replicas.filter(|replica| replica.origin.is_some());
+    let groups = topology.shards.iter().map(|shard| manifest::Group {
+        shard: shard.id,
+        recoveries: shard.recovery.as_ref().map_or(0, |recovery| recovery.number),
+        raft_ids: shard.replicas.iter().map(|replica| replica.raft_id).collect(),
+    });
     let ended_ms = backup.parts.iter().map(|part| part.stored_ms).max().unwrap_or_default();
     let mut shards: Vec<ShardPart> = backup.parts.into_iter().map(shard_part).collect();
     shards.sort_by_key(|part| part.shard);
@@ -352,7 +355,7 @@ pub(crate) fn manifest_of(
         begun_ms: backup.begun_ms,
         ended_ms,
         scheduled: backup.due_ms != 0,
-        refounded_as: refounded.map(|replica| replica.raft_id).max().unwrap_or(0),
+        groups: groups.collect(),
         databases,
         shards,
     }

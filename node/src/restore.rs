@@ -57,14 +57,11 @@ pub(crate) fn run(
     let all = vault.runtime.block_on(vault.store.all_manifests(cluster_id))?;
     let (damage, any_damage) = (damage_of_newest(&all), last_damage(&all));
     let mut backups: Vec<_> = all.into_iter().filter_map(|(_, found)| found.ok()).collect();
-    manifest::sort(&mut backups);
     let mut log = vault.runtime.block_on(vault.store.log_within_memory(cluster_id, shard.id))?;
     let archive = ShardArchive { objects: &vault, cluster_id, shard: shard.id };
     archive.keep_own(&founding_of(empty.hash_seed), &mut backups, &mut log);
-    // An abandoned log is told of by `status`, and would be taken without a word if its backups were not seen.
-    if let Some(origin) = what.replica.origin.filter(|_| log.end().is_none()) {
-        leave_out_abandoned(&mut backups, shard.id, origin);
-    }
+    let known = Known::of(shard.id, what.replica.origin);
+    known.put_in_order(&mut backups, &log);
     let (backup, chain, is_short) = archive.way_to_latest(&backups, &log);
     let part = backup.and_then(|backup| backup.part(shard.id));
     let end = chain.last().map(|last| (last.last, last.piece.term));
@@ -114,6 +111,11 @@ pub(crate) fn run(
         );
         Replay::new(Engine::new(empty))
     };
+    // One that names this replica was under way when the copy was lost.
+    let is_strange = |backup: &Manifest| {
+        let names_it = |group: &manifest::Group| group.raft_ids.contains(&what.replica.raft_id);
+        known.is_passed_by(backup) && !backup.groups.iter().any(names_it)
+    };
     // With the backup that may have what is missing.
     let lacks = match end {
         None => Some(("the store has nothing of it: it goes on empty", backups.last())),
@@ -131,6 +133,10 @@ pub(crate) fn run(
         _ if kept.is_none() && is_misdated(&backups) => Some((
             "the dates of its backups contradict their logs, which decide: if the cluster was put back, abandoned writes are back",
             backups.iter().max_by_key(|backup| backup.begun_ms),
+        )),
+        _ if kept.is_none() && chain.is_empty() && backup.is_some_and(is_strange) => Some((
+            "the sentinels do not know its backup: if the cluster ran on other folders when that was made, the present writes are missing",
+            known.backup(&backups),
         )),
         _ => None,
     };
@@ -153,13 +159,47 @@ fn pin(vault: &Vault, cluster_id: &str, backup: &Manifest) -> Option<String> {
     Some(backup.id.clone())
 }
 
-/// Those that are older than the last backup which the sentinels know, and yet further in the log: the cluster was put back since.
-fn leave_out_abandoned(backups: &mut Vec<Manifest>, shard: u32, origin: v1::ReplicaOrigin) {
-    let last = Some((origin.backup_term, origin.backup_index));
-    let end = |backup: &Manifest| backup.part(shard).map(|part| (part.term, part.index));
-    let named = backups.iter().filter(|backup| end(backup) == last);
-    if let Some(begun_ms) = named.map(|backup| backup.begun_ms).max() {
-        backups.retain(|backup| backup.begun_ms >= begun_ms || end(backup) <= last);
+/// The last backup of a shard that the sentinels know. That one is of the present history, whatever other ones have left in the store.
+struct Known {
+    shard: u32,
+    /// Term and index of its last entry.
+    end: Option<(u64, u64)>,
+}
+
+impl Known {
+    fn of(shard: u32, origin: Option<v1::ReplicaOrigin>) -> Self {
+        let origin = origin.filter(|it| it.backup_index > 0);
+        Self { shard, end: origin.map(|it| (it.backup_term, it.backup_index)) }
+    }
+
+    fn end_of(&self, backup: &Manifest) -> Option<(u64, u64)> {
+        backup.part(self.shard).map(|part| (part.term, part.index))
+    }
+
+    fn backup<'a>(&self, backups: &'a [Manifest]) -> Option<&'a Manifest> {
+        let same = backups.iter().filter(|it| self.end.is_some() && self.end_of(it) == self.end);
+        same.max_by_key(|it| it.begun_ms)
+    }
+
+    fn is_passed_by(&self, backup: &Manifest) -> bool {
+        self.end.is_some() && self.end_of(backup) > self.end
+    }
+
+    /// The oldest first, without those that were abandoned: they are further than this one, though it, or the log in an earlier
+    /// term, was stored after them.
+    fn put_in_order(&self, backups: &mut Vec<Manifest>, log: &ShardLog) {
+        let last = log.parts().pop();
+        // A log that goes further may be abandoned too, and would be taken without a word if its backups were not seen.
+        let is_last = last.is_none_or(|it| Some((it.piece.term, it.last)) <= self.end);
+        let known_ms = self.backup(backups).filter(|_| is_last).map_or(0, |it| it.begun_ms);
+        backups.retain(|backup| {
+            let term = self.end_of(backup).map_or(0, |(term, _)| term);
+            let is_before_log = last.is_some_and(|it| {
+                it.piece.term < term && backup.begun_ms.max(backup.ended_ms) < it.piece.until_ms
+            });
+            !(self.is_passed_by(backup) && (backup.begun_ms < known_ms || is_before_log))
+        });
+        manifest::sort(backups);
     }
 }
 
@@ -260,22 +300,51 @@ mod tests {
         assert!(!is_behind_backup(Some(v1::ReplicaOrigin::default()), None));
     }
 
+    /// Of backups by date and term, the dates in their order. The sentinels know the one of this term; the log has a term and a date.
+    fn in_order(backups: &[(u64, u64)], known: Option<u64>, log: Option<(u64, u64)>) -> Vec<u64> {
+        let backup = |&(begun_ms, term)| {
+            let part = manifest::ShardPart { shard: 1, term, index: 9, ..Default::default() };
+            Manifest {
+                id: format!("{begun_ms}"),
+                begun_ms,
+                shards: vec![part],
+                ..Default::default()
+            }
+        };
+        let piece = |(term, until_ms)| Piece {
+            first: 10,
+            last: 20,
+            before: term,
+            term,
+            from_ms: 1,
+            until_ms,
+            sets_aside: false,
+        };
+        let log = ShardLog { pieces: log.map(piece).into_iter().collect(), ..ShardLog::default() };
+        let mut backups = backups.iter().map(backup).collect();
+        Known { shard: 1, end: known.map(|term| (term, 9)) }.put_in_order(&mut backups, &log);
+        backups.iter().map(|backup| backup.begun_ms).collect()
+    }
+
     #[test]
     fn a_backup_from_before_the_cluster_was_put_back_does_not_win_by_its_log() {
-        let left = |backup_term, backup_index| {
-            let mut backups = [(1, 2), (2, 8), (3, 4), (4, 5)]
-                .map(|(begun_ms, term)| {
-                    let part =
-                        manifest::ShardPart { shard: 1, term, index: 9, ..Default::default() };
-                    Manifest { begun_ms, shards: vec![part], ..Default::default() }
-                })
-                .to_vec();
-            let origin = v1::ReplicaOrigin { backup_term, backup_index, ..Default::default() };
-            leave_out_abandoned(&mut backups, 1, origin);
-            backups.iter().map(|backup| backup.begun_ms).collect::<Vec<_>>()
-        };
-        assert_eq!(left(4, 9), [1, 3, 4], "the sentinels may not have heard of the last one");
-        assert_eq!(left(0, 0), [1, 2, 3, 4]);
+        let backups = [(1, 2), (2, 8), (3, 4), (4, 5)];
+        assert_eq!(in_order(&backups, Some(4), None), [1, 3, 4], "the last may be unheard of");
+        assert_eq!(
+            in_order(&backups, Some(4), Some((1, 1))),
+            [1, 3, 4],
+            "a log that was left over"
+        );
+        assert_eq!(in_order(&backups, Some(4), Some((8, 2))), [3, 4, 1, 2], "an abandoned log");
+        assert_eq!(in_order(&backups, None, None), [3, 4, 1, 2]);
+    }
+
+    #[test]
+    fn a_backup_of_a_term_that_the_later_log_has_not_reached_is_abandoned() {
+        let backups = [(1, 4), (5, 8)];
+        assert_eq!(in_order(&backups, Some(4), Some((6, 7))), [1]);
+        assert_eq!(in_order(&backups, Some(4), Some((6, 3))), [1, 5]);
+        assert_eq!(in_order(&backups, Some(8), Some((6, 7))), [1, 5]);
     }
 
     #[test]

@@ -149,7 +149,7 @@ mod tests {
             begun_ms: 0,
             ended_ms: 0,
             scheduled: true,
-            refounded_as: 0,
+            groups: Vec::new(),
             databases: 16,
             shards: vec![part(1, first), part(2, second)],
         }

@@ -167,7 +167,7 @@ fn manifest() -> Manifest {
         begun_ms: 1,
         ended_ms: 2,
         scheduled: true,
-        refounded_as: 0,
+        groups: Vec::new(),
         databases: 16,
         shards: vec![part],
     }
