@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::backups::unix_ms;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
+use crate::core::resharding::balancer::Balancer;
 use crate::core::resharding::weights::Weights;
 use crate::core::resharding::{load, plan};
 use crate::core::view::ClusterView;
@@ -99,32 +100,51 @@ async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result
     Ok(weights)
 }
 
-/// Begins a rebalance whenever one is due.
+/// Begins a rebalance whenever one is due, and gives one up that gets no further.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let mut balancer = Balancer::default();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if let Some(request) = due(&sentinel)
-            && let Err(reason) = begin(&sentinel, &request).await
-        {
+        let Some(now_ms) = leader_time_ms(&sentinel) else {
+            balancer = Balancer::default();
+            continue;
+        };
+        let gives_up = balancer.gives_up(sentinel.observer().view(), now_ms);
+        if gives_up {
+            let aborted = record(&sentinel, ReshardStep::Abort(())).await;
+            tracing::warn!(?aborted, "the automatic rebalance gets no further, and is given up");
+        } else if let Err(reason) = begin(&sentinel, &mut balancer).await {
             tracing::info!(reason, "no automatic rebalance begins");
         }
     }
 }
 
-fn due(sentinel: &Sentinel) -> Option<v1::ReshardRequest> {
-    let now_ms = unix_ms(sentinel).filter(|_| sentinel.group.published().leads)?;
-    plan::automatic(sentinel.observer().view(), now_ms)
+fn leader_time_ms(sentinel: &Sentinel) -> Option<u64> {
+    unix_ms(sentinel).filter(|_| sentinel.group.published().leads)
 }
 
-async fn begin(sentinel: &Sentinel, request: &v1::ReshardRequest) -> Result<(), String> {
-    let (view, weights) = survey(sentinel, is_by_load(request).then_some(LONG_LOOK)).await?;
-    let is_needless = is_by_load(request) && !load::is_strained(&view.topology.shards, &weights);
+fn due(sentinel: &Sentinel, balancer: &Balancer) -> Option<v1::ReshardRequest> {
+    let now_ms = leader_time_ms(sentinel)?;
+    balancer.due(sentinel.observer().view(), now_ms)
+}
+
+async fn begin(sentinel: &Sentinel, balancer: &mut Balancer) -> Result<(), String> {
+    let Some(request) = due(sentinel, balancer) else { return Ok(()) };
+    let (view, weights) = survey(sentinel, is_by_load(&request).then_some(LONG_LOOK)).await?;
+    let is_needless = is_by_load(&request) && !load::is_strained(&view.topology.shards, &weights);
     // It may have been switched off meanwhile.
-    if is_needless || due(sentinel).is_none() {
+    if is_needless || due(sentinel, balancer).is_none() {
         return Ok(());
     }
-    let Some(plan) = plan::plan(&view, request, &weights)? else { return Ok(()) };
-    let command = ReshardStep::Begin(plan).into();
+    let plan = plan::plan(&view, &request, &weights)?;
+    match plan.and_then(|plan| balancer.accept(&view, &weights, plan, request.nonce)) {
+        Some(plan) => record(sentinel, ReshardStep::Begin(plan)).await,
+        None => Ok(()),
+    }
+}
+
+async fn record(sentinel: &Sentinel, step: ReshardStep) -> Result<(), String> {
+    let command = step.into();
     if sentinel.awaits_operator(&command) {
         return Ok(());
     }

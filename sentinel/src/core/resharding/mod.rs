@@ -4,6 +4,7 @@
 //! [`Mover`] works them off, a few megabytes at a time; it carries the data of each such *move* from one primary to
 //! the other (`copy`). `metadata::resharding` records all that is decided.
 
+pub mod balancer;
 mod copy;
 pub mod drafts;
 mod ending;

@@ -15,7 +15,6 @@ use crate::core::metadata::command::PlacedShard;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
 use crate::core::placement::{Site, place_beside};
 use crate::core::quorum::Verdict;
-use crate::core::sites::size;
 use crate::core::view::ClusterView;
 
 const SHARDS_MAX: usize = 64;
@@ -23,13 +22,6 @@ const SHARDS_MAX: usize = 64;
 pub(super) const EVEN_PERCENT: i64 = 5;
 /// An automatic rebalance begins when one is so far from it, and by so many bytes; and not soon after the last.
 pub(super) const UNEVEN_PERCENT: u64 = 20;
-const UNEVEN_BYTES: u64 = 64 << 20;
-const HOUR_MS: u64 = 3_600_000;
-/// A shard with so much of its share of `maxmemory` is about to refuse writes. Uneven data are then spread however few they are.
-const TIGHT_PERCENT: u64 = 80;
-/// Instead of an hour, if it has notably more than its part of the slots: the last rebalance may have made room for a key that is gone.
-/// Not the other way round, or a queue that comes and goes would cost two reshardings and their backups each time.
-const TIGHT_PAUSE_MS: u64 = 60_000;
 
 /// Slots, each with its source and target.
 pub(super) type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
@@ -263,38 +255,4 @@ pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
         steps.push("atomic writes, transactions and scripts with keys on two shards are then refused with CROSSSLOT: see docs/multi-key.md".to_owned());
     }
     steps
-}
-
-/// The order for an automatic rebalance, if one may begin. Repair goes before balance, and bytes before load, which has
-/// yet to be measured ([`load::is_strained`]).
-pub fn automatic(view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest> {
-    let (topology, settings) = (&view.topology, view.topology.settings());
-    let hour = (unix_ms / HOUR_MS + 24 - settings.rebalance_from_hour) % 24;
-    let sizes: Vec<u64> = topology.shards.iter().map(|shard| size(view, shard)).collect();
-    let mean = sizes.iter().sum::<u64>().checked_div(sizes.len() as u64)?;
-    let share = settings.maxmemory / sizes.len() as u64;
-    let tight = topology
-        .shards
-        .iter()
-        .filter(|shard| share > 0 && size(view, shard) >= share / 100 * TIGHT_PERCENT);
-    let tight_slots = tight.map(|shard| SlotSet::of(&shard.slots).iter().count() as u64).max();
-    let many_slots = u64::from(SLOT_COUNT) / sizes.len() as u64 * (100 + UNEVEN_PERCENT) / 100;
-    let is_tight = tight_slots.is_some();
-    let borne = (mean * UNEVEN_PERCENT / 100).max(if is_tight { 0 } else { UNEVEN_BYTES });
-    let is_uneven = sizes.iter().any(|size| size.abs_diff(mean) > borne);
-    let pause_ms =
-        if is_uneven && tight_slots > Some(many_slots) { TIGHT_PAUSE_MS } else { HOUR_MS };
-    let is_allowed = settings.rebalance_rate > 0
-        && hour < settings.rebalance_hours
-        // Either way: the clocks may have been ahead.
-        && unix_ms.abs_diff(topology.resharded_ms) >= pause_ms;
-    let is_calm = obstacle(view).is_none()
-        && topology.nodes.iter().all(|node| serves(view, node) || !view.hosts(node.id()))
-        && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len());
-    (is_allowed && is_calm && sizes.len() > 1).then(|| v1::ReshardRequest {
-        order: Some(if is_uneven { Order::Rebalance(true) } else { Order::RebalanceLoad(true) }),
-        bytes_per_second: settings.rebalance_rate,
-        nonce: unix_ms,
-        ..Default::default()
-    })
 }

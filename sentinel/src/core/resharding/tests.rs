@@ -6,10 +6,11 @@ use holdfast_proto::ids::{NodeId, ProxyId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
+use super::balancer::Balancer;
 use super::drafts::Drafts;
 use super::ending;
 use super::load;
-use super::plan::{automatic, plan};
+use super::plan::plan;
 use super::weights::{Weights, first_part, obstacle};
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep};
 use crate::core::metadata::shards::even_slots;
@@ -278,7 +279,8 @@ fn a_move_is_small_but_has_a_slot() {
 #[test]
 fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
     let is_due = |view: &ClusterView, hour: u64| {
-        automatic(view, (24 + hour) * 3_600_000)
+        Balancer::default()
+            .due(view, (24 + hour) * 3_600_000)
             .is_some_and(|due| due.order == Some(Order::Rebalance(true)))
     };
     let mut view = cluster(2);
@@ -309,7 +311,7 @@ fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
         for status in view.nodes.values_mut().flat_map(|node| &mut node.replicas) {
             status.used_memory = mib[status.shard as usize - 1] * MIB;
         }
-        automatic(&view, seconds * 1_000).and_then(|due| due.order)
+        Balancer::default().due(&view, seconds * 1_000).and_then(|due| due.order)
     };
     assert_eq!([due([85, 0], 30), due([75, 0], 90), due([100, 90], 90)], [None, None, None]);
     assert_eq!(due([0, 85], 90), None, "the large key is back");
@@ -317,6 +319,56 @@ fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
         [due([85, 0], 90), due([0, 85], 3_601)],
         [const { Some(Order::Rebalance(true)) }; 2]
     );
+}
+
+/// Whether a rebalance that takes so many slots from shard 1 begins.
+fn begins(
+    balancer: &mut Balancer,
+    view: &ClusterView,
+    slots: u32,
+    unix_ms: u64,
+) -> Option<v1::Resharding> {
+    let transfers = vec![v1::SlotTransfer { from: 1, to: 2, first: 0, last: slots - 1, bytes: 0 }];
+    let resharding = v1::Resharding { transfers, ..Default::default() };
+    let plan = BeginResharding { resharding, ..Default::default() };
+    balancer.accept(view, &Weights::default(), plan, unix_ms).map(|plan| plan.resharding)
+}
+
+#[test]
+fn within_the_hour_slots_are_only_taken_back() {
+    let mut view = cluster(2);
+    topology_mut(&mut view).shards[0].slots[0].last = 16_382;
+    topology_mut(&mut view).shards[1].slots[0].first = 16_383;
+    let tries = [(8_000, 90_000), (15_000, 90_000), (100, 90_000), (15_000, 3_600_000)];
+    let begun =
+        tries.map(|(slots, ms)| begins(&mut Balancer::default(), &view, slots, ms).is_some());
+    assert_eq!(begun, [true, false, false, true]);
+}
+
+#[test]
+fn an_automatic_rebalance_that_is_held_up_makes_way_for_another() {
+    let (mut balancer, mut view, hour) = (Balancer::default(), cluster(2), 3_600_000);
+    let job = begins(&mut balancer, &view, 100, hour).unwrap();
+    set(&mut view, "maxmemory", 200 * MIB);
+    view.nodes.values_mut().for_each(|node| node.replicas[1].used_memory = 101 * MIB);
+    assert_eq!(begins(&mut balancer, &view, 100, hour), None, "its target is full");
+    let mut looks = |balancer: &mut Balancer, job: &v1::Resharding, from_s: u64| {
+        topology_mut(&mut view).resharding = Some(job.clone());
+        [0, 30, 60].map(|seconds| balancer.gives_up(&view, hour + (from_s + seconds) * 1_000))
+    };
+    let ordered = v1::Resharding { purpose: "rebalance".to_owned(), ..job.clone() };
+    assert_eq!(looks(&mut balancer, &ordered, 0), [false; 3]);
+    assert_eq!(
+        looks(&mut balancer, &v1::Resharding { paused: true, ..job.clone() }, 100),
+        [false; 3]
+    );
+    let mut ended = cluster(2);
+    topology_mut(&mut ended).resharded_ms = hour;
+    assert_eq!(looks(&mut balancer, &job, 200), [false, false, true]);
+    let replaced = [1_000_000, 300_000, 400_000]
+        .map(|ms| begins(&mut balancer, &ended, 100, hour + ms).is_some());
+    assert_eq!(replaced, [false, true, false], "soon, and once");
+    assert_eq!(looks(&mut balancer, &job, 3_810), [false, false, true], "once an hour");
 }
 
 #[test]

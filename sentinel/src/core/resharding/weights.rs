@@ -151,6 +151,11 @@ impl Weights {
         moves
     }
 
+    /// The move with which a transfer would begin.
+    pub(super) fn first_part(&self, transfer: &v1::SlotTransfer) -> v1::SlotTransfer {
+        first_part(transfer, &self.slots[transfer.first as usize..])
+    }
+
     /// Slots with their sources and targets, as ranges.
     pub(super) fn transfers(
         &self,
