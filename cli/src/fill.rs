@@ -7,7 +7,13 @@ use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
 use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{bail, ensure};
+use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
+use holdfast_proto::migration::SlotSet;
+use holdfast_proto::placement::{self, Placement};
+use holdfast_proto::slot::SLOT_COUNT;
+use holdfast_proto::v1;
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::time::Instant;
 
 pub(crate) const MARK: &str = "holdfast:restoring";
@@ -15,6 +21,9 @@ pub(crate) const MARK: &str = "holdfast:restoring";
 const BY: &str = "; run ";
 /// Behind that, before the backup of what the cluster had.
 const IN_PLACE_OF: &str = "; in place of backup ";
+
+/// The data of a cluster that was rebalanced around large keys fit only slots that lie as they did there.
+const MAKE_ROOM: &str = "Each shard has an equal share of maxmemory: raise that until all is loaded and `holdfast rebalance` has spread it";
 
 #[derive(Debug, thiserror::Error)]
 #[error("there is no room for it within maxmemory: {0} keys were evicted")]
@@ -80,7 +89,10 @@ pub(crate) async fn without_losses<T>(
         Err(_) => 0,
     };
     ensure!(evicted == 0, NoRoom(evicted));
-    Ok(loaded?.0)
+    match loaded {
+        Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
+        loaded => Ok(loaded?.0),
+    }
 }
 
 /// The same for a cluster that is in use, where evictions may be as usual: they are only counted.
@@ -155,6 +167,43 @@ pub(crate) async fn check_room(target: &Target, bytes: u64) -> anyhow::Result<()
     Ok(())
 }
 
+/// The same for each shard, by the keys of a file and the slots that the shards have now. Blocks.
+pub(crate) fn check_shares(
+    topology: &v1::Topology,
+    file: impl Read,
+    is_wanted: impl Fn(&FileKey) -> bool,
+) -> anyhow::Result<()> {
+    let divisor = topology.spec.as_ref().map_or(1, v1::ClusterSpec::memory_divisor);
+    let share = topology.settings().maxmemory / u64::from(divisor);
+    if share == 0 || topology.shards.len() == 1 {
+        return Ok(());
+    }
+    let rules = Placement::parse(placement::text_in(topology).unwrap_or_default())
+        .map_err(anyhow::Error::msg)?;
+    let (mut reader, mut slots) = (FileReader::open(file)?, vec![0; SLOT_COUNT.into()]);
+    while let Some(item) = reader.next_item()? {
+        if let FileItem::Key(key) = item
+            && is_wanted(&key)
+        {
+            slots[rules.slot_of(key.database as u16, key.name()).index()] +=
+                (key.name().len() + key.dump().len()) as u64;
+        }
+    }
+    for shard in &topology.shards {
+        let bytes: u64 = SlotSet::of(&shard.slots).iter().map(|slot| slots[slot.index()]).sum();
+        ensure!(
+            bytes <= share,
+            "there is no room for it: shard {} would get {bytes} bytes, and its share of maxmemory is {share}. {MAKE_ROOM}",
+            shard.id
+        );
+    }
+    Ok(())
+}
+
+fn is_out_of_memory(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains(": OOM ")
+}
+
 async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
     let mark = target.call(&["GET", MARK]).await?;
     Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
@@ -198,15 +247,29 @@ impl<'a> Mark<'a> {
                 "holdfast: what it had before the attempt that was cut off is in backup {earlier}"
             );
         }
+        // Who fills it with something else has to stop before it is emptied.
+        let mut is_fenced = true;
         let backup = claim::unless_suspended(async {
             if found.is_some() {
-                // Who fills it with something else has to stop before it is emptied.
-                target.call(&["APPEND", MARK, " "]).await?;
-                tokio::time::sleep(FENCE).await;
+                match target.call(&["APPEND", MARK, " "]).await {
+                    Ok(_) => tokio::time::sleep(FENCE).await,
+                    Err(error) if is_out_of_memory(&error) => is_fenced = false,
+                    Err(error) => return Err(error),
+                }
             }
             prepare.await
         })
         .await?;
+        if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
+            // The last attempt has left no room to change its mark, so the cluster is emptied twice.
+            target.call(&["FLUSHALL"]).await?;
+            target.call(&["SET", MARK, &format!("{found} ")]).await?;
+            let ((), suspended) = claim::noting_suspension(tokio::time::sleep(FENCE)).await;
+            ensure!(
+                !suspended,
+                "this command was suspended after it had emptied the cluster: give it again if it is still wanted"
+            );
+        }
         let backup = earlier.map_or(backup, str::to_owned);
         target.call(&["FLUSHALL"]).await?;
         Ok((Self::set(target, what, Some(&backup), false).await?, backup))

@@ -17,6 +17,7 @@ use holdfast_proto::parameters::ClusterSettings;
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::Seek;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -177,6 +178,17 @@ impl Filling<'_> {
     async fn replace(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
         let file = claim::unless_suspended(download::to_nameless_file(source, state)).await?;
         fill::check_room(&self.target, file.metadata()?.len()).await?;
+        let topology = self.cluster.access()?.topology().await?;
+        // What is due takes no room.
+        let due_ms = holdfast_platform::clock::wall_ms().saturating_sub(self.later_ms);
+        let checking = tokio::task::spawn_blocking(move || {
+            fill::check_shares(&topology, &file, |key| {
+                key.expires_ms.is_none_or(|ms| ms > due_ms)
+            })?;
+            (&file).rewind()?;
+            anyhow::Ok(file)
+        });
+        let file = claim::unless_suspended(async { checking.await? }).await?;
         let back_up = async {
             let former = create::make(self.cluster).await.context("back up what is there now")?;
             eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
