@@ -3,6 +3,7 @@
 //! The two states come from different objects, and mostly from different replicas. Equal digests prove both backups,
 //! the log between them, and the code that restores.
 
+use crate::archive::Part;
 use crate::rebuild::{Objects, ShardArchive, Vault};
 use crate::{Manifest, ShardPart};
 use anyhow::ensure;
@@ -54,6 +55,7 @@ fn prove(watched: &Watched<'_>, backup: &Manifest, part: &ShardPart) -> anyhow::
         archive.rebuild(before, &chain, |index, _, _| index > part.index || !watched.goes_on());
     let replay = match replay {
         Err(error) if error.downcast_ref().is_some_and(is_refusal) => return Ok(Proof::Loaded),
+        Err(_) if is_pruned(vault, backup, before, shard, &chain)? => return Ok(Proof::Loaded),
         replay => replay?,
     };
     ensure!(
@@ -62,6 +64,20 @@ fn prove(watched: &Watched<'_>, backup: &Manifest, part: &ShardPart) -> anyhow::
         backup.id
     );
     Ok(Proof::Compared)
+}
+
+/// Whether the way to a backup has been pruned since it was listed: the very backup that is drilled sets that off.
+fn is_pruned(
+    vault: &Vault,
+    backup: &Manifest,
+    before: Option<&Manifest>,
+    shard: u32,
+    chain: &[Part],
+) -> anyhow::Result<bool> {
+    let backups = vault.runtime.block_on(vault.store.manifests(&backup.cluster_id))?;
+    let log = vault.runtime.block_on(vault.store.log_within_memory(&backup.cluster_id, shard))?;
+    Ok(before.is_some_and(|before| backups.iter().all(|it| it.id != before.id))
+        || chain.first().is_some_and(|first| !log.pieces.contains(&first.piece)))
 }
 
 /// A log that is whole, and that no restore would go through, is no damage.

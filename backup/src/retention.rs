@@ -426,11 +426,13 @@ mod tests {
             backup.groups =
                 vec![crate::manifest::Group { shard: 1, recoveries, raft_ids: vec![raft_id] }];
         }
-        for day in 10..30 {
-            put_back[day].id = format!("202701{}T010000Z-{}", day + 1, day - 3);
+        for (day, backup) in put_back.iter_mut().enumerate().take(30).skip(10) {
+            backup.id = format!("202701{}T010000Z-{}", day + 1, day - 3);
         }
         let keep = Keep { days: 1, ..Keep::default() };
-        for all in [recovered, put_back] {
+        let mut removed = recovered.clone();
+        removed[10..].iter_mut().for_each(|backup| backup.groups[0].shard = 2);
+        for all in [recovered, put_back, removed] {
             assert_eq!(expired(&all[9..11], &keep, FRIDAY_MS + 25 * DAY_MS), [&all[9]]);
             // Pruned after each, as it happens.
             let mut left = Vec::new();

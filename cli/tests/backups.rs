@@ -597,7 +597,7 @@ async fn a_node_drills_a_backup_unasked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drill_gives_up_wherever_memory_runs_short() {
+async fn a_drill_gives_up_wherever_memory_runs_short_or_its_log_is_pruned() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
     json_or_nothing(&cluster.folder, &["parameters", "set", "backup-log-interval=1"]).await;
@@ -619,6 +619,20 @@ async fn a_drill_gives_up_wherever_memory_runs_short() {
     let all = looks.get();
     for short_at in [0, all / 4, all / 2, all - 1] {
         assert_eq!(drill(short_at), Proof::TooLarge, "at {short_at} of {all}");
+    }
+    let store = cluster.kill_all().join("backups").join(id);
+    let (log, away) = (store.join("log"), store.join("away"));
+    for pruned_at in (0..all).step_by(all / 32 + 1) {
+        looks.set(0);
+        let has_room = || {
+            if looks.replace(looks.get() + 1) == pruned_at {
+                std::fs::rename(&log, &away).unwrap();
+            }
+            true
+        };
+        tokio::task::block_in_place(|| drill::run(&vault, &backup, &backup.shards[0], &has_room))
+            .unwrap();
+        std::fs::rename(&away, &log).unwrap();
     }
 }
 
@@ -657,6 +671,38 @@ async fn what_cannot_be_restored_whole_is_not_restored() {
     let from = format!("file://{}/backups", folder.display());
     let error = refused(&folder, &["backup", "download", "--from", &from]).await;
     assert!(error.contains("several clusters"), "{error}");
+}
+
+#[tokio::test]
+async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(2, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "small", "1"]).await;
+    let small = json(&cluster.folder, &["backup", "create"]).await;
+    for number in 0..60 {
+        call(
+            &mut client,
+            &["SET", &format!("{{holdfast:restoring}}{number}"), &"x".repeat(100_000)],
+        )
+        .await;
+    }
+    call(&mut client, &["SET", "holdfast:restoring", "cut off"]).await;
+    let large = json(&cluster.folder, &["backup", "create"]).await;
+    json_or_nothing(&cluster.folder, &["parameters", "set", "maxmemory=8mb"]).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !format!("{:?}", client.call(&["APPEND", "holdfast:restoring", ""]).await).contains("OOM")
+    {
+        assert!(Instant::now() < deadline);
+    }
+    let status = json(&cluster.folder, &["status"]).await;
+    let [small, large, id] =
+        [&small["id"], &large["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
+    let error = refused(&cluster.folder, &["restore", "--replace", id, large]).await;
+    assert!(error.contains("would get"), "{error}");
+    assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["62"]);
+    json(&cluster.folder, &["restore", "--replace", id, small]).await;
+    assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["1"]);
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::drill::{self, Proof};
 use holdfast_backup::rebuild::{Objects as _, Vault};
-use holdfast_backup::{BackupError, ShardPart};
+use holdfast_backup::{BackupError, Manifest, ShardPart};
 use holdfast_engine::rdb;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, memory};
@@ -55,7 +55,18 @@ impl Backups {
 }
 
 fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
-    let manifest = vault.runtime.block_on(vault.store.manifest(cluster_id, backup))?;
+    let read = || vault.runtime.block_on(vault.store.manifest(cluster_id, backup));
+    let proof = prove_parts(vault, &read()?);
+    // Its successor may have come meanwhile. The sentinels ask again, for the newest.
+    if proof.is_err() && matches!(read(), Err(BackupError::Missing(_))) {
+        let reason = "the backup was removed during its drill".to_owned();
+        return Err(BackupError::Store { url: vault.store.url().to_owned(), reason }.into());
+    }
+    proof
+}
+
+fn prove_parts(vault: &Vault, manifest: &Manifest) -> anyhow::Result<()> {
+    let backup = &manifest.id;
     for part in &manifest.shards {
         let name = manifest.object_name(part);
         let keys = count_keys(vault.open(&name)?, memory::unused).with_context(|| name.clone())?;
@@ -63,7 +74,7 @@ fn prove(vault: &Vault, cluster_id: &str, backup: &str) -> anyhow::Result<()> {
             ensure!(keys == part.keys, "{name} has {keys} keys, not {}", part.keys);
         }
         let proof = if keys.is_some() && fits(part) {
-            drill::run(vault, &manifest, part, &has_room())?
+            drill::run(vault, manifest, part, &has_room())?
         } else {
             Proof::TooLarge
         };

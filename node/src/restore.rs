@@ -130,7 +130,7 @@ pub(crate) fn run(
             "its archived log does not lead from a backup to its end: later writes are missing, and any that a recovery gave up are back",
             None,
         )),
-        _ if kept.is_none() && is_misdated(&backups) => Some((
+        _ if kept.is_none() && is_misdated(&backups) && backup != known.backup(&backups) => Some((
             "the dates of its backups contradict their logs, which decide: if the cluster was put back, abandoned writes are back",
             backups.iter().max_by_key(|backup| backup.begun_ms),
         )),
