@@ -136,11 +136,9 @@ async fn begin(sentinel: &Sentinel, balancer: &mut Balancer) -> Result<(), Strin
     if is_needless || due(sentinel, balancer).is_none() {
         return Ok(());
     }
-    let plan = plan::plan(&view, &request, &weights)?;
-    match plan.and_then(|plan| balancer.accept(&view, &weights, plan, request.nonce)) {
-        Some(plan) => record(sentinel, ReshardStep::Begin(plan)).await,
-        None => Ok(()),
-    }
+    let Some(plan) = plan::plan(&view, &request, &weights)? else { return Ok(()) };
+    let plan = balancer.accept(&view, &weights, plan, request.nonce)?;
+    record(sentinel, ReshardStep::Begin(plan)).await
 }
 
 async fn record(sentinel: &Sentinel, step: ReshardStep) -> Result<(), String> {

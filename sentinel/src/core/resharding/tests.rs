@@ -300,75 +300,69 @@ fn an_automatic_rebalance_waits_for_its_hours_and_for_calm() {
     assert!(!is_due(&view, 0));
 }
 
-#[test]
-fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
+/// Two shards with so many MiB, of 100 each.
+fn filled(mib: [u64; 2]) -> ClusterView {
     let mut view = cluster(2);
     set(&mut view, "maxmemory", 200 * MIB);
-    topology_mut(&mut view).resharded_ms = 1_000;
-    topology_mut(&mut view).shards[0].slots[0].last = 16_382;
-    topology_mut(&mut view).shards[1].slots[0].first = 16_383;
-    let mut due = |mib: [u64; 2], seconds: u64| {
-        for status in view.nodes.values_mut().flat_map(|node| &mut node.replicas) {
-            status.used_memory = mib[status.shard as usize - 1] * MIB;
-        }
-        Balancer::default().due(&view, seconds * 1_000).and_then(|due| due.order)
-    };
-    assert_eq!([due([85, 0], 30), due([75, 0], 90), due([100, 90], 90)], [None, None, None]);
-    assert_eq!(due([0, 85], 90), None, "the large key is back");
-    assert_eq!(
-        [due([85, 0], 90), due([0, 85], 3_601)],
-        [const { Some(Order::Rebalance(true)) }; 2]
-    );
+    for status in view.nodes.values_mut().flat_map(|node| &mut node.replicas) {
+        status.used_memory = mib[status.shard as usize - 1] * MIB;
+    }
+    view
 }
 
-/// Whether a rebalance that takes so many slots from shard 1 begins.
-fn begins(
+/// A rebalance from shard 1 to shard 2.
+fn begun(
     balancer: &mut Balancer,
     view: &ClusterView,
-    slots: u32,
     unix_ms: u64,
-) -> Option<v1::Resharding> {
-    let transfers = vec![v1::SlotTransfer { from: 1, to: 2, first: 0, last: slots - 1, bytes: 0 }];
+) -> Result<v1::Resharding, String> {
+    let transfers = vec![v1::SlotTransfer { from: 1, to: 2, first: 0, last: 99, bytes: 0 }];
     let resharding = v1::Resharding { transfers, ..Default::default() };
     let plan = BeginResharding { resharding, ..Default::default() };
     balancer.accept(view, &Weights::default(), plan, unix_ms).map(|plan| plan.resharding)
 }
 
 #[test]
-fn within_the_hour_slots_are_only_taken_back() {
-    let mut view = cluster(2);
-    topology_mut(&mut view).shards[0].slots[0].last = 16_382;
-    topology_mut(&mut view).shards[1].slots[0].first = 16_383;
-    let tries = [(8_000, 90_000), (15_000, 90_000), (100, 90_000), (15_000, 3_600_000)];
-    let begun =
-        tries.map(|(slots, ms)| begins(&mut Balancer::default(), &view, slots, ms).is_some());
-    assert_eq!(begun, [true, false, false, true]);
+fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
+    let due = |mib, seconds: u64| {
+        Balancer::default().due(&filled(mib), seconds * 1_000).and_then(|due| due.order)
+    };
+    assert_eq!([due([85, 0], 30), due([75, 0], 90), due([100, 90], 90)], [None, None, None]);
+    assert_eq!(due([85, 0], 90), Some(Order::Rebalance(true)));
+}
+
+#[test]
+fn early_rebalances_come_less_and_less_often() {
+    let (mut balancer, mut view, mut minutes) = (Balancer::default(), filled([85, 0]), Vec::new());
+    for minute in 0..24 * 60 {
+        if balancer.due(&view, minute * 60_000).is_some() {
+            begun(&mut balancer, &view, minute * 60_000).unwrap();
+            topology_mut(&mut view).resharded_ms = minute * 60_000;
+            minutes.push(minute);
+        }
+    }
+    assert_eq!(minutes[..7], [1, 3, 7, 15, 31, 63, 123]);
+    assert!(minutes.len() <= 54, "{minutes:?}");
 }
 
 #[test]
 fn an_automatic_rebalance_that_is_held_up_makes_way_for_another() {
-    let (mut balancer, mut view, hour) = (Balancer::default(), cluster(2), 3_600_000);
-    let job = begins(&mut balancer, &view, 100, hour).unwrap();
-    set(&mut view, "maxmemory", 200 * MIB);
-    view.nodes.values_mut().for_each(|node| node.replicas[1].used_memory = 101 * MIB);
-    assert_eq!(begins(&mut balancer, &view, 100, hour), None, "its target is full");
-    let mut looks = |balancer: &mut Balancer, job: &v1::Resharding, from_s: u64| {
-        topology_mut(&mut view).resharding = Some(job.clone());
-        [0, 30, 60].map(|seconds| balancer.gives_up(&view, hour + (from_s + seconds) * 1_000))
+    let mut view = filled([85, 0]);
+    let job = begun(&mut Balancer::default(), &view, 0).unwrap();
+    assert!(begun(&mut Balancer::default(), &filled([200, 101]), 0).is_err(), "its target is full");
+    let mut looks = |job: v1::Resharding, slots_each_time: u32| {
+        topology_mut(&mut view).resharding = Some(job);
+        let mut balancer = Balancer::default();
+        [0, 30_000, 60_000].map(|ms| {
+            topology_mut(&mut view).resharding.as_mut().unwrap().transfers[0].first +=
+                slots_each_time;
+            balancer.gives_up(&view, ms)
+        })
     };
-    let ordered = v1::Resharding { purpose: "rebalance".to_owned(), ..job.clone() };
-    assert_eq!(looks(&mut balancer, &ordered, 0), [false; 3]);
-    assert_eq!(
-        looks(&mut balancer, &v1::Resharding { paused: true, ..job.clone() }, 100),
-        [false; 3]
-    );
-    let mut ended = cluster(2);
-    topology_mut(&mut ended).resharded_ms = hour;
-    assert_eq!(looks(&mut balancer, &job, 200), [false, false, true]);
-    let replaced = [1_000_000, 300_000, 400_000]
-        .map(|ms| begins(&mut balancer, &ended, 100, hour + ms).is_some());
-    assert_eq!(replaced, [false, true, false], "soon, and once");
-    assert_eq!(looks(&mut balancer, &job, 3_810), [false, false, true], "once an hour");
+    assert_eq!(looks(job.clone(), 0), [false, false, true]);
+    assert_eq!(looks(job.clone(), 1), [false; 3]);
+    assert_eq!(looks(v1::Resharding { paused: true, ..job.clone() }, 0), [false; 3]);
+    assert_eq!(looks(v1::Resharding { purpose: "rebalance".to_owned(), ..job }, 0), [false; 3]);
 }
 
 #[test]
