@@ -48,7 +48,8 @@ pub struct Group {
 impl Group {
     /// Whether the shard was restored or founded anew since. A loss of power keeps its replicas, and to replace them is no recovery.
     fn has_replaced(&self, earlier: &Self) -> bool {
-        self.recoveries != earlier.recoveries
+        self.shard == earlier.shard
+            && self.recoveries != earlier.recoveries
             && !self.raft_ids.iter().any(|id| earlier.raft_ids.contains(id))
     }
 }
@@ -161,12 +162,7 @@ impl Manifest {
     pub fn breaks_with(&self, earlier: &Self) -> bool {
         // The sentinels count the backups.
         let number = |it: &Self| it.id.rsplit_once('-')?.1.parse::<u64>().ok();
-        // What became of a shard before it was removed, nothing tells.
-        let is_gone = |former: &Group| {
-            let own = self.groups.iter().find(|own| own.shard == former.shard);
-            own.map_or(!self.groups.is_empty(), |own| own.has_replaced(former))
-        };
-        earlier.groups.iter().any(is_gone)
+        self.groups.iter().any(|own| earlier.groups.iter().any(|it| own.has_replaced(it)))
             || number(self).zip(number(earlier)).is_some_and(|(own, other)| own <= other)
             || self
                 .shards

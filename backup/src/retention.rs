@@ -432,7 +432,12 @@ mod tests {
         let keep = Keep { days: 1, ..Keep::default() };
         let mut removed = recovered.clone();
         removed[10..].iter_mut().for_each(|backup| backup.groups[0].shard = 2);
-        for all in [recovered, put_back, removed] {
+        assert_eq!(
+            kept(&removed[..12], keep).len(),
+            1,
+            "who scales daily has no room for two more each time"
+        );
+        for all in [recovered, put_back] {
             assert_eq!(expired(&all[9..11], &keep, FRIDAY_MS + 25 * DAY_MS), [&all[9]]);
             // Pruned after each, as it happens.
             let mut left = Vec::new();
