@@ -332,6 +332,13 @@ fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
 }
 
 #[test]
+fn shards_that_are_being_filled_one_by_one_are_left_alone() {
+    let (mut balancer, view) = (Balancer::default(), filled([85, 0]));
+    balancer.hear_of_filling(90_000);
+    assert_eq!([120_000, 150_000].map(|ms| balancer.due(&view, ms).is_some()), [false, true]);
+}
+
+#[test]
 fn early_rebalances_come_less_and_less_often() {
     let (mut balancer, mut view, mut minutes) = (Balancer::default(), filled([85, 0]), Vec::new());
     for minute in 0..24 * 60 {
