@@ -185,13 +185,15 @@ class Scripts(unittest.TestCase):
     def test_one_that_only_reads_is_killed(self):
         with cluster.client() as r:
             thread, replies = self.run_aside("EVAL_RO", "while true do end", 1, "key")
-            self.assertTrue(self.kill(r))
+            self.assertIs(self.kill(r), True)
             thread.join()
             self.assertRegex(str(replies[0]), "Script killed by user with SCRIPT KILL")
             self.assertRaisesRegex(redis.ResponseError, "NOTBUSY", r.script_kill)
 
-    def test_one_that_may_write_ends_by_itself(self):
+    # Named to come last: followers run it after their primary, and one that is handed the shard then says UNKILLABLE.
+    def test_one_that_writes_ends_by_itself(self):
         with cluster.client() as r:
+            r.delete("scripts:count")
             endless = "redis.call('incr', KEYS[1]) while true do end"
             thread, replies = self.run_aside("EVAL", endless, 1, "scripts:count")
             self.assertRegex(str(self.kill(r)), "^UNKILLABLE ")
