@@ -397,10 +397,48 @@ fn a_long_string_that_grows_counts_little_more_than_its_length() {
         let mut client = Client::new();
         client.run("SETRANGE s 19999999 x");
         client.run(command);
-        let usage = client.read(0, "MEMORY USAGE s").1;
-        let bytes: usize = usage.trim_start_matches(':').trim().parse().unwrap();
+        let bytes = usage_of(&mut client, "s");
         assert!((20_000_000..22_000_000).contains(&bytes), "{command}: {bytes}");
     }
+}
+
+#[test]
+fn a_string_that_was_loaded_grows_to_no_more_than_one_that_had_room() {
+    for len in [100, 3_000, 70_000, 600_000] {
+        let growing = ["APPEND s x".to_owned(), format!("SETBIT s {} 1", 8 * len)];
+        for command in growing {
+            let [stayed, restarted] = [false, true].map(|restarts| {
+                let mut client = Client::new();
+                client.run(&format!("SETRANGE s {} x", len * 6 / 10));
+                client.run(&format!("SETRANGE s {} x", len - 1));
+                if restarts {
+                    client.restart();
+                }
+                client.run(&command);
+                usage_of(&mut client, "s")
+            });
+            assert!(
+                restarted <= stayed && stayed < len * 9 / 8 + 200,
+                "{len}: {stayed} {restarted}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_sparse_hyperloglog_that_was_loaded_is_not_doubled() {
+    let mut client = Client::new();
+    let elements: String = (0..800).map(|number| format!(" {number}")).collect();
+    client.run(&format!("PFADD h{elements}"));
+    client.restart();
+    let loaded = usage_of(&mut client, "h");
+    client.run("PFADD h a b c d");
+    assert!(usage_of(&mut client, "h") < loaded * 5 / 4);
+}
+
+fn usage_of(client: &mut Client, key: &str) -> usize {
+    let usage = client.read(0, &format!("MEMORY USAGE {key}")).1;
+    usage.trim_start_matches(':').trim().parse().unwrap()
 }
 
 #[test]

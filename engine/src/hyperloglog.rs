@@ -15,6 +15,7 @@
 //! Redis's: which opcodes a change leaves, which neighbours are merged, when sparse becomes dense.
 //! The estimate is Ertl's ("New cardinality estimation algorithms for HyperLogLog sketches", 2017).
 
+use crate::value::string::make_room;
 use std::fmt::Write;
 
 /// Length of the header.
@@ -300,6 +301,7 @@ fn raise_sparse(
         return promote_and_raise(value, index, rank);
     }
     let end = (at + run.bytes).min(value.len());
+    make_room(value, value.len() - (end - at) + opcodes.len());
     value.splice(at..end, opcodes);
     merge_values(value, previous.map_or(HEADER_LEN, |previous| previous.at));
     invalidate(value);

@@ -6,8 +6,8 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::keyspace::NewExpiry;
 use crate::num::{self, LongDouble, int_arg};
+use crate::value::string::make_room;
 use crate::value::{StrRef, ValueRef};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -331,16 +331,6 @@ fn pairs<'a>(
 }
 
 // ---- changing ----------------------------------------------------------------------------------
-
-/// Before a string grows to `len` bytes. Its spare room counts towards `maxmemory`, so a long one is not doubled.
-pub(super) fn make_room(bytes: &mut Vec<u8>, len: usize) {
-    const STEP: usize = 1 << 20;
-    if len > bytes.capacity().max(STEP) && !bugs::active(Bug::LongStringsDouble) {
-        // One that is made at a stroke may never grow again.
-        let spare = if len / 2 > bytes.len() { 0 } else { STEP.max(len / 64) };
-        bytes.reserve_exact(len + spare - bytes.len());
-    }
-}
 
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (key, tail) = (args[1], args[2]);

@@ -19,6 +19,7 @@ pub(crate) mod record;
 pub(crate) mod seen;
 pub mod set;
 pub mod stream;
+pub(crate) mod string;
 pub mod zset;
 
 #[cfg(test)]
