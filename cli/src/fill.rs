@@ -288,7 +288,8 @@ impl<'a> Mark<'a> {
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
             // The last attempt has left no room to change its mark, so the cluster is emptied twice.
             target.call(&["FLUSHALL"]).await?;
-            let named = earlier.map_or(format!("{IN_PLACE_OF}{backup}"), |_| String::new());
+            let named =
+                if earlier.is_some() { String::new() } else { format!("{IN_PLACE_OF}{backup}") };
             target.call(&["SET", MARK, &format!("{found}{named} ")]).await?;
             let ((), suspended) = claim::noting_suspension(tokio::time::sleep(FENCE)).await;
             ensure!(

@@ -111,7 +111,7 @@ pub fn plan(
         }
         _ => return Err("this build does not know the order".to_owned()),
     };
-    let transfers = weights.transfers(&moves);
+    let transfers = weights.in_order(shards, &weights.transfers(&moves));
     let resharding = v1::Resharding {
         slots: moves.len() as u32,
         bytes: transfers.iter().map(|transfer| transfer.bytes).sum(),

@@ -50,7 +50,7 @@ fn planned(
     order: Order,
     first: &[u64],
 ) -> Result<Option<BeginResharding>, String> {
-    let mut weights = Weights::default();
+    let mut weights = Weights::new(view);
     let first: Vec<_> =
         first.iter().map(|&bytes| v1::SlotWeight { bytes, keys: 1, busy_us: 0 }).collect();
     let common_bytes =
@@ -167,6 +167,32 @@ fn a_target_evicts_for_a_move_only_if_the_whole_cache_is_nearly_full() {
         obstacle(&view, &part).is_some()
     });
     assert_eq!(waits, [true, false]);
+}
+
+#[test]
+fn a_shard_that_gives_and_takes_gives_first() {
+    let (view, mut weights) = (cluster(3), Weights::default());
+    let slot = v1::SlotWeight { bytes: 20_000, keys: 1, busy_us: 0 };
+    let reply = v1::OrderReply { weights: vec![slot; 1024], ..Default::default() };
+    let questions = Weights::questions(&view, false).unwrap();
+    questions.iter().filter(|it| it.shard.0 < 3).for_each(|it| weights.hear(it, &reply));
+    let order = |planned: &[(u32, u32, u64)]| -> Vec<u32> {
+        let transfer =
+            |(first, &(from, to, bytes))| v1::SlotTransfer { from, to, first, last: first, bytes };
+        let planned: Vec<_> = (0..).zip(planned).map(transfer).collect();
+        weights.in_order(&view.topology.shards, &planned).iter().map(|it| it.first).collect()
+    };
+    assert_eq!(order(&[(3, 2, 1), (2, 3, 22 * MIB), (1, 3, 21 * MIB)]), [1, 0, 2]);
+    assert_eq!(order(&[(1, 2, 50 * MIB), (2, 3, 50 * MIB)]), [1, 0]);
+    assert_eq!(order(&[(1, 3, MIB), (1, 2, MIB), (1, 4, MIB), (1, 3, MIB)]), [0, 1, 2, 3]);
+}
+
+#[test]
+fn empty_slots_do_not_outweigh_the_data_of_a_small_cluster() {
+    let mut view = cluster(3);
+    set(&mut view, "maxmemory", 90 * MIB);
+    let plan = planned(&view, Order::Rebalance(true), &[MIB; 30]).unwrap().unwrap();
+    assert!(plan.resharding.bytes >= 15 * MIB, "{}", plan.resharding.bytes);
 }
 
 #[test]

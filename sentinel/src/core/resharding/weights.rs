@@ -1,6 +1,6 @@
 //! How much slots hold, and what follows from it: which of them even the shards out, and how many make one move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use holdfast_proto::bugs::{self, Bug};
@@ -31,6 +31,8 @@ const EVALUATED_BYTES_MAX: u64 = 32 << 20;
 /// What the primaries have said.
 pub struct Weights {
     slots: Vec<v1::SlotWeight>,
+    /// [`SLOT_BYTES`], or less in a small cluster.
+    slot_bytes: u64,
     /// The most that a shard holds whatever its slots are, without scripts of EVAL.
     common_bytes: u64,
     /// Those.
@@ -41,6 +43,7 @@ impl Default for Weights {
     fn default() -> Self {
         Self {
             slots: vec![v1::SlotWeight::default(); SLOT_COUNT.into()],
+            slot_bytes: SLOT_BYTES,
             common_bytes: 0,
             evaluated_bytes: BTreeMap::new(),
         }
@@ -48,6 +51,15 @@ impl Default for Weights {
 }
 
 impl Weights {
+    /// Before any answer. Empty slots weigh an eighth of `maxmemory` at most, or moving those would pass for evening full shards out.
+    pub fn new(view: &ClusterView) -> Self {
+        let slot_bytes = match view.topology.settings().maxmemory {
+            0 => SLOT_BYTES,
+            limit => (limit / 8 / u64::from(SLOT_COUNT)).clamp(1, SLOT_BYTES),
+        };
+        Self { slot_bytes, ..Self::default() }
+    }
+
     /// What the primaries are to be asked: in parts, so that none keeps an executor for long.
     /// The error is a shard without one. `measure`: the load is wanted too.
     pub fn questions(view: &ClusterView, measure: bool) -> Result<Vec<NodeOrder>, ShardId> {
@@ -111,7 +123,7 @@ impl Weights {
     }
 
     fn weight(&self, slot: Slot) -> i64 {
-        (self.bytes(slot) + SLOT_BYTES) as i64
+        (self.bytes(slot) + self.slot_bytes) as i64
     }
 
     pub(super) fn of_shard(&self, shard: &v1::ShardInfo) -> i64 {
@@ -178,6 +190,40 @@ impl Weights {
             }
         }
         transfers
+    }
+
+    /// They are carried out one by one, and one waits while its target is full. So a shard that both gives and takes is to give
+    /// first, and of several such the emptiest takes first. Otherwise they go by their slots.
+    pub(super) fn in_order(
+        &self,
+        shards: &[v1::ShardInfo],
+        transfers: &[v1::SlotTransfer],
+    ) -> Vec<v1::SlotTransfer> {
+        let mut held: BTreeMap<ShardId, i64> =
+            shards.iter().map(|shard| (shard.id(), self.bytes_of(shard) as i64)).collect();
+        let mut to_give: BTreeMap<ShardId, usize> = BTreeMap::new();
+        let mut to_take: BTreeMap<ShardId, VecDeque<v1::SlotTransfer>> = BTreeMap::new();
+        for transfer in transfers {
+            *to_give.entry(transfer.from()).or_default() += 1;
+            to_take.entry(transfer.to()).or_default().push_back(*transfer);
+        }
+        std::iter::from_fn(|| {
+            let rank = |next: &v1::SlotTransfer| {
+                let gives = to_give.get(&next.to()).is_some_and(|left| *left > 0);
+                (gives.then(|| held[&next.to()] + next.bytes as i64), next.first)
+            };
+            let queues = to_take.values_mut().filter(|queue| !queue.is_empty());
+            let next = queues.min_by_key(|queue| rank(&queue[0]))?.pop_front()?;
+            *to_give.entry(next.from()).or_default() -= 1;
+            *held.entry(next.from()).or_default() -= next.bytes as i64;
+            *held.entry(next.to()).or_default() += next.bytes as i64;
+            Some(next)
+        })
+        .collect()
+    }
+
+    fn bytes_of(&self, shard: &v1::ShardInfo) -> u64 {
+        SlotSet::of(&shard.slots).iter().map(|slot| self.bytes(slot)).sum()
     }
 }
 
