@@ -92,8 +92,11 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep, now_ms: u64) -> Vec<&'a
     let mut before_loss = before_loss(&newest_first);
     before_loss.extend(around_breaks(&newest_first, now_ms));
     let moments_ms = first_for_moments_ms(backups, keep);
+    let newest_ms = newest_first.first().map_or(0, |backup| backup.begun_ms);
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
+            // A mistaken deletion may cause a rebalance, and that a backup, within a minute.
+            || (keep.days > 0 && backup.begun_ms + DAY_MS - LATE_MS > newest_ms)
             || backup.begun_ms >= moments_ms
             || before_loss.contains(backup.id.as_str())
             || (weeks.contains(&week(backup)) && is_first_of(backup, week))
@@ -389,6 +392,15 @@ mod tests {
         assert_eq!(kept(&backups, nothing), ["0228"]);
         backups[7].scheduled = false;
         assert_eq!(kept(&backups, nothing), ["0108", "0228"]);
+    }
+
+    #[test]
+    fn the_backup_after_a_rebalance_does_not_displace_the_daily_one() {
+        let (mut backups, keep) = (two_months(), Keep { days: 1, ..Keep::default() });
+        // Ten minutes after midnight.
+        backups[1].begun_ms -= 50 * 60 * 1000;
+        assert_eq!(kept(&backups[..2], keep), ["0101", "0102"]);
+        assert_eq!(kept(&backups[..3], keep), ["0103"]);
     }
 
     #[test]

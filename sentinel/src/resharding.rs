@@ -33,10 +33,6 @@ pub(crate) async fn make_plan(
     sentinel: &Sentinel,
     request: &v1::ReshardRequest,
 ) -> Result<Option<BeginResharding>, String> {
-    if let Some(Order::Filling(_)) = request.order {
-        hear_of_filling(sentinel);
-        return Ok(None);
-    }
     if let Some(Order::ApplyPlan(id)) = request.order {
         let (view, weights) = survey(sentinel, None).await?;
         let mut plan = sentinel.drafts().find(clock::monotonic(), &view, id)?;
@@ -95,7 +91,7 @@ async fn measure(
 
 /// The error is a shard that does not tell.
 async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result<Weights, ShardId> {
-    let mut weights = Weights::new(view);
+    let mut weights = Weights::default();
     for question in Weights::questions(view, measure)? {
         let addr = sentinel.addressee(question.node).ok_or(question.shard)?;
         let reply = sentinel.orders.order(&addr, &question).await.ok().filter(|reply| reply.done);
@@ -106,27 +102,20 @@ async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result
 
 /// Begins a rebalance whenever one is due, and gives one up that gets no further.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let mut balancer = Balancer::default();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(now_ms) = leader_time_ms(&sentinel) else {
-            *sentinel.balancer() = Balancer::default();
-            // Should it come to lead, a restore needs a moment to tell it.
-            hear_of_filling(&sentinel);
+            balancer = Balancer::default();
             continue;
         };
-        let gives_up = sentinel.balancer().gives_up(sentinel.observer().view(), now_ms);
+        let gives_up = balancer.gives_up(sentinel.observer().view(), now_ms);
         if gives_up {
             let aborted = record(&sentinel, ReshardStep::Abort(())).await;
             tracing::warn!(?aborted, "the automatic rebalance gets no further, and is given up");
-        } else if let Err(reason) = begin(&sentinel).await {
+        } else if let Err(reason) = begin(&sentinel, &mut balancer).await {
             tracing::info!(reason, "no automatic rebalance begins");
         }
-    }
-}
-
-fn hear_of_filling(sentinel: &Sentinel) {
-    if let Some(now_ms) = unix_ms(sentinel) {
-        sentinel.balancer().hear_of_filling(now_ms);
     }
 }
 
@@ -134,21 +123,21 @@ fn leader_time_ms(sentinel: &Sentinel) -> Option<u64> {
     unix_ms(sentinel).filter(|_| sentinel.group.published().leads)
 }
 
-fn due(sentinel: &Sentinel) -> Option<v1::ReshardRequest> {
+fn due(sentinel: &Sentinel, balancer: &Balancer) -> Option<v1::ReshardRequest> {
     let now_ms = leader_time_ms(sentinel)?;
-    sentinel.balancer().due(sentinel.observer().view(), now_ms)
+    balancer.due(sentinel.observer().view(), now_ms)
 }
 
-async fn begin(sentinel: &Sentinel) -> Result<(), String> {
-    let Some(request) = due(sentinel) else { return Ok(()) };
+async fn begin(sentinel: &Sentinel, balancer: &mut Balancer) -> Result<(), String> {
+    let Some(request) = due(sentinel, balancer) else { return Ok(()) };
     let (view, weights) = survey(sentinel, is_by_load(&request).then_some(LONG_LOOK)).await?;
     let is_needless = is_by_load(&request) && !load::is_strained(&view.topology.shards, &weights);
     // It may have been switched off meanwhile.
-    if is_needless || due(sentinel).is_none() {
+    if is_needless || due(sentinel, balancer).is_none() {
         return Ok(());
     }
     let Some(plan) = plan::plan(&view, &request, &weights)? else { return Ok(()) };
-    let plan = sentinel.balancer().accept(&view, &weights, plan, request.nonce)?;
+    let plan = balancer.accept(&view, &weights, plan, request.nonce)?;
     record(sentinel, ReshardStep::Begin(plan)).await
 }
 

@@ -19,7 +19,6 @@ use crate::core::backups::Conductor;
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Delivery, Effect, Input, NodeOrder, Observer, ObserverConfig};
-use crate::core::resharding::balancer::Balancer;
 use crate::core::resharding::drafts::Drafts;
 use crate::group::MetadataGroup;
 use crate::orders::{Addressee, Orders};
@@ -64,7 +63,6 @@ pub(crate) struct Sentinel {
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
     drafts: Mutex<Drafts>,
-    balancer: Mutex<Balancer>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
     counters: Mutex<Counters>,
@@ -89,7 +87,6 @@ impl Sentinel {
             conductor: Mutex::default(),
             archivist: Mutex::default(),
             drafts: Mutex::default(),
-            balancer: Mutex::default(),
             cluster_id,
             orders,
             config,
@@ -121,11 +118,6 @@ impl Sentinel {
 
     pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
         lock(&self.drafts)
-    }
-
-    /// To be taken before the observer.
-    pub(crate) fn balancer(&self) -> MutexGuard<'_, Balancer> {
-        lock(&self.balancer)
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {

@@ -23,8 +23,6 @@ const TIGHT_PAUSE_MS: u64 = 60_000;
 const EARLY_COUNTS_MS: u64 = 3 * HOUR_MS;
 /// A plan that has got no further for so long is given up: the data have overtaken it, and while it is there no other one can begin.
 const HELD_MS: u64 = 45_000;
-/// For so long the word holds that shards are being filled.
-const FILLING_MS: u64 = 45_000;
 /// Before the purpose of a resharding that nobody has asked for.
 const AUTOMATIC: &str = "automatic ";
 
@@ -35,17 +33,9 @@ pub struct Balancer {
     held: Option<((u64, u32), u64)>,
     /// When those began that came within an hour of another resharding.
     early_ms: Vec<u64>,
-    /// When it was last said that shards are being filled.
-    filling_ms: Option<u64>,
 }
 
 impl Balancer {
-    /// A restore fills one shard after the other. They only look uneven meanwhile: slots that were moved to an empty one would take
-    /// the room of what is still to come.
-    pub fn hear_of_filling(&mut self, unix_ms: u64) {
-        self.filling_ms = Some(unix_ms);
-    }
-
     /// Whether the resharding that is under way is to be aborted now.
     pub fn gives_up(&mut self, view: &ClusterView, unix_ms: u64) -> bool {
         let job = view.topology.resharding.as_ref();
@@ -75,9 +65,7 @@ impl Balancer {
         let borne = (mean * UNEVEN_PERCENT / 100).max(if is_tight { 0 } else { UNEVEN_BYTES });
         let is_uneven = sizes.iter().any(|size| size.abs_diff(mean) > borne);
         let pause_ms = if is_tight && is_uneven { self.tight_pause_ms(unix_ms) } else { HOUR_MS };
-        let is_allowed = is_its_hour(view, unix_ms)
-            && rested_ms(view, unix_ms) >= pause_ms
-            && self.filling_ms.is_none_or(|ms| unix_ms.abs_diff(ms) >= FILLING_MS);
+        let is_allowed = is_its_hour(view, unix_ms) && rested_ms(view, unix_ms) >= pause_ms;
         let is_calm = plan::obstacle(view).is_none()
             && topology.nodes.iter().all(|node| plan::serves(view, node) || !view.hosts(node.id()))
             && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len());
