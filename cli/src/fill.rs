@@ -12,19 +12,15 @@ use holdfast_proto::migration::SlotSet;
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
-use holdfast_proto::v1::reshard_request::Order;
 use std::collections::BTreeSet;
 use std::io::Read;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-pub(crate) const MARK: &str = "holdfast:restoring";
+pub(crate) const MARK: &str = holdfast_proto::migration::RESTORE_MARK;
 /// In the mark, between what fills the cluster and who does it.
 const BY: &str = "; run ";
 /// Behind that, before the backup of what the cluster had.
 const IN_PLACE_OF: &str = "; in place of backup ";
-
-/// The sentinels forget within a minute that the cluster is being filled.
-const TELL_EVERY: Duration = Duration::from_secs(5);
 
 /// The data of a cluster that was rebalanced around large keys fit only slots that lie as they did there.
 const MAKE_ROOM: &str = "Each shard has an equal share of maxmemory: raise that until all is loaded and `holdfast rebalance` has spread it";
@@ -107,7 +103,7 @@ pub(crate) async fn without_setbacks<T>(
 ) -> anyhow::Result<(T, u64)> {
     let before = target.figure("evicted_keys").await?;
     let former = setbacks(cluster).await?;
-    let loaded = match without_rebalance(cluster, load).await {
+    let loaded = match load.await {
         Err(error) if !error.is::<Lost>() => return Err(error),
         // A setback would explain a claim that is gone.
         loaded => loaded,
@@ -121,27 +117,6 @@ pub(crate) async fn without_setbacks<T>(
     });
     present.check_against(&former)?;
     Ok((loaded?, target.figure("evicted_keys").await?.saturating_sub(before)))
-}
-
-/// Backups, and the files of a Redis Cluster, fill one shard after the other. That is no reason to move slots.
-async fn without_rebalance<T>(
-    cluster: &ClusterArgs,
-    load: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<T> {
-    let access = cluster.access()?;
-    let tell = async {
-        loop {
-            let request =
-                v1::ReshardRequest { order: Some(Order::Filling(true)), ..Default::default() };
-            // Sentinels that do not answer begin nothing.
-            let _ = access.client().reshard(request).await;
-            tokio::time::sleep(TELL_EVERY).await;
-        }
-    };
-    tokio::select! {
-        loaded = load => loaded,
-        never = tell => never,
-    }
 }
 
 /// Names the last time that each shard went on without all that it had, in a word each: its id, the number of its last recovery,
@@ -311,7 +286,10 @@ impl<'a> Mark<'a> {
         let backup = backup.map(|backup| format!("{IN_PLACE_OF}{backup}")).unwrap_or_default();
         let text = format!("{what}{BY}{}{backup}", claim::new_owner());
         let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
-        target.call(&["SET", MARK, &text]).await?;
+        match target.call(&["SET", MARK, &text]).await {
+            Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
+            set => set?,
+        };
         Ok(Self { target, claim, taken: takes_over.then(Instant::now) })
     }
 

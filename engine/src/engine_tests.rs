@@ -833,3 +833,17 @@ fn a_slot_weighs_its_few_large_values_among_many_small_ones() {
     client.run("DEL {q}1");
     assert_eq!(megabytes(&client), 0);
 }
+
+#[test]
+fn a_shard_tells_of_the_marks_of_restores_and_imports() {
+    let mut client = Client::new();
+    for (command, expected) in [
+        ("SET holdfast:other 1", false),
+        ("SET holdfast:restoring 1", true),
+        ("FLUSHALL", false),
+        ("HSET holdfast:import phase filling", true),
+    ] {
+        client.run(command);
+        assert_eq!(client.engine.is_being_filled(), expected, "{command}");
+    }
+}

@@ -17,6 +17,11 @@ pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same sl
 /// The error for a command that was routed by a map, or by rules, which hold no more.
 pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
 
+/// A key of database 0 that is there until a restore, or the import of files, has finished.
+pub const RESTORE_MARK: &str = "holdfast:restoring";
+/// Likewise for the import from a running server.
+pub const IMPORT_MARK: &str = "holdfast:import";
+
 /// Bytes of a stamp.
 pub const STAMP_LEN: usize = 9;
 /// Neither a command, nor a transaction, nor a text ends with this byte.

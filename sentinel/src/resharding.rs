@@ -91,7 +91,7 @@ async fn measure(
 
 /// The error is a shard that does not tell.
 async fn weigh(sentinel: &Sentinel, view: &ClusterView, measure: bool) -> Result<Weights, ShardId> {
-    let mut weights = Weights::default();
+    let mut weights = Weights::new(view);
     for question in Weights::questions(view, measure)? {
         let addr = sentinel.addressee(question.node).ok_or(question.shard)?;
         let reply = sentinel.orders.order(&addr, &question).await.ok().filter(|reply| reply.done);

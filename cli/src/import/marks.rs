@@ -27,7 +27,7 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
 });
 
 /// How keys of the import itself begin.
-pub(super) const OWN: &str = "holdfast:import";
+pub(super) const OWN: &str = holdfast_proto::migration::IMPORT_MARK;
 
 /// Whether a key is the import's own.
 pub(crate) fn is_own(key: &[u8]) -> bool {

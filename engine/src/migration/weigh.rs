@@ -3,8 +3,11 @@
 use super::{Move, MoveError, Selection};
 use crate::engine::Engine;
 use crate::entry::Entry;
+use crate::hash;
 use crate::keyspace::FIXED_BYTES;
 use crate::table::Keyed;
+use holdfast_proto::migration::{IMPORT_MARK, RESTORE_MARK};
+use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 
 /// Keys looked at in each table.
@@ -33,6 +36,15 @@ impl Engine {
             }
         }
         Ok(weights)
+    }
+
+    /// Whether it has the mark of a restore or import that has not finished.
+    pub fn is_being_filled(&self) -> bool {
+        [RESTORE_MARK, IMPORT_MARK].iter().map(|mark| mark.as_bytes()).any(|mark| {
+            let keys = self.space.dbs[0].slot(Slot::of_key(mark).index());
+            let hash = hash::hash(self.space.seed(), mark);
+            keys.is_some_and(|keys| keys.entries.get_hashed(hash, mark).is_some())
+        })
     }
 
     /// The part of [`Engine::memory_used`] that a shard has whatever its slots are, and passes on to those that it gives any.

@@ -57,7 +57,8 @@ impl Executor {
         }
         let common_bytes = self.engine.common_memory() as u64;
         let evaluated_bytes = (self.engine.code_memory() - self.engine.loaded_code_memory()) as u64;
-        Ok(v1::OrderReply { weights, common_bytes, evaluated_bytes, ..Default::default() })
+        let filling = self.engine.is_being_filled();
+        Ok(v1::OrderReply { weights, common_bytes, evaluated_bytes, filling, ..Default::default() })
     }
 
     fn propose_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {

@@ -89,6 +89,10 @@ impl Balancer {
         mut plan: BeginResharding,
         unix_ms: u64,
     ) -> Result<BeginResharding, String> {
+        // Those fill one shard after the other: slots that went to an empty one would take the room of what is still to come.
+        if weights.filling {
+            return Err("a restore or import has not finished".to_owned());
+        }
         let first = plan.resharding.transfers.first().map(|first| weights.first_part(first));
         first.and_then(|first| weights::obstacle(view, &first)).map_or(Ok(()), Err)?;
         self.early_ms.retain(|ms| unix_ms.abs_diff(*ms) < EARLY_COUNTS_MS);

@@ -359,9 +359,16 @@ fn a_shard_that_is_nearly_full_beside_an_empty_one_does_not_wait_for_an_hour() {
 
 #[test]
 fn shards_that_are_being_filled_one_by_one_are_left_alone() {
-    let (mut balancer, view) = (Balancer::default(), filled([85, 0]));
-    balancer.hear_of_filling(90_000);
-    assert_eq!([120_000, 150_000].map(|ms| balancer.due(&view, ms).is_some()), [false, true]);
+    let view = filled([85, 0]);
+    let begins = |filling| {
+        let mut weights = Weights::default();
+        for question in Weights::questions(&view, false).unwrap() {
+            let filling = filling && question.shard.0 == 1;
+            weights.hear(&question, &v1::OrderReply { filling, ..Default::default() });
+        }
+        Balancer::default().accept(&view, &weights, BeginResharding::default(), 0).is_ok()
+    };
+    assert_eq!([true, false].map(begins), [false, true]);
 }
 
 #[test]

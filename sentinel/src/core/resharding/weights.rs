@@ -37,6 +37,8 @@ pub struct Weights {
     common_bytes: u64,
     /// Those.
     evaluated_bytes: BTreeMap<ShardId, u64>,
+    /// A restore or import has not finished.
+    pub(super) filling: bool,
 }
 
 impl Default for Weights {
@@ -46,6 +48,7 @@ impl Default for Weights {
             slot_bytes: SLOT_BYTES,
             common_bytes: 0,
             evaluated_bytes: BTreeMap::new(),
+            filling: false,
         }
     }
 }
@@ -95,6 +98,7 @@ impl Weights {
         self.common_bytes =
             self.common_bytes.max(reply.common_bytes.saturating_sub(reply.evaluated_bytes));
         self.evaluated_bytes.insert(question.shard, reply.evaluated_bytes);
+        self.filling |= reply.filling;
     }
 
     /// What a shard holds besides keys when it has the scripts of all these. They are taken to have none in common.
