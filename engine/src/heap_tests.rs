@@ -436,6 +436,23 @@ fn a_sparse_hyperloglog_that_was_loaded_is_not_doubled() {
     assert!(usage_of(&mut client, "h") < loaded * 5 / 4);
 }
 
+#[test]
+fn nor_are_the_deadlines_of_a_hash_or_the_groups_of_a_stream() {
+    for (count, command) in
+        [(126, "HSETEX k EX 9999 FIELDS 1 # v"), (15, "XGROUP CREATE k # $ MKSTREAM")]
+    {
+        let mut client = Client::new();
+        for number in 0..count {
+            client.run(&command.replace('#', &number.to_string()));
+        }
+        client.restart();
+        let loaded = usage_of(&mut client, "k");
+        client.run(&command.replace('#', "new"));
+        let grown = usage_of(&mut client, "k");
+        assert!(grown > loaded && grown < loaded * 5 / 4, "{command}: {loaded} {grown}");
+    }
+}
+
 fn usage_of(client: &mut Client, key: &str) -> usize {
     let usage = client.read(0, &format!("MEMORY USAGE {key}")).1;
     usage.trim_start_matches(':').trim().parse().unwrap()

@@ -15,7 +15,7 @@
 //! Redis's: which opcodes a change leaves, which neighbours are merged, when sparse becomes dense.
 //! The estimate is Ertl's ("New cardinality estimation algorithms for HyperLogLog sketches", 2017).
 
-use crate::value::string::make_room;
+use crate::value::room::make_room;
 use std::fmt::Write;
 
 /// Length of the header.

@@ -65,7 +65,7 @@ pub(super) fn bits_to_change<'a>(
     let bytes = ctx.keys.string_mut(key)?;
     let grown = bytes.len() <= last / 8;
     if grown {
-        crate::value::string::make_room(bytes, last / 8 + 1);
+        crate::value::room::make_room(bytes, last / 8 + 1);
         bytes.resize(last / 8 + 1, 0);
     }
     Ok((bytes, grown))

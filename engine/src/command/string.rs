@@ -6,7 +6,7 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::keyspace::NewExpiry;
 use crate::num::{self, LongDouble, int_arg};
-use crate::value::string::make_room;
+use crate::value::room::make_room;
 use crate::value::{StrRef, ValueRef};
 use holdfast_proto::events::EventClasses;
 

@@ -213,6 +213,7 @@ impl Hash {
                     packed.push_back(field);
                     packed.push_back(value);
                     if let Some(deadlines) = deadlines {
+                        super::room::make_room_for_one(deadlines);
                         deadlines.push(NEVER);
                     }
                     return true;

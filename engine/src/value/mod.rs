@@ -16,10 +16,10 @@ pub(crate) mod ordered;
 pub(crate) mod packed;
 pub(crate) mod pick;
 pub(crate) mod record;
+pub(crate) mod room;
 pub(crate) mod seen;
 pub mod set;
 pub mod stream;
-pub(crate) mod string;
 pub mod zset;
 
 #[cfg(test)]

@@ -207,7 +207,9 @@ impl Group {
             return;
         }
         let mut renumbered = vec![0; self.consumers.len()];
-        let mut consumers = Vec::with_capacity(count);
+        // As much as loading leaves, so that both need more at the same moment.
+        let mut consumers =
+            Vec::with_capacity(if count > 0 { count.next_power_of_two() } else { 0 });
         for (new, &old) in (0..).zip(&self.by_name[..count]) {
             renumbered[old as usize] = new;
             consumers.push(self.consumers[old as usize].take());
@@ -590,6 +592,7 @@ impl Groups {
     pub(crate) fn insert(&mut self, group: Group) -> bool {
         let Err(at) = self.place_of(&group.name) else { return false };
         self.memory += group.memory();
+        crate::value::room::make_room_for_one(&mut self.list);
         self.list.insert(at, group);
         true
     }
