@@ -5,7 +5,7 @@
 
 use crate::archive::{self, Piece};
 use crate::error::BackupError;
-use crate::manifest::{self, Manifest};
+use crate::manifest::{self, Manifest, ShardPart};
 use crate::store::{Object, Store};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,11 +92,17 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep, now_ms: u64) -> Vec<&'a
     let mut before_loss = before_loss(&newest_first);
     before_loss.extend(around_breaks(&newest_first, now_ms));
     let moments_ms = first_for_moments_ms(backups, keep);
-    let newest_ms = newest_first.first().map_or(0, |backup| backup.begun_ms);
+    // A mistaken deletion may cause a rebalance, which hides it from `before_loss`, and that a backup, within a minute.
+    let is_displaced = |backup: &Manifest, newest: &Manifest| {
+        let same_slots =
+            |part: &ShardPart| newest.part(part.shard).is_some_and(|it| it.slots == part.slots);
+        keep.days > 0
+            && backup.begun_ms + DAY_MS - LATE_MS > newest.begun_ms
+            && !backup.shards.iter().all(same_slots)
+    };
     let is_kept = |backup: &Manifest| {
         days.contains(&day(backup))
-            // A mistaken deletion may cause a rebalance, and that a backup, within a minute.
-            || (keep.days > 0 && backup.begun_ms + DAY_MS - LATE_MS > newest_ms)
+            || is_displaced(backup, newest_first[0])
             || backup.begun_ms >= moments_ms
             || before_loss.contains(backup.id.as_str())
             || (weeks.contains(&week(backup)) && is_first_of(backup, week))
@@ -332,7 +338,7 @@ async fn prune_log(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::{FORMAT, ShardPart};
+    use crate::manifest::FORMAT;
 
     /// Friday, 1 January 2027, 01:00 UTC.
     const FRIDAY_MS: u64 = 1_798_765_200_000;
@@ -399,6 +405,14 @@ mod tests {
         let (mut backups, keep) = (two_months(), Keep { days: 1, ..Keep::default() });
         // Ten minutes after midnight.
         backups[1].begun_ms -= 50 * 60 * 1000;
+        assert_eq!(kept(&backups[..2], keep), ["0102"], "a store may have room for two only");
+        for (backup, last) in backups.iter_mut().zip([9, 7, 7]) {
+            backup.shards.push(ShardPart {
+                shard: 1,
+                slots: vec![(0, last)],
+                ..ShardPart::default()
+            });
+        }
         assert_eq!(kept(&backups[..2], keep), ["0101", "0102"]);
         assert_eq!(kept(&backups[..3], keep), ["0103"]);
     }
