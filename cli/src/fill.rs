@@ -209,6 +209,11 @@ async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
     Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
 }
 
+/// Whether the cluster is filled in part only, or does not say.
+pub(crate) async fn may_be_unfinished(target: &Target) -> bool {
+    !matches!(tokio::time::timeout(FENCE, read_mark(target)).await, Ok(Ok(None)))
+}
+
 /// False if it has a part of the same thing; an error if it has anything else.
 async fn is_empty(target: &Target, what: &str) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;

@@ -165,7 +165,7 @@ async fn doctor_tells_of_a_long_pause_and_of_a_restore_that_was_cut_off() {
     let mut client = cluster.connect().await.unwrap();
     let signs = ["writes are paused", "are clients paused", "has not finished"];
     let mut found_after = async |words: &[&str]| {
-        assert_eq!(text(&mut client, words).await, "OK");
+        assert!(["OK", "0", "1"].contains(&&*text(&mut client, words).await));
         let said = String::from_utf8(run(&cluster.folder, &["doctor"]).await.stdout).unwrap();
         signs.map(|sign| said.contains(sign))
     };
@@ -173,5 +173,9 @@ async fn doctor_tells_of_a_long_pause_and_of_a_restore_that_was_cut_off() {
     assert_eq!(found_after(&["CLIENT", "PAUSE", "999999", "WRITE"]).await, [true, false, false]);
     assert_eq!(found_after(&["CLIENT", "PAUSE", "999999", "ALL"]).await, [false, true, false]);
     assert_eq!(found_after(&["CLIENT", "UNPAUSE"]).await, [false; 3]);
+    for (phase, is_told) in [("broken", true), ("finished", false)] {
+        let found = found_after(&["HSET", "holdfast:import", "phase", phase]).await;
+        assert_eq!(found, [false, false, is_told]);
+    }
     assert_eq!(found_after(&["SET", "holdfast:restoring", "x"]).await, [false, false, true]);
 }

@@ -842,6 +842,7 @@ fn a_shard_tells_of_the_marks_of_restores_and_imports() {
         ("SET holdfast:restoring 1", true),
         ("FLUSHALL", false),
         ("HSET holdfast:import phase filling", true),
+        ("HSET holdfast:import phase finished", false),
     ] {
         client.run(command);
         assert_eq!(client.engine.is_being_filled(), expected, "{command}");

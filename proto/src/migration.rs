@@ -21,6 +21,8 @@ pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not execu
 pub const RESTORE_MARK: &str = "holdfast:restoring";
 /// Likewise for the import from a running server.
 pub const IMPORT_MARK: &str = "holdfast:import";
+/// That is a hash, which may stay for a while with this field and value.
+pub const IMPORT_FINISHED: (&str, &str) = ("phase", "finished");
 
 /// Bytes of a stamp.
 pub const STAMP_LEN: usize = 9;

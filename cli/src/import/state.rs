@@ -29,7 +29,7 @@ impl Phase {
         (Self::Filling, "filling"),
         (Self::Following, "following"),
         (Self::Finishing, "finishing"),
-        (Self::Finished, "finished"),
+        (Self::Finished, holdfast_proto::migration::IMPORT_FINISHED.1),
         (Self::Broken, "broken"),
     ];
 

@@ -7,6 +7,7 @@ use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::mtls::Mode;
 use holdfast_platform::{clock, tls};
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
 use holdfast_sentinel::reports;
@@ -262,6 +263,15 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
             let text = format!("writes are paused for {} more seconds", left.as_secs());
             return Some(advice(text, UNPAUSE));
         }
+    }
+    let (field, finished) = IMPORT_FINISHED;
+    let ask = ["HGET", IMPORT_MARK, field];
+    let phase = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&ask)).await;
+    if phase.ok()?.ok()?.as_bytes().is_some_and(|phase| phase != finished.as_bytes()) {
+        return Some(advice(
+            "an import from a running server has not finished, and no rebalance begins by itself until then".to_owned(),
+            "see `holdfast import status`; if it is given up, `DEL holdfast:import`",
+        ));
     }
     let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["EXISTS", MARK]));
     (mark.await.ok()?.ok()?.as_integer() == Some(1)).then(|| {

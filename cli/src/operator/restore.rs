@@ -11,6 +11,7 @@ use crate::import;
 use crate::load::{self, Existing, Target};
 use crate::output::say;
 use anyhow::{Context, anyhow, bail, ensure};
+use holdfast_backup::manifest::Manifest;
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_proto::glob;
 use holdfast_proto::parameters::ClusterSettings;
@@ -93,7 +94,13 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let later_ms = if args.keep_ttl { now_ms.saturating_sub(state.at_ms) } else { 0 };
     let filling = Filling { args, cluster, target, later_ms, scripting: settings.scripting };
     let restored = filling.run(&source, &state).await;
-    source.unmark(mark).await;
+    match state.backup().filter(|_| mark.is_some() && restored.is_err()) {
+        // The next backup would have most keys again, so that nothing else may keep this one.
+        Some(Manifest { id, .. }) if fill::may_be_unfinished(&filling.target).await => eprintln!(
+            "holdfast: backup {id} is not pruned for a day; `holdfast backup pin {id}` keeps it for longer"
+        ),
+        _ => source.unmark(mark).await,
+    }
     let (Loaded { keys, refusals }, seconds) = (restored?, begun.elapsed().as_secs_f64());
     if cluster.json {
         let id = state.backup().map(|backup| &backup.id);

@@ -6,7 +6,9 @@ use crate::entry::Entry;
 use crate::hash;
 use crate::keyspace::FIXED_BYTES;
 use crate::table::Keyed;
-use holdfast_proto::migration::{IMPORT_MARK, RESTORE_MARK};
+use crate::value::ValueRef;
+use crate::value::packed::Item;
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, RESTORE_MARK};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 
@@ -40,11 +42,15 @@ impl Engine {
 
     /// Whether it has the mark of a restore or import that has not finished.
     pub fn is_being_filled(&self) -> bool {
-        [RESTORE_MARK, IMPORT_MARK].iter().map(|mark| mark.as_bytes()).any(|mark| {
-            let keys = self.space.dbs[0].slot(Slot::of_key(mark).index());
-            let hash = hash::hash(self.space.seed(), mark);
-            keys.is_some_and(|keys| keys.entries.get_hashed(hash, mark).is_some())
-        })
+        let find = |mark: &str| {
+            let key = mark.as_bytes();
+            let keys = self.space.dbs[0].slot(Slot::of_key(key).index())?;
+            keys.entries.get_hashed(hash::hash(self.space.seed(), key), key).map(Entry::value)
+        };
+        let (field, finished) = IMPORT_FINISHED;
+        find(RESTORE_MARK).is_some()
+            || matches!(find(IMPORT_MARK), Some(ValueRef::Hash(state))
+                if state.get(field.as_bytes()).is_some_and(|phase| phase != Item::of(finished.as_bytes())))
     }
 
     /// The part of [`Engine::memory_used`] that a shard has whatever its slots are, and passes on to those that it gives any.
