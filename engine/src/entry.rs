@@ -13,6 +13,7 @@ use crate::memory::allocated;
 use crate::table::Keyed;
 use crate::value::hash::Hash;
 use crate::value::list::List;
+use crate::value::room::{Growable, with_room};
 use crate::value::set::Set;
 use crate::value::stream::Stream;
 use crate::value::zset::ZSet;
@@ -245,6 +246,20 @@ impl Entry {
         }
         // SAFETY: as in `value_mut`.
         Some(unsafe { &mut (*self.payload().cast::<Box<Raw>>()).0 })
+    }
+
+    /// `None`: it is no string, or lies as one that has just been set.
+    pub(crate) fn growable(&self) -> Option<Growable> {
+        if self.kind() != Kind::Raw {
+            return None;
+        }
+        // SAFETY: as in `value`.
+        let bytes = unsafe { &(*self.payload().cast::<Box<Raw>>()).0 };
+        if (bytes.len() + 1..=bytes.capacity()).contains(&with_room(bytes.len())) {
+            Some(Growable::WithRoom)
+        } else {
+            (bytes.len() <= EMBED_LEN_MAX).then_some(Growable::Apart)
+        }
     }
 
     /// Whether the value has allocations of its own, whose memory is accounted apart.

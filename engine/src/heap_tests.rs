@@ -426,6 +426,20 @@ fn a_string_that_was_loaded_grows_to_no_more_than_one_that_had_room() {
 }
 
 #[test]
+fn a_string_that_was_changed_in_place_is_loaded_as_it_lay() {
+    for len in [5, 3_850, 70_000, 3_000_000] {
+        for change in ["GET s", "SETRANGE s 0 y", "APPEND s y"] {
+            let mut client = Client::new();
+            client.run(&format!("SET s {}", "x".repeat(len)));
+            client.run(change);
+            let before = usage_of(&mut client, "s");
+            client.restart();
+            assert_eq!(usage_of(&mut client, "s"), before, "{len}: {change}");
+        }
+    }
+}
+
+#[test]
 fn a_sparse_hyperloglog_that_was_loaded_is_not_doubled() {
     let mut client = Client::new();
     let elements: String = (0..800).map(|number| format!(" {number}")).collect();

@@ -10,6 +10,7 @@ use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
 use crate::rdb::value::Stored;
 use crate::rdb::{self, kind, opcode};
+use crate::value::room::{Growable, with_room};
 use holdfast_proto::slot::Slot;
 use std::borrow::Cow;
 use std::io::Read;
@@ -94,6 +95,8 @@ struct Loader<R> {
     expire_at: Option<Deadline>,
     /// The next value is one.
     table: bool,
+    /// Or a string that was changed in place.
+    growable: Option<Growable>,
     key: Vec<u8>,
     /// The value of `key` is being read.
     in_value: bool,
@@ -128,6 +131,7 @@ impl<R: Read> Loader<R> {
             db: 0,
             expire_at: None,
             table: false,
+            growable: None,
             key: Vec::new(),
             in_value: false,
             keeps_keys: true,
@@ -171,7 +175,12 @@ impl<R: Read> Loader<R> {
                 }
             }
             opcode::FREQ => {
-                self.input.byte()?;
+                self.growable = match [opcode::FREQ, self.input.byte()?] {
+                    _ if self.head.is_none() => None,
+                    super::APART => Some(Growable::Apart),
+                    super::WITH_ROOM => Some(Growable::WithRoom),
+                    _ => None,
+                };
                 // See `super::TABLE`.
                 self.table = self.head.is_some();
             }
@@ -210,11 +219,25 @@ impl<R: Read> Loader<R> {
         self.key.clear();
         self.key.extend_from_slice(self.input.string()?);
         let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
+        let growable = self.growable.take();
         self.in_value = true;
         let mut entry = if kind == kind::STRING {
-            match self.input.string_to_keep()? {
-                Cow::Borrowed(bytes) => Entry::new_string(&self.key, bytes, expire_at),
-                Cow::Owned(bytes) => Entry::new_raw(&self.key, bytes, expire_at),
+            let bytes = self.input.string_to_keep()?;
+            let has_room = growable == Some(Growable::WithRoom);
+            let capacity = if has_room { with_room(bytes.len()) } else { bytes.len() };
+            match bytes {
+                Cow::Borrowed(bytes) if growable.is_none() => {
+                    Entry::new_string(&self.key, bytes, expire_at)
+                }
+                Cow::Borrowed(bytes) => {
+                    let mut kept = Vec::with_capacity(capacity);
+                    kept.extend_from_slice(bytes);
+                    Entry::new_raw(&self.key, kept, expire_at)
+                }
+                Cow::Owned(mut bytes) => {
+                    bytes.reserve_exact(capacity - bytes.len());
+                    Entry::new_raw(&self.key, bytes, expire_at)
+                }
             }
         } else {
             let stored = match table {

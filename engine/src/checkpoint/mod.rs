@@ -42,6 +42,7 @@ use crate::lane::Lanes;
 use crate::rdb::encode::{self, StringWriter};
 use crate::rdb::{self, opcode};
 use crate::table::Keyed;
+use crate::value::room::Growable;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use outlet::LOOK_EVERY_BYTES;
@@ -90,6 +91,9 @@ pub(crate) struct Checkpoint {
 const MOMENT: [u8; 2] = [opcode::IDLE, 0];
 /// Says that a value is a table where its kind does not tell. For Redis it says that the key is new.
 const TABLE: [u8; 2] = [opcode::FREQ, 5];
+/// Likewise before a string, for each kind of [`Growable`]. Earlier builds pass over them.
+const APART: [u8; 2] = [opcode::FREQ, 6];
+const WITH_ROOM: [u8; 2] = [opcode::FREQ, 7];
 
 /// How far the walk over databases has come.
 #[derive(Clone, Copy, Debug, Default)]
@@ -391,6 +395,11 @@ impl Checkpoint {
         }
         if rdb::value::is_hidden_table(entry.value()) {
             out.extend_from_slice(&TABLE);
+        }
+        match entry.growable() {
+            Some(Growable::Apart) => out.extend_from_slice(&APART),
+            Some(Growable::WithRoom) => out.extend_from_slice(&WITH_ROOM),
+            None => {}
         }
         out.push(rdb::value::kind_of(entry.value()));
         self.strings.string(entry.key(), out);
