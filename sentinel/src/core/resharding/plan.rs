@@ -202,9 +202,14 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
     let settings = view.topology.settings();
     let share = settings.maxmemory / after.len().max(1) as u64;
     let before = view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()).count();
+    let divisor = view.topology.spec.as_ref().map_or(1, v1::ClusterSpec::memory_divisor);
     let overfull = after.iter().find_map(|(&shard, keys)| {
         let sources = moves.values().filter(|(_, to)| *to == shard).map(|(from, _)| *from);
         let givers: BTreeSet<ShardId> = sources.chain([shard]).collect();
+        // One that is too full already must not keep the others from being evened out.
+        if givers.len() == 1 && after.len() <= divisor as usize {
+            return None;
+        }
         // It counts only where things get worse: the share shrinks, or stays while the shard gains slots.
         let counts = after.len() + usize::from(givers.len() > 1) > before
             && !bugs::active(Bug::CodeNotPlanned);

@@ -196,6 +196,18 @@ fn empty_slots_do_not_outweigh_the_data_of_a_small_cluster() {
 }
 
 #[test]
+fn a_shard_that_is_too_full_already_stops_only_plans_that_make_it_worse() {
+    let mut view = cluster(3);
+    set(&mut view, "maxmemory", 90 * MIB);
+    let is_planned = |order| planned(&view, order, &[31 * MIB]).is_ok_and(|plan| plan.is_some());
+    let to = |to| {
+        Order::MoveSlots(v1::SlotTransfer { first: 8000, last: 9000, to, ..Default::default() })
+    };
+    let orders = [Order::Rebalance(true), to(3), to(1), Order::AddShards(1)];
+    assert_eq!(orders.map(is_planned), [true, true, false, false]);
+}
+
+#[test]
 fn what_cannot_work_is_refused() {
     let refusal =
         |view: &ClusterView| planned(view, Order::AddShards(1), &[600 * MIB]).unwrap_err();
