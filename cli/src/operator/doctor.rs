@@ -264,20 +264,20 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
             return Some(advice(text, UNPAUSE));
         }
     }
+    let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["EXISTS", MARK]));
+    if mark.await.ok()?.ok()?.as_integer() == Some(1) {
+        return Some(advice(
+            format!("a restore or import has not finished, keys may be missing (`GET {MARK}`)"),
+            "unless it is still running: give the same command again",
+        ));
+    }
     let (field, finished) = IMPORT_FINISHED;
     let ask = ["HGET", IMPORT_MARK, field];
     let phase = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&ask)).await;
-    if phase.ok()?.ok()?.as_bytes().is_some_and(|phase| phase != finished.as_bytes()) {
-        return Some(advice(
+    (phase.ok()?.ok()?.as_bytes()? != finished.as_bytes()).then(|| {
+        advice(
             "an import from a running server has not finished, and no rebalance begins by itself until then".to_owned(),
             "see `holdfast import status`; if it is given up, `DEL holdfast:import`",
-        ));
-    }
-    let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["EXISTS", MARK]));
-    (mark.await.ok()?.ok()?.as_integer() == Some(1)).then(|| {
-        advice(
-            format!("a restore or import has not finished, keys may be missing (`GET {MARK}`)"),
-            "unless it is still running: give the same command again",
         )
     })
 }
