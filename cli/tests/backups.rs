@@ -709,6 +709,8 @@ async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_r
             .starts_with("read-at-"))
     );
     assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["62"]);
+    let error = refused(&cluster.folder, &["restore", "--only", "*", "--overwrite", large]).await;
+    assert!(error.contains("not pruned for a day"), "{error}");
     json(&cluster.folder, &["restore", "--replace", id, small]).await;
     assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["1"]);
 }

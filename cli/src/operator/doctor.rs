@@ -277,7 +277,7 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
     (phase.ok()?.ok()?.as_bytes()? != finished.as_bytes()).then(|| {
         advice(
             "an import from a running server has not finished, and no rebalance begins by itself until then".to_owned(),
-            "see `holdfast import status`; if it is given up, `DEL holdfast:import`",
+            "see `holdfast import status`; if its source is gone, `holdfast import finish --without-source`",
         )
     })
 }

@@ -94,12 +94,15 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let later_ms = if args.keep_ttl { now_ms.saturating_sub(state.at_ms) } else { 0 };
     let filling = Filling { args, cluster, target, later_ms, scripting: settings.scripting };
     let restored = filling.run(&source, &state).await;
-    match state.backup().filter(|_| mark.is_some() && restored.is_err()) {
-        // The next backup would have most keys again, so that nothing else may keep this one.
-        Some(Manifest { id, .. }) if fill::may_be_unfinished(&filling.target).await => eprintln!(
+    // The next backup would have most keys again, so that nothing else may keep this one. `--only` leaves no mark in the cluster.
+    let is_still_needed = mark.is_some()
+        && restored.is_err()
+        && (args.only.is_some() || fill::may_be_unfinished(&filling.target).await);
+    match state.backup().filter(|_| is_still_needed) {
+        Some(Manifest { id, .. }) => eprintln!(
             "holdfast: backup {id} is not pruned for a day; `holdfast backup pin {id}` keeps it for longer"
         ),
-        _ => source.unmark(mark).await,
+        None => source.unmark(mark).await,
     }
     let (Loaded { keys, refusals }, seconds) = (restored?, begun.elapsed().as_secs_f64());
     if cluster.json {
