@@ -205,6 +205,8 @@ fn a_shard_that_is_too_full_already_stops_only_plans_that_make_it_worse() {
     };
     let orders = [Order::Rebalance(true), to(3), to(1), Order::AddShards(1)];
     assert_eq!(orders.map(is_planned), [true, true, false, false]);
+    let beside = planned(&view, Order::Rebalance(true), &[5 * MIB, 5 * MIB, 31 * MIB]);
+    assert_eq!(beside.unwrap().unwrap().resharding.bytes, 10 * MIB, "the large one stays");
 }
 
 #[test]

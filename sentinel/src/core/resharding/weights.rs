@@ -148,8 +148,11 @@ impl Weights {
         for shard in shards {
             let (from, leaves) = (shard.id(), !staying.contains(&shard.id()));
             let slots: Vec<Slot> = SlotSet::of(&shard.slots).iter().collect();
+            // One that is more than a shard's part is no better off elsewhere, and may fit nowhere: the others make way.
+            let heaviest = slots.iter().copied().max_by_key(|slot| self.weight(*slot));
+            let stays = heaviest.filter(|slot| !leaves && self.weight(*slot) > mean);
             let mut taker = None;
-            for slot in slots.into_iter().rev() {
+            for slot in slots.into_iter().rev().filter(|slot| Some(*slot) != stays) {
                 let weight = self.weight(slot);
                 let lightest = || staying.iter().copied().min_by_key(|id| load[id]);
                 // A light slot too many is better than a range of its own for it.
