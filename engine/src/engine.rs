@@ -457,6 +457,11 @@ impl Engine {
         self.space.dbs.get(usize::from(db)).map_or(0, |db| db.key_count())
     }
 
+    /// How often a key was changed, on this replica. Only differences mean anything.
+    pub fn key_changes(&self) -> u64 {
+        self.space.stats.changed
+    }
+
     /// Keys of one hash slot of a database.
     pub fn count_keys_in_slot(&self, db: u16, slot: u16) -> usize {
         let keys = self.space.dbs.get(usize::from(db)).and_then(|db| db.slot(usize::from(slot)));

@@ -101,6 +101,7 @@ pub(crate) struct KeyStats {
     /// Fields of hashes.
     pub(crate) expired_fields: u64,
     pub(crate) evicted: u64,
+    pub(crate) changed: u64,
 }
 
 /// One logical database.
@@ -469,6 +470,7 @@ impl Keyspace {
 
     /// A key changed: invalidates watches of it and tells who tracks it.
     fn signal(&mut self, db: u16, hash: u64, key: &[u8]) {
+        self.stats.changed += 1;
         self.count_change(db, hash);
         self.effects.changed(key);
     }

@@ -496,7 +496,7 @@ impl Executor {
         let is_in_rest = self.aside.is_in_rest(entry.index);
         let entered = clock::instant();
         let mut clock = entered;
-        self.peaks.begin_entry(entered, || self.engine.memory_used());
+        self.peaks.begin_entry(entered, &self.engine);
         let is_open = |index| self.shared.backlog.is_open(index);
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
@@ -598,7 +598,7 @@ impl Executor {
         }
         self.engine.bound_swelling(None);
         self.effort.end_entry(clock - entered);
-        if self.peaks.end_entry(clock - entered, || self.engine.memory_used()) {
+        if self.peaks.end_entry(clock - entered, &self.engine) {
             self.checkpoint.note_peak();
         }
         if long_from.is_some_and(|from| clock >= from) {

@@ -3,6 +3,9 @@
 //! The node has borne that, but may not when it replays them: by then its other shards may have grown, and it would end at each start.
 //! So a checkpoint soon takes their place. What was taken shows in the pages that the thread has touched for the first time.
 //!
+//! So it is with an entry that has changed very many keys, even if that took nothing here. A replica that has loaded them has them in
+//! other places: there each may have to move, and leave a hole that nothing fits into.
+//!
 //! It is the same with data that have been far beyond their shard's share of `maxmemory`: each shard may have been so at another time.
 
 use super::Executor;
@@ -10,6 +13,7 @@ use crate::allocator::{bytes_touched, limit_bytes};
 use crate::lock::lock;
 use crate::shard_shared::LongEntries;
 use holdfast_consensus::Committed;
+use holdfast_engine::Engine;
 use holdfast_platform::clock;
 use holdfast_proto::bugs::{self, Bug};
 use std::thread::{ThreadId, current};
@@ -19,6 +23,8 @@ use std::time::{Duration, Instant};
 const PART: u64 = 8;
 /// Nothing takes so much in less time, so shorter entries cost no system call.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// What a value that moves may leave: whole pages go back to the system.
+const HOLE_BYTES: u64 = 4096;
 
 #[derive(Default)]
 pub(super) struct Peaks {
@@ -33,12 +39,18 @@ struct Look {
     thread: ThreadId,
     touched: u64,
     used: u64,
+    key_changes: u64,
 }
 
 impl Look {
-    fn new(at: Instant, used: usize) -> Self {
-        let thread = current().id();
-        Self { at, thread, touched: bytes_touched(), used: used as u64 }
+    fn new(at: Instant, engine: &Engine) -> Self {
+        let (used, key_changes) = (engine.memory_used() as u64, engine.key_changes());
+        Self { at, thread: current().id(), touched: bytes_touched(), used, key_changes }
+    }
+
+    /// The holes that the changes since may leave in another heap.
+    fn holes_until(&self, later: &Self) -> u64 {
+        (later.key_changes.saturating_sub(self.key_changes) * HOLE_BYTES).min(self.used)
     }
 
     /// Bytes that were taken since, and are no data now.
@@ -49,20 +61,20 @@ impl Look {
 }
 
 impl Peaks {
-    /// `used`: the memory of the shard's data.
     #[inline]
-    pub(super) fn begin_entry(&mut self, now: Instant, used: impl FnOnce() -> usize) {
+    pub(super) fn begin_entry(&mut self, now: Instant, engine: &Engine) {
         let is_fresh = |look: &Look| now < look.at + LOOK_EVERY && look.thread == current().id();
         if limit_bytes().is_some() && !self.before.as_ref().is_some_and(is_fresh) {
-            self.before = Some(Look::new(now, used()));
+            self.before = Some(Look::new(now, engine));
         }
     }
 
     /// Whether the entry had such a peak.
     #[inline]
-    pub(super) fn end_entry(&mut self, took: Duration, used: impl FnOnce() -> usize) -> bool {
+    pub(super) fn end_entry(&mut self, took: Duration, engine: &Engine) -> bool {
         let Some(before) = self.before.take_if(|_| took >= LOOK_EVERY) else { return false };
-        let passed = before.passed_until(&Look::new(clock::instant(), used()));
+        let after = Look::new(clock::instant(), engine);
+        let passed = before.passed_until(&after).max(before.holes_until(&after));
         limit_bytes().is_some_and(|limit| passed >= limit / PART)
     }
 }
@@ -144,6 +156,14 @@ fn share_bytes(of_maxmemory: Option<usize>, of_node: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_changed_key_may_leave_a_hole_but_no_more_than_all_data() {
+        let (at, thread) = (clock::instant(), current().id());
+        let look = |key_changes| Look { at, thread, touched: 0, used: 1 << 20, key_changes };
+        let holes = [0, 7, 17, 1000].map(|later| look(7).holes_until(&look(later)));
+        assert_eq!(holes, [0, 0, 40_960, 1 << 20]);
+    }
 
     #[test]
     fn a_shard_has_a_share_whatever_maxmemory_is() {
