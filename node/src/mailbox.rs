@@ -19,6 +19,7 @@ struct State<T> {
     asleep: bool,
     /// It is to look up although nothing may have come.
     called: bool,
+    closed: bool,
 }
 
 impl<T> Clone for Mailbox<T> {
@@ -29,20 +30,36 @@ impl<T> Clone for Mailbox<T> {
 
 impl<T> Mailbox<T> {
     pub(crate) fn new() -> Self {
-        let state = Mutex::new(State { items: Vec::new(), asleep: false, called: false });
+        let state =
+            Mutex::new(State { items: Vec::new(), asleep: false, called: false, closed: false });
         Self(Arc::new(Shared { state, filled: Condvar::new() }))
     }
 
     pub(crate) fn send(&self, item: T) {
         let mut state = self.lock();
-        state.items.push(item);
-        self.wake(state);
+        if !state.closed {
+            state.items.push(item);
+            self.wake(state);
+        }
     }
 
     /// Sends without waking: the receiver finds it the next time it looks, which it does at least
     /// once per timer period.
     pub(crate) fn send_quietly(&self, item: T) {
-        self.lock().items.push(item);
+        let mut state = self.lock();
+        if !state.closed {
+            state.items.push(item);
+        }
+    }
+
+    /// The receiver is gone. What waits or still comes is dropped, so that nobody waits for an answer to it.
+    pub(crate) fn close(&self) {
+        let mut state = self.lock();
+        state.closed = true;
+        let items = std::mem::take(&mut state.items);
+        // In this order: they may send something when they go.
+        drop(state);
+        drop(items);
     }
 
     /// Wakes the receiver for what was sent quietly, or to have it look at its deadline again.
@@ -110,6 +127,16 @@ impl<T> Mailbox<T> {
 mod tests {
     use super::*;
     use std::time::Duration;
+
+    #[test]
+    fn nobody_waits_for_a_receiver_that_is_gone() {
+        let (mailbox, (answer, answers)) = (Mailbox::new(), std::sync::mpsc::channel::<()>());
+        mailbox.send(answer.clone());
+        mailbox.close();
+        mailbox.send_quietly(answer.clone());
+        mailbox.send(answer);
+        assert_eq!(answers.try_recv(), Err(std::sync::mpsc::TryRecvError::Disconnected));
+    }
 
     #[test]
     fn everything_that_waits_comes_at_once_and_in_order() {

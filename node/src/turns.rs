@@ -75,6 +75,11 @@ impl<I: Send> Turns<I> {
         }
     }
 
+    /// After the last turn: see [`Mailbox::close`].
+    pub(crate) fn close(&self) {
+        self.inbox.close();
+    }
+
     /// Has what was sent quietly handled, on this thread if nobody else is at it. A turn may help another
     /// loop, but not its own.
     pub(crate) fn help(&self) {

@@ -34,6 +34,7 @@ impl Executor {
         self.shared.thread.store(watchdog::this_thread(), Ordering::Relaxed);
         let next_duty = clock::instant() + DUTY_PERIOD;
         turns.run(Running { deadline: self.deadline(next_duty), executor: self, next_duty });
+        turns.close();
     }
 
     /// A command sets nothing else in motion.
