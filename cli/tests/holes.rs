@@ -236,10 +236,23 @@ async fn what_took_much_memory_is_not_replayed() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), 1).await;
     let_scripts_hold_much(&cluster).await;
+    a_checkpoint_follows(&cluster, &holding_script(100)).await;
+}
+
+#[tokio::test]
+async fn nor_what_changed_very_many_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let change = "redis.call('SETRANGE', '{k}' .. i, 3900, 'x')";
+    for_each(&mut cluster.connect().await.unwrap(), 0..12_000, change).await;
+    a_checkpoint_follows(&cluster, &format!("for i = 0, 11999 do {change} end")).await;
+}
+
+async fn a_checkpoint_follows(cluster: &Cluster, script: &str) {
     let mut client = cluster.connect().await.unwrap();
     let replica = async || cluster.status().await.unwrap().nodes.pop()?.replicas.pop();
     let before = replica().await.unwrap().applied_index;
-    client.call(&["EVAL", &holding_script(100), "1", "k"]).await.unwrap();
+    client.call(&["EVAL", script, "1", "k"]).await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     // Only to be had by asking.
     while replica().await.is_none_or(|it| it.checkpoint_index <= before) {
@@ -464,4 +477,38 @@ async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
     crate::backups::until_it_serves(&small, "other").await;
     let count = small.connect().await.unwrap().call(&["INCRBY", "n", "0"]).await.unwrap();
     assert_eq!(count, Value::Integer(CALLS));
+}
+
+#[tokio::test]
+async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
+    let mut client = roomy.connect().await.unwrap();
+    let (short, long) = (DATA_BYTES / SHORT_BYTES, DATA_BYTES * 2 / 3 / LONG_BYTES);
+    let set = |name, bytes| format!("redis.call('SETRANGE', '{{k}}{name}' .. i, {bytes}, i)");
+    for_each(&mut client, 0..short, &set("short", SHORT_BYTES)).await;
+    let replace = format!(
+        "for i = 0, {short} do if i % 3 > 0 then redis.call('DEL', '{{k}}short' .. i) end end for i = 0, {long} do {} end",
+        set("long", LONG_BYTES)
+    );
+    assert_eq!(client.call(&["EVAL", &replace, "1", "{k}"]).await.unwrap(), Value::Null);
+    let options = roomy.options().clone();
+    roomy.kill_all();
+    let small =
+        Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", "290")]).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let events = loop {
+        let events = small.access().events_after(0).await.unwrap();
+        if events.iter().any(|event| event.kind == "repacked") {
+            break events;
+        }
+        assert!(Instant::now() < deadline, "{events:?}");
+        // Events are only to be had by asking.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    assert!(events.iter().any(|event| event.kind == "spilled"), "{events:?}");
+    let check = format!(
+        "assert(redis.call('GETRANGE', '{{k}}long' .. i, {LONG_BYTES} - 1, -1) == '\\0' .. i)"
+    );
+    for_each(&mut small.connect().await.unwrap(), 0..long, &check).await;
 }

@@ -167,6 +167,7 @@ impl Node {
             room::stop_waiting();
         }
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
+        crate::allocator::spill::place_in(&config.data_dir);
         let identity = data.identity(&config.cluster_id.0)?;
         data.check_log(&identity.instance)?;
         let instance = identity.instance.clone();

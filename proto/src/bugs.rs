@@ -445,6 +445,8 @@ bugs! {
         BrokenRedirectGoesOn,
         /// A replica is not repacked, however many holes the heap has.
         HolesStay,
+        /// An entry that another process has borne gets no memory in a file.
+        NothingSpills,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,
         /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.

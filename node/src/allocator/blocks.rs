@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use super::{growth_bytes_max, surges, tops};
+use super::{growth_bytes_max, spill, surges, tops};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -56,6 +56,17 @@ impl Allocator {
         Some(kept.iter_mut().find_map(|place| place.take_if(|block| block.1 == layout))?.0.as_ptr())
     }
 
+    /// # Safety
+    /// As [`GlobalAlloc::alloc`].
+    #[inline]
+    unsafe fn in_memory(&self, layout: Layout) -> *mut u8 {
+        let block = block_for(layout);
+        // SAFETY: see below.
+        block
+            .and_then(|block| self.take(block))
+            .unwrap_or_else(|| unsafe { System.alloc(block.unwrap_or(layout)) })
+    }
+
     #[cold]
     fn keep(&self, start: *mut u8, layout: Layout) -> Option<()> {
         let mut kept = self.0.try_lock().ok()?;
@@ -71,6 +82,10 @@ impl Allocator {
     /// As [`GlobalAlloc::dealloc`].
     #[inline]
     unsafe fn free(&self, start: *mut u8, layout: Layout) {
+        if spill::holds(start) {
+            // SAFETY: the caller vouches for the same.
+            return unsafe { spill::free(start, layout) };
+        }
         let block = block_for(layout);
         if block.and_then(|block| self.keep(start, block)).is_none() {
             // SAFETY: see below.
@@ -80,17 +95,14 @@ impl Allocator {
 }
 
 // SAFETY: every pointer comes from `System` and goes back there under the same layout, `block_for` of the caller's or
-// else that itself, which is at least as large and as aligned. A kept block is handed out once.
+// else that itself, which is at least as large and as aligned. A kept block is handed out once. One that has spilled goes back to its file.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         surges::take(layout.size());
         tops::note(layout.size());
-        let block = block_for(layout);
-        // SAFETY: see above.
-        block
-            .and_then(|block| self.take(block))
-            .unwrap_or_else(|| unsafe { System.alloc(block.unwrap_or(layout)) })
+        // SAFETY: the caller vouches for the same.
+        spill::take(layout).unwrap_or_else(|| unsafe { self.in_memory(layout) })
     }
 
     #[inline]
@@ -98,7 +110,15 @@ unsafe impl GlobalAlloc for Allocator {
         surges::take(layout.size());
         tops::note(layout.size());
         // SAFETY: see above.
-        unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
+        unsafe {
+            match spill::take(layout) {
+                Some(start) => {
+                    start.write_bytes(0, layout.size());
+                    start
+                }
+                None => System.alloc_zeroed(block_for(layout).unwrap_or(layout)),
+            }
+        }
     }
 
     #[inline]
@@ -113,19 +133,29 @@ unsafe impl GlobalAlloc for Allocator {
         surges::give_back(layout.size());
         surges::take(size);
         tops::note(size);
-        // SAFETY: the caller vouches for the new size. A kept block is another one than the caller's, and both hold
+        // SAFETY: the caller vouches for the new size. A kept or new block is another one than the caller's, and both hold
         // what is copied. For the rest see above.
         unsafe {
-            let (old, new) = (
-                block_for(layout),
-                block_for(Layout::from_size_align_unchecked(size, layout.align())),
-            );
-            if let Some(kept) = new.filter(|_| new != old).and_then(|block| self.take(block)) {
-                kept.copy_from_nonoverlapping(start, size.min(layout.size()));
+            let wanted = Layout::from_size_align_unchecked(size, layout.align());
+            let (old, new, has_spilled) =
+                (block_for(layout), block_for(wanted), spill::holds(start));
+            let spilled =
+                (has_spilled || size > layout.size()).then(|| spill::take(wanted)).flatten();
+            let other = spilled
+                .or_else(|| has_spilled.then(|| self.in_memory(wanted)))
+                .or_else(|| self.take(new.filter(|_| new != old)?));
+            let Some(other) = other else {
+                return System.realloc(
+                    start,
+                    old.unwrap_or(layout),
+                    new.map_or(size, |it| it.size()),
+                );
+            };
+            if !other.is_null() {
+                other.copy_from_nonoverlapping(start, size.min(layout.size()));
                 self.free(start, layout);
-                return kept;
             }
-            System.realloc(start, old.unwrap_or(layout), new.map_or(size, |block| block.size()))
+            other
         }
     }
 }

@@ -1,10 +1,11 @@
 //! What the process takes from the system beyond its data, and when that is given back: after [`bursts`], and under [`pressure`].
-//! What shards take for a moment is bounded by [`surges`].
+//! What shards take for a moment is bounded by [`surges`]; what must be had all the same may [`spill`] into a file.
 
 mod blocks;
 pub(crate) mod bursts;
 mod long_writes;
 mod pressure;
+pub(crate) mod spill;
 pub(crate) mod surges;
 mod tops;
 
@@ -49,13 +50,13 @@ pub(crate) fn trim() {
     }
 }
 
-/// Gives the whole pages within `bytes` back to the system. They are zeros afterwards.
+/// Gives the whole pages within `bytes` back to the system. What they hold afterwards is of no use.
 #[allow(unsafe_code)]
 pub(crate) fn discard(bytes: &mut [u8]) {
     let page = rustix::param::page_size();
     let Some(pages) = bytes.get_mut(bytes.as_ptr().align_offset(page)..) else { return };
     // SAFETY: the pages are borrowed, and the heap is private memory without a file, so this is like writing zeros to them. A
-    // failure leaves them as they are.
+    // failure leaves them as they are, and so does success with those that have spilled.
     unsafe {
         libc::madvise(pages.as_mut_ptr().cast(), pages.len() / page * page, libc::MADV_DONTNEED);
     }
@@ -136,6 +137,7 @@ impl Watch {
 
     fn end_period(&mut self, number: u64) {
         self.allocator.release();
+        spill::trim();
         if number.is_multiple_of(RARE_PERIODS) {
             // A container may be given more or less while it runs.
             self.pool = Pool::find();

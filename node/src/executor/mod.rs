@@ -28,7 +28,7 @@ mod tracking;
 mod trials;
 
 use crate::allocator::bursts::BURST_BYTES;
-use crate::allocator::{GROWTH_BYTES, grow_ahead, surges, trim};
+use crate::allocator::{GROWTH_BYTES, grow_ahead, spill, surges, trim};
 use crate::core::hosting;
 use crate::links::{self, Replies};
 use crate::loops::Told;
@@ -502,6 +502,10 @@ impl Executor {
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
         let goes_first = self.primary && long_from.is_some();
         let may_swell = self.bound_swelling(entry.term, goes_first);
+        // Any other entry can be set aside, and must be if its data do not fit.
+        let is_borne = entry.index <= reached || self.shared.backlog.is_borne(entry.index);
+        let may_spill = is_borne && long_from.is_some() && !bugs::active(bugs::Bug::NothingSpills);
+        spill::begin_entry();
         self.bound_replies(is_awaited);
         self.memory.note_entry(batch.grow_to);
         let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
@@ -549,7 +553,8 @@ impl Executor {
                             || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
                     });
                     let out = &mut self.outcomes;
-                    surges::count(|| self.engine.apply(&batch, position, &header, body, out));
+                    let apply = || self.engine.apply(&batch, position, &header, body, out);
+                    surges::count(|| spill::allow(may_spill, apply));
                 };
                 let is_attempt = goes_first && header.is_command();
                 self.effort.spend_on(is_long, || match is_attempt {
@@ -601,6 +606,10 @@ impl Executor {
         if self.peaks.end_entry(clock - entered, &self.engine) {
             self.checkpoint.note_peak();
         }
+        let has_spilled = spill::end_entry();
+        if has_spilled {
+            self.end_unless_data_fit(entry.index);
+        }
         if long_from.is_some_and(|from| clock >= from) {
             self.doubt(entry.index);
         }
@@ -613,6 +622,9 @@ impl Executor {
         self.end_surge(is_awaited);
         self.ask_for_slow_clients();
         self.mark.leave(entry.index);
+        if has_spilled {
+            self.note_spill(entry.index);
+        }
         let counters = &self.shared.counters;
         counters.writes.fetch_add(u64::from(batch.count), Ordering::Relaxed);
         counters.batches.fetch_add(1, Ordering::Relaxed);

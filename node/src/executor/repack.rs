@@ -16,7 +16,7 @@ use crate::checkpoint_disk::Scratch;
 use crate::lock::lock;
 use crate::messages::{HostEvent, ToConsensus};
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
-use holdfast_platform::clock;
+use holdfast_platform::{clock, faults};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
@@ -38,6 +38,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 const DIRE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Slots that are still arriving are written in one piece: no more than this part of the node's memory.
 const STAGED_PART: u64 = 16;
+/// Less of the node's memory may stay in the file that it has spilled into.
+const SPILLED_PART: u64 = 32;
 /// Written at a time.
 const SLICE_BYTES: usize = 512 << 10;
 
@@ -52,7 +54,7 @@ pub(super) struct Repack {
     /// When the last try failed, and what it had taken.
     failed: Option<(Instant, Duration)>,
     /// In place of what the allocator says, until it is done.
-    imagined: Option<Waste>,
+    due: Option<Waste>,
 }
 
 impl Repack {
@@ -118,7 +120,44 @@ impl Executor {
     /// As if the heap were so.
     #[cfg(feature = "simulation")]
     pub(crate) fn imagine_waste(&mut self, waste: Waste) {
-        self.repack.imagined = Some(waste);
+        self.repack.due = Some(waste);
+    }
+
+    /// What the node has [spilled](allocator::spill), unless that is little.
+    fn spilled_bytes(&self) -> Option<u64> {
+        Some(allocator::spill::bytes())
+            .filter(|bytes| *bytes >= self.node.memory_bytes / SPILLED_PART)
+    }
+
+    /// Before the answers to an entry that has spilled. After a loss of power nobody knows whether it has ever fitted. While the mark
+    /// names it, it can still be given up; a load that kills would name nothing.
+    #[cold]
+    pub(super) fn end_unless_data_fit(&mut self, index: LogIndex) {
+        self.publish_memory();
+        let is_too_much = |limit| self.node.shards.used_memory() >= limit / 10 * 9;
+        if self.spilled_bytes().is_some() && allocator::limit_bytes().is_some_and(is_too_much) {
+            tracing::error!(shard = %self.shared.shard, %index, "the data do not fit into memory: this process ends");
+            faults::end_this_process();
+        }
+    }
+
+    /// After them.
+    #[cold]
+    pub(super) fn note_spill(&mut self, index: LogIndex) {
+        let Some(bytes) = self.spilled_bytes() else { return };
+        let (shard, node) = (self.shared.shard, self.node.node);
+        self.checkpoint.note_peak();
+        self.repack.due = Some(Waste::Dire);
+        let text = format!(
+            "node {node:#} had too little memory for entry {index} of shard {shard:#}: {} MiB lie in a file until the copy is repacked",
+            bytes >> 20
+        );
+        tracing::warn!(%shard, text);
+        self.node.consensus.send(ToConsensus::Tell(HostEvent::Report {
+            shard,
+            kind: "spilled",
+            text,
+        }));
     }
 
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
@@ -132,7 +171,7 @@ impl Executor {
             allocator::look();
         }
         let seen = || allocator::waste().filter(|_| self.repack.has_changed(&self.engine));
-        if let Some(waste) = self.repack.imagined.or_else(seen) {
+        if let Some(waste) = self.repack.due.or_else(seen) {
             self.heed_waste(waste);
         } else if let Some(waste) = allocator::nearness()
             && !self.shared.is_leader()
@@ -210,7 +249,7 @@ impl Executor {
             }
         }
         self.shared.loads.store(false, Ordering::Relaxed);
-        self.repack.imagined = None;
+        self.repack.due = None;
     }
 
     fn write_scratch(&mut self) -> io::Result<Box<dyn Scratch>> {
