@@ -234,10 +234,16 @@ async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source(
 
     drop(import);
     calls(&mut source, "INCR count").await;
+    // What was lost might as well be the end of the import, with clients here since.
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "SET own 1").await;
+    let error = refused(&cluster.folder, &["import", &redis.uri]).await;
+    assert!(error.contains("FLUSHALL, and this command begins anew"), "{error}");
+    assert_eq!(texts(&call(&mut target, &["GET", "own"]).await), ["1"]);
+    calls(&mut target, "FLUSHALL").await;
     let mut import = Import::start(&cluster, &[&redis.uri]);
     catch_up(&cluster, &mut import, &mut source).await;
     drop((import, redis));
-    let mut target = cluster.connect().await.unwrap();
     // As from the snapshot of a newer source.
     let later = FAR.parse::<u64>().unwrap() + (1 << 45);
     let hash = format!("redis.call('HSETEX', 'hash', 'PXAT', '{later}', 'FIELDS', 1, 'f', 1)");
@@ -249,6 +255,40 @@ async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source(
     assert_eq!(texts(&call(&mut target, &["EVAL", ends, "1", "hash"]).await), [FAR]);
     assert_eq!(texts(&call(&mut target, &["GET", "count"]).await), ["2"]);
     assert_eq!(texts(&call(&mut target, &["DBSIZE"]).await), ["3"]);
+}
+
+#[tokio::test]
+async fn without_its_source_an_import_leaves_no_half_command_half_snapshot_or_late_expiry() {
+    const FINISH: [&str; 3] = ["import", "finish", "--without-source"];
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let journal = "*1\r\n$4\r\n20.0\r\n*4\r\n$1\r\n0\r\n$3\r\nSET\r\n$3\r\nnew\r\n$1\r\n1\r\n";
+    for (offset, keys) in [(20, "0"), (10, "1")] {
+        calls(
+            &mut target,
+            &format!("HSET holdfast:import phase following history h offset {offset}"),
+        )
+        .await;
+        call(&mut target, &["SET", "holdfast:import:journal", journal]).await;
+        json(&cluster.folder, &FINISH).await;
+        assert_eq!(texts(&call(&mut target, &["DBSIZE"]).await), [keys]);
+    }
+
+    let now_ms = holdfast_platform::clock::wall_ms();
+    let [soon, far] = [now_ms + 86_400_000, (1 << 45) + 5].map(|at| at.to_string());
+    let later = now_ms + 86_400_000 + (1 << 45);
+    let fill =
+        format!("HSET holdfast:import phase filling; SET new 1 PXAT {later}; SET own 1 PXAT {far}");
+    calls(&mut target, &fill).await;
+    let error = refused(&cluster.folder, &FINISH).await;
+    assert!(error.contains("not loaded whole"), "{error}");
+    calls(&mut target, "DEL holdfast:import").await;
+    let said = String::from_utf8(run(&cluster.folder, &["doctor"]).await.stdout).unwrap();
+    assert!(said.contains("1,114 years"), "{said}");
+    json(&cluster.folder, &FINISH).await;
+    assert_eq!(texts(&call(&mut target, &["PEXPIRETIME", "new"]).await), [soon]);
+    assert_eq!(texts(&call(&mut target, &["PEXPIRETIME", "own"]).await), [far]);
 }
 
 #[tokio::test]

@@ -6,27 +6,35 @@ use super::scratch::Scratch;
 use super::stream::Command;
 use bytes::Bytes;
 use holdfast_proto::resp::reply::Value;
+use std::ops::Range;
 
 /// Added to every moment at which a key expires until the import is finished: 2^45 ms, a thousand years. A
 /// source's replica lets nothing expire by itself, it waits for the source to delete it: what came late would
 /// otherwise find the key gone.
 pub(super) const LATER_MS: u64 = 1 << 45;
 
-/// Gives a key back its moment, unless a client has given it another one meanwhile.
+/// All moments that may have been put off.
+pub(super) const ANY: Range<u64> = 0..u64::MAX - LATER_MS;
+
+/// Gives a key back its moment, unless a client has given it another one meanwhile. [`eval`] fills the bounds in.
 const SETTLE_KEY: &str = "local at = redis.call('PEXPIRETIME', KEYS[1]) - tonumber(ARGV[1]) \
-     if at >= 0 then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at)) end";
+     if at >= FIRST and at < END then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at)) end";
 /// The same for some fields.
 const SETTLE_FIELDS: &str = "if redis.call('TYPE', KEYS[1]).ok ~= 'hash' then return end for i = 2, #ARGV do \
      local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[i])[1] - tonumber(ARGV[1]) \
-     if at >= 0 then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end end";
+     if at >= FIRST and at < END then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end end";
 const FIELDS_AT_ONCE: usize = 200;
 
 /// The true moment of an expiry in data that were saved at `saved_ms`, perhaps during an import. Nothing else ends
 /// in just that century.
 pub(crate) fn undelayed(at_ms: u64, saved_ms: u64) -> u64 {
+    at_ms.checked_sub(LATER_MS).filter(|at| century(saved_ms).contains(at)).unwrap_or(at_ms)
+}
+
+/// The moments that keys are likely to have been given by `now_ms`.
+pub(super) fn century(now_ms: u64) -> Range<u64> {
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
-    let century = saved_ms.saturating_sub(YEAR_MS)..saved_ms + 99 * YEAR_MS;
-    at_ms.checked_sub(LATER_MS).filter(|at| century.contains(at)).unwrap_or(at_ms)
+    now_ms.saturating_sub(YEAR_MS)..now_ms + 99 * YEAR_MS
 }
 
 /// Puts off the expiry that the command `name` sets.
@@ -71,28 +79,37 @@ fn option(command: &Command, mut at: usize) -> Option<(usize, u64)> {
     }
 }
 
-/// Gives back all moments, if `fields` those of fields too. Clients may write meanwhile.
-pub(super) async fn settle(caller: &mut Caller, fields: bool) -> anyhow::Result<()> {
-    let mut scan = Scan::begin(caller, "*").await?;
+/// Gives back those `moments` that were put off, if `fields` those of fields too. Clients may write meanwhile. Says how many keys had one.
+pub(super) async fn settle(
+    caller: &mut Caller,
+    fields: bool,
+    moments: &Range<u64>,
+) -> anyhow::Result<u64> {
+    let (mut scan, mut count) = (Scan::begin(caller, "*").await?, 0);
     while let Some((database, keys)) = scan.next(caller).await? {
         let mut changes = Vec::new();
         for (key, at) in
             keys.iter().zip(caller.call_all(database, &for_each(&keys, &["PEXPIRETIME"])).await?)
         {
-            if at.as_integer().is_some_and(|at| at >= LATER_MS as i64) {
-                changes.push(eval(SETTLE_KEY, key, &[]));
+            if at
+                .as_integer()
+                .and_then(|at| u64::try_from(at).ok()?.checked_sub(LATER_MS))
+                .is_some_and(|at| moments.contains(&at))
+            {
+                changes.push(eval(SETTLE_KEY, moments, key, &[]));
+                count += 1;
             }
         }
         if fields {
             for (key, names) in
                 keys.iter().zip(caller.call_all(database, &for_each(&keys, &["HKEYS"])).await?)
             {
-                changes.extend(settle_fields(key, &names));
+                changes.extend(settle_fields(moments, key, &names));
             }
         }
         caller.execute_all(database, &changes).await?;
     }
-    Ok(())
+    Ok(count)
 }
 
 /// The DUMP of a hash as it will be after [`settle`].
@@ -100,19 +117,22 @@ pub(super) fn settled(dump: &Bytes) -> anyhow::Result<Value> {
     let (mut scratch, word) = (Scratch::new(1, 1), Bytes::from_static);
     scratch.call(0, &[word(b"RESTORE"), word(b"hash"), word(b"0"), dump.clone()])?;
     let names = scratch.call(0, &[word(b"HKEYS"), word(b"hash")])?;
-    for command in settle_fields(b"hash", &names) {
+    for command in settle_fields(&ANY, b"hash", &names) {
         scratch.call(0, &command)?;
     }
     scratch.call(0, &[word(b"DUMP"), word(b"hash")])
 }
 
 /// `names`: the answer to HKEYS, which is an error for other types.
-fn settle_fields(key: &[u8], names: &Value) -> Vec<Command> {
+fn settle_fields(moments: &Range<u64>, key: &[u8], names: &Value) -> Vec<Command> {
     let names = names.as_array().unwrap_or_default();
-    names.chunks(FIELDS_AT_ONCE).map(|names| eval(SETTLE_FIELDS, key, names)).collect()
+    names.chunks(FIELDS_AT_ONCE).map(|names| eval(SETTLE_FIELDS, moments, key, names)).collect()
 }
 
-fn eval(script: &str, key: &[u8], fields: &[Value]) -> Command {
+fn eval(script: &str, moments: &Range<u64>, key: &[u8], fields: &[Value]) -> Command {
+    let script = script
+        .replace("FIRST", &moments.start.to_string())
+        .replace("END", &moments.end.to_string());
     let later = LATER_MS.to_string();
     let words = [b"EVAL", script.as_bytes(), b"1", key, later.as_bytes()];
     words

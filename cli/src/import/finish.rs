@@ -3,7 +3,8 @@
 
 use super::caller::Caller;
 use super::copier::INEXACT;
-use super::follow::{Follower, left_behind};
+use super::follow::{Follower, folder_name, left_behind};
+use super::journal::Journal;
 use super::marks::{OWN, StreamId};
 use super::primaries::Info;
 use super::state::{self, Phase, State};
@@ -24,6 +25,8 @@ const PAUSE: Duration = Duration::from_secs(60);
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// `aof-everysec` has synced a write by then.
 const SYNCED_AFTER: Duration = Duration::from_secs(2);
+
+const BEGIN_ANEW: &str = "the import must begin anew, after a FLUSHALL of this cluster";
 
 /// True if everything is here. Otherwise the source and the import go on, and the first state's note says why.
 pub(super) async fn cut_over(
@@ -67,7 +70,7 @@ async fn make_final(
 ) -> anyhow::Result<()> {
     state.renew(caller).await?;
     let setbacks = setbacks_when_synced(caller, cluster).await?;
-    setbacks.check_against(&state.setbacks).context("the import must begin anew")?;
+    setbacks.check_against(&state.setbacks).context(BEGIN_ANEW)?;
     Ok(())
 }
 
@@ -157,7 +160,7 @@ async fn attempt(
         Err(error) => return Ok(Verdict::GoOn(format!("{error:#}"))),
     };
     for follower in &mut *followers {
-        setbacks.check_against(&follower.state().setbacks).context("the import must begin anew")?;
+        setbacks.check_against(&follower.state().setbacks).context(BEGIN_ANEW)?;
     }
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
@@ -243,10 +246,28 @@ pub(super) async fn without_source(
         false => "without the source, and not whole: keys may be missing or differ",
     };
     ensure!(!states.is_empty(), "there is no live import into this cluster");
+    if let Some(state) = states.iter().find(|state| state.phase == Phase::Filling) {
+        // After a setback the cluster may have been in use for long.
+        ensure!(
+            setbacks.check_against(&state.setbacks).is_err(),
+            "the snapshot of {} was not loaded whole. If it has arrived (not with --scan), it is in the import's --work-dir, in {}: FLUSHALL, and import that file \
+             (of a cluster: one of each primary). To end with the part that is here: `DEL {OWN}`, and this command again",
+            state.source,
+            folder_name(&state.owner)
+        );
+    }
     for state in &mut states {
         // A process that was only suspended ends when it wakes.
         state.owner.clear();
         state.write(caller).await?;
+    }
+    // From the cut-over on clients may have changed those keys.
+    for state in states.iter().filter(|state| is_exact(state) && is_exact(&states[0])) {
+        let journal = Journal::read(caller, state.stream).await?;
+        let is_open = |journal: &Journal| state.known().is_some_and(|at| at.offset < journal.end);
+        for (database, command) in journal.filter(is_open).into_iter().flat_map(|it| it.effects) {
+            caller.call(database, &command).await.context("complete the source's last command")?;
+        }
     }
     let state = &mut states[0];
     if ![Phase::Finishing, Phase::Finished].contains(&state.phase) {
@@ -255,6 +276,22 @@ pub(super) async fn without_source(
         (state.phase, state.note, state.synced) = (Phase::Finishing, note.to_owned(), true);
     }
     complete(caller, state, cluster).await
+}
+
+/// For what an import has left whose state is gone: evicted, or removed at its end, to which a restored shard has not come.
+/// Says how many keys have got back when they expire.
+pub(super) async fn without_state(
+    caller: &mut Caller,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<u64> {
+    // There may have been no import: clients' keys with a thousand years to live stay as they are.
+    let moments = expiry::century(caller.time_ms().await?);
+    let mut own = Caller::new(Arc::new(Target::unrestricted(cluster)?));
+    let count = expiry::settle(&mut own, true, &moments)
+        .await
+        .context("give keys back when they expire")?;
+    scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
+    Ok(count)
 }
 
 /// What is left when everything is here. Clients may write already, so this may be repeated, but nothing before it.
@@ -278,7 +315,7 @@ pub(super) async fn complete(
     loop {
         state.write_own(caller).await?;
         let before = fill::setbacks(cluster).await?;
-        expiry::settle(&mut own, state.field_expiry)
+        expiry::settle(&mut own, state.field_expiry, &expiry::ANY)
             .await
             .context("give keys back when they expire")?;
         // A loss of power would undo that, and nobody would do it again.

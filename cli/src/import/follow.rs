@@ -97,7 +97,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     conduct(&mut caller, followers, args, cluster).await
 }
 
-fn folder_name(owner: &str) -> String {
+pub(super) fn folder_name(owner: &str) -> String {
     format!("holdfast-import-{owner}")
 }
 
@@ -205,13 +205,20 @@ async fn take_over(
     let mut states = left_behind(caller, states).await?;
     let is_cut_over = |state: &State| [Phase::Finishing, Phase::Finished].contains(&state.phase);
     ensure!(!states.iter().any(is_cut_over), "another process has come to the cut-over meanwhile");
+    for state in &states {
+        // What was lost may be the end of this import.
+        ensure!(
+            setbacks.check_against(&state.setbacks).is_ok(),
+            "a shard has lost writes since this import began (`holdfast events`), so it cannot go on. If it had been finished, and clients use \
+             this cluster: `holdfast import finish --without-source`. If not: FLUSHALL, and this command begins anew"
+        );
+    }
     // Whoever asked an earlier process for it does not expect a pause of the source now.
     state::forget_finish(caller).await?;
     states.resize_with(sources.len(), State::default);
     let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
-        let is_intact = setbacks.check_against(&state.setbacks).is_ok() && state.rules == rules;
-        if state.known().is_none() || !is_intact {
+        if state.known().is_none() || state.rules != rules {
             (state.phase, state.setbacks) = (Phase::Filling, setbacks.clone());
             rules.clone_into(&mut state.rules);
         }

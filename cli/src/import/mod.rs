@@ -8,6 +8,7 @@ mod expiry;
 mod file;
 mod finish;
 mod follow;
+mod journal;
 mod live;
 mod marks;
 mod metrics;
@@ -82,7 +83,8 @@ enum ImportCommand {
     Status,
     /// Pause the source's writes, wait for the last of them, and end the import.
     Finish {
-        /// The source is gone for good: end with what has come. Stop the running `holdfast import` first.
+        /// The source is gone for good: end with what has come. Stop the running `holdfast import` first, but not while it
+        /// loads its snapshot. Also for keys that an import has left with over 1,114 years to live.
         #[arg(long)]
         without_source: bool,
     },
@@ -194,7 +196,20 @@ async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
 }
 
 async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<()> {
-    let (mut caller, state) = state_of(cluster).await?;
+    let mut caller = Caller::new(Arc::new(Target::of(cluster).await?));
+    if without_source && State::read_all(&mut caller).await?.is_empty() {
+        let count = finish::without_state(&mut caller, cluster).await?;
+        let note = format!(
+            "no import is known, but {count} keys had put off when they expire, and have that back"
+        );
+        if cluster.json {
+            say!("{}", serde_json::json!({ "finished": true, "note": note }));
+        } else {
+            say!("{note}");
+        }
+        return Ok(());
+    }
+    let state = whole_state(&mut caller).await?;
     match state.phase {
         _ if without_source => finish::without_source(&mut caller, cluster).await?,
         Phase::Following => state::want_finish(&mut caller).await?,

@@ -150,7 +150,7 @@ impl State {
         let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
         ensure!(
             owner.as_bytes() == Some(self.owner.as_bytes()),
-            "another process has taken the import over, or a client has flushed the cluster"
+            "another process has taken the import over, or its key `{OWN}` was flushed or evicted"
         );
         self.write(caller).await
     }

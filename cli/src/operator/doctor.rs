@@ -274,12 +274,31 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
     let (field, finished) = IMPORT_FINISHED;
     let ask = ["HGET", IMPORT_MARK, field];
     let phase = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&ask)).await;
-    (phase.ok()?.ok()?.as_bytes()? != finished.as_bytes()).then(|| {
-        advice(
-            "an import from a running server has not finished, and no rebalance begins by itself until then".to_owned(),
-            "see `holdfast import status`; if its source is gone, `holdfast import finish --without-source`",
-        )
-    })
+    if phase.ok()?.ok()?.as_bytes().is_some_and(|phase| phase != finished.as_bytes()) {
+        return Some(advice(
+            "an import from a running server has not finished, and no rebalance begins by itself until then",
+            "see `holdfast import status`; if it has stopped and its source is gone, `holdfast import finish --without-source`",
+        ));
+    }
+    tokio::time::timeout(ANSWER_TIMEOUT, find_delayed_key(proxies.first_mut()?)).await.ok()??;
+    Some(advice(
+        "keys have over 1,114 years to live, as during an import from a running server",
+        "if they are from one: `holdfast import finish --without-source`",
+    ))
+}
+
+/// Among some of database 0.
+async fn find_delayed_key(proxy: &mut Connection) -> Option<()> {
+    const SAMPLES: usize = 32;
+    let now_ms = holdfast_platform::clock::wall_ms();
+    for _ in 0..SAMPLES {
+        let key = proxy.call(&["RANDOMKEY"]).await.ok()?;
+        let ends = proxy.call(&[b"PEXPIRETIME", key.as_bytes()?]).await.ok()?.as_integer()?;
+        if u64::try_from(ends).is_ok_and(|at_ms| crate::import::undelayed(at_ms, now_ms) != at_ms) {
+            return Some(());
+        }
+    }
+    None
 }
 
 /// `None`: it speaks plain text.

@@ -1,15 +1,15 @@
 //! Units that must not run beside others: those over several slots or databases, and those over everything.
 
 use super::{Live, place};
+use crate::import::journal::Journal;
 use crate::import::queues::Place;
 use crate::import::route::Step;
 use crate::import::scratch::{self, Scratch};
 use crate::import::stream::{Command, Unit};
 use anyhow::{Context, bail};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use holdfast_platform::clock;
-use holdfast_proto::resp::encode;
-use holdfast_proto::resp::reply::{Value, decode};
+use holdfast_proto::resp::reply::Value;
 use std::collections::BTreeSet;
 
 impl Live {
@@ -50,19 +50,21 @@ impl Live {
             self.queues.add(end, Vec::new());
             return Ok(());
         }
-        let name = format!("{}.0", end.offset);
-        let effects = match self.read_journal(&name).await? {
-            Some(effects) => effects,
+        let stream = self.state.stream;
+        let found =
+            if self.resumed { Journal::read(&mut self.caller, stream).await? } else { None };
+        let journal = match found.filter(|journal| journal.end == end.offset) {
+            Some(journal) => journal,
             None => {
-                let effects = self.compute(&commands).await?;
-                self.write_journal(&name, &effects).await?;
-                effects
+                let journal = Journal { end: end.offset, effects: self.compute(&commands).await? };
+                journal.write(&mut self.caller, stream).await?;
+                journal
             }
         };
         let slot = |(database, command): (u32, Command)| {
             (self.plan.placement.slot_of(database as u16, &command[1]), database, command)
         };
-        let parts = effects.into_iter().map(slot).collect();
+        let parts = journal.effects.into_iter().map(slot).collect();
         self.queues.add(end, parts);
         self.drain().await
     }
@@ -104,53 +106,6 @@ impl Live {
         let mut scratch = Scratch::new(self.plan.databases, clock::wall_ms());
         scratch::effects(&mut scratch, &keys, &before, &delayed)
             .context("the source did what this cluster does not do")
-    }
-
-    async fn read_journal(&mut self, name: &str) -> anyhow::Result<Option<Vec<(u32, Command)>>> {
-        if !self.resumed {
-            return Ok(None);
-        }
-        let Value::Bulk(text) = self.caller.call(0, &["GET", &self.state.stream.journal()]).await?
-        else {
-            return Ok(None);
-        };
-        let mut text = BytesMut::from(&text[..]);
-        let mut next = || {
-            anyhow::Ok(decode(&mut text)?.and_then(|value| value.as_array().map(<[Value]>::to_vec)))
-        };
-        let head = next()?.unwrap_or_default();
-        if head.first().and_then(Value::as_bytes) != Some(name.as_bytes()) {
-            return Ok(None);
-        }
-        let mut effects = Vec::new();
-        while let Some(words) = next()? {
-            let mut words = words.into_iter().filter_map(|word| match word {
-                Value::Bulk(word) => Some(word),
-                _ => None,
-            });
-            let database = words.next().context("the journal is damaged")?;
-            effects.push((std::str::from_utf8(&database)?.parse()?, words.collect()));
-        }
-        Ok(Some(effects))
-    }
-
-    async fn write_journal(
-        &mut self,
-        name: &str,
-        effects: &[(u32, Command)],
-    ) -> anyhow::Result<()> {
-        let mut text = Vec::new();
-        encode::command(&mut text, [name.as_bytes()].into_iter());
-        for (database, command) in effects {
-            let database = database.to_string();
-            let words: Vec<&[u8]> = std::iter::once(database.as_bytes())
-                .chain(command.iter().map(|word| &word[..]))
-                .collect();
-            encode::command(&mut text, words.into_iter());
-        }
-        let journal = self.state.stream.journal();
-        let words: [&[u8]; 3] = [b"SET", journal.as_bytes(), &text];
-        self.caller.call(0, &words).await.map(drop)
     }
 
     /// A command without keys. All of them may be executed twice.
