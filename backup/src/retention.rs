@@ -1,7 +1,7 @@
 //! Which backups have had their time.
 //!
 //! Days, weeks and months are counted by the backups that there are, not by a clock: as long as no new ones come,
-//! or if a clock goes wrong, nothing is removed; only the stay of those around a loss ends by the clock. Those whose date is still to come stay, and do not count.
+//! or if a clock goes wrong, nothing is removed; only the stay of those around a loss or a resharding ends by the clock. Those whose date is still to come stay, and do not count.
 
 use crate::archive::{self, Piece};
 use crate::error::BackupError;
@@ -98,6 +98,8 @@ pub fn expired<'a>(backups: &'a [Manifest], keep: &Keep, now_ms: u64) -> Vec<&'a
             |part: &ShardPart| newest.part(part.shard).is_some_and(|it| it.slots == part.slots);
         keep.days > 0
             && backup.begun_ms + DAY_MS - LATE_MS > newest.begun_ms
+            // The two may leave no room for a newer one.
+            && now_ms < newest.begun_ms + DAY_MS
             && !backup.shards.iter().all(same_slots)
     };
     let is_kept = |backup: &Manifest| {
@@ -415,6 +417,7 @@ mod tests {
         }
         assert_eq!(kept(&backups[..2], keep), ["0101", "0102"]);
         assert_eq!(kept(&backups[..3], keep), ["0103"]);
+        assert_eq!(expired(&backups[..2], &keep, backups[1].begun_ms + DAY_MS), [&backups[0]]);
     }
 
     #[test]

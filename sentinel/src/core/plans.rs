@@ -71,7 +71,7 @@ impl Named {
     }
 }
 
-/// Days of which scheduled backups are kept. 0: only the latest, and no log; `None`: none are made.
+/// Days of which scheduled backups are kept. 0: only the latest day, and no log; `None`: none are made.
 pub fn backup_days(settings: &ClusterSettings) -> Option<u64> {
     settings.backup_schedule.next_due_ms(0)?;
     let more =
@@ -87,7 +87,7 @@ pub fn backup_days(settings: &ClusterSettings) -> Option<u64> {
 pub fn kept_text(days: Option<u64>) -> String {
     match days {
         None => "none are scheduled".to_owned(),
-        Some(0) => "only the latest is kept, and no log".to_owned(),
+        Some(0) => "only those of the latest day are kept, and no log".to_owned(),
         Some(1) => "kept for 1 day".to_owned(),
         Some(days) => format!("kept for {days} days"),
     }
