@@ -19,6 +19,8 @@ use std::time::Instant;
 pub(crate) const MARK: &str = holdfast_proto::migration::RESTORE_MARK;
 /// In the mark, between what fills the cluster and who does it.
 const BY: &str = "; run ";
+/// Behind that, before the cluster's [`Setbacks`] when it began.
+const AFTER: &str = "; after ";
 /// Behind that, before the backup of what the cluster had.
 const IN_PLACE_OF: &str = "; in place of backup ";
 
@@ -43,8 +45,8 @@ pub(crate) async fn run<T>(
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let was_empty = is_empty(target, what).await?;
-    let mark = Mark::set(target, what, None, !was_empty).await?;
+    let was_empty = is_empty(cluster, target, what).await?;
+    let mark = Mark::set(cluster, target, what, None, !was_empty).await?;
     let (loaded, suspended) = claim::noting_suspension(without_losses(cluster, target, load)).await;
     let error = match loaded {
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
@@ -56,7 +58,7 @@ pub(crate) async fn run<T>(
     // The mark may be among the writes that were lost, and the next attempt needs one. Nothing is removed, since
     // another process may as well have finished the work.
     if !is_own && error.is::<SetBack>() && !suspended {
-        let text = format!("{what}{BY}{}", claim::new_owner());
+        let text = mark_text(what, &setbacks(cluster).await?);
         if target.call(&["SET", MARK, &text, "NX"]).await.is_ok_and(|set| set.as_bytes().is_some())
         {
             return Err(error
@@ -120,7 +122,7 @@ pub(crate) async fn without_setbacks<T>(
 }
 
 /// Names the last time that each shard went on without all that it had, in a word each: its id, the number of its last recovery,
-/// and the replica that it was founded anew with.
+/// and the replica that it was founded anew with. Each shard's id alone is a word too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Setbacks(pub(crate) String);
 
@@ -128,11 +130,18 @@ impl Setbacks {
     /// Fails if there is a new one.
     pub(crate) fn check_against(&self, former: &Self) -> anyhow::Result<()> {
         let former: BTreeSet<&str> = former.0.split_whitespace().collect();
-        let new = self.0.split_whitespace().find(|word| !former.contains(word));
-        match new.and_then(|word| word.split(':').next()) {
+        let mut new = self.0.split_whitespace().filter(|word| !former.contains(word));
+        match new.find_map(|word| word.split_once(':')) {
             None => Ok(()),
-            Some(shard) => bail!(SetBack(shard.to_owned())),
+            Some((shard, _)) => bail!(SetBack(shard.to_owned())),
         }
+    }
+
+    /// Whether something that has ended since `former` may seem unfinished. A shard that is gone has taken its setbacks along.
+    pub(crate) fn may_hide_an_end(&self, former: &Self) -> bool {
+        let is_gone =
+            |word: &str| !word.contains(':') && self.0.split_whitespace().all(|it| it != word);
+        self.check_against(former).is_err() || former.0.split_whitespace().any(is_gone)
     }
 }
 
@@ -150,6 +159,7 @@ pub(crate) async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<Setbacks> 
     let mut found = Vec::new();
     for shard in &topology.shards {
         let id = shard.id;
+        found.push(id.to_string());
         found.extend(shard.recovery.iter().map(|recovery| format!("{id}:{}", recovery.number)));
         let refounded = shard.replicas.iter().filter(|replica| replica.origin.is_some());
         found.extend(refounded.map(|replica| format!("{id}:r{}", replica.raft_id)));
@@ -209,16 +219,34 @@ async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
     Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
 }
 
+fn mark_text(what: &str, setbacks: &Setbacks) -> String {
+    format!("{what}{BY}{}{AFTER}{}", claim::new_owner(), setbacks.0)
+}
+
+/// `None`: an earlier build has set it.
+fn setbacks_in(mark: &str) -> Option<Setbacks> {
+    let (_, rest) = mark.rsplit_once(BY)?.1.split_once(AFTER)?;
+    Some(Setbacks(rest.split(';').next()?.to_owned()))
+}
+
 /// Whether the cluster is filled in part only, or does not say.
 pub(crate) async fn may_be_unfinished(target: &Target) -> bool {
     !matches!(tokio::time::timeout(FENCE, read_mark(target)).await, Ok(Ok(None)))
 }
 
 /// False if it has a part of the same thing; an error if it has anything else.
-async fn is_empty(target: &Target, what: &str) -> anyhow::Result<bool> {
+async fn is_empty(cluster: &ClusterArgs, target: &Target, what: &str) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;
     match read_mark(target).await? {
-        Some(mark) if mark.rsplit_once(BY).map_or(&*mark, |(with, _)| with) == what => Ok(false),
+        Some(mark) if mark.rsplit_once(BY).map_or(&*mark, |(with, _)| with) == what => {
+            let present = setbacks(cluster).await?;
+            ensure!(
+                setbacks_in(&mark).is_none_or(|former| !present.may_hide_an_end(&former)),
+                "a shard has lost writes, or was removed, since an earlier run began (`holdfast events`): that may have finished. If clients use this cluster, \
+                 `DEL {MARK}`; of a backup, `restore --only '*'` then adds the keys that are missing. If not: FLUSHALL, and this command again"
+            );
+            Ok(false)
+        }
         Some(mark) => {
             bail!("the cluster has a part of something else ({mark}); FLUSHALL removes it")
         }
@@ -239,6 +267,7 @@ impl<'a> Mark<'a> {
     /// Empties a cluster once `prepare` has named a backup of it, and marks it. Says which backup has what it had: an earlier
     /// one, if an attempt was cut off.
     pub(crate) async fn replace(
+        cluster: &ClusterArgs,
         target: &'a Target,
         what: &str,
         prepare: impl Future<Output = anyhow::Result<String>>,
@@ -279,17 +308,18 @@ impl<'a> Mark<'a> {
         }
         let backup = earlier.map_or(backup, str::to_owned);
         target.call(&["FLUSHALL"]).await?;
-        Ok((Self::set(target, what, Some(&backup), false).await?, backup))
+        Ok((Self::set(cluster, target, what, Some(&backup), false).await?, backup))
     }
 
     async fn set(
+        cluster: &ClusterArgs,
         target: &'a Target,
         what: &str,
         backup: Option<&str>,
         takes_over: bool,
     ) -> anyhow::Result<Self> {
         let backup = backup.map(|backup| format!("{IN_PLACE_OF}{backup}")).unwrap_or_default();
-        let text = format!("{what}{BY}{}{backup}", claim::new_owner());
+        let text = mark_text(what, &setbacks(cluster).await?) + &backup;
         let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
         match target.call(&["SET", MARK, &text]).await {
             Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
@@ -306,5 +336,22 @@ impl<'a> Mark<'a> {
         }
         self.claim.check_now(self.target).await?;
         self.target.call(&["DEL", MARK]).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_is_not_trusted_after_a_setback_or_the_removal_of_a_shard() {
+        let of = |words: &str| Setbacks(words.to_owned());
+        let mark = mark_text("backup; after all", &of("1 1:2 2")) + IN_PLACE_OF + "3 ";
+        let former = setbacks_in(&mark).unwrap();
+        let present = ["1 1:2 2", "1 1:2 2 3", "1 2", "1 1:3 2", "1 1:2 2 2:r7", "1 1:2"].map(of);
+        let is_hidden = present.each_ref().map(|it| it.may_hide_an_end(&former));
+        assert_eq!(is_hidden, [false, false, false, true, true, true]);
+        assert!(present[5].check_against(&former).is_ok(), "a load that runs goes on");
+        assert_eq!(setbacks_in("backup; after all; run 0a"), None);
     }
 }

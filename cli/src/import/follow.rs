@@ -208,8 +208,8 @@ async fn take_over(
     for state in &states {
         // What was lost may be the end of this import.
         ensure!(
-            setbacks.check_against(&state.setbacks).is_ok(),
-            "a shard has lost writes since this import began (`holdfast events`), so it cannot go on. If it had been finished, and clients use \
+            !setbacks.may_hide_an_end(&state.setbacks),
+            "a shard has lost writes, or was removed, since this import began (`holdfast events`), so it cannot go on. If it had been finished, and clients use \
              this cluster: `holdfast import finish --without-source`. If not: FLUSHALL, and this command begins anew"
         );
     }

@@ -204,7 +204,8 @@ impl Filling<'_> {
             eprintln!("holdfast: what the cluster had until now is in backup {}", former.id);
             Ok(former.id)
         };
-        let (mark, former) = fill::Mark::replace(&self.target, &state.identity(), back_up).await?;
+        let (mark, former) =
+            fill::Mark::replace(self.cluster, &self.target, &state.identity(), back_up).await?;
         if self.scripting {
             self.target.call(&["FUNCTION", "FLUSH"]).await?;
         }
