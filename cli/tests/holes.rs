@@ -479,11 +479,9 @@ async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
     assert_eq!(count, Value::Integer(CALLS));
 }
 
-#[tokio::test]
-async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
-    let mut client = roomy.connect().await.unwrap();
+/// Leaves more holes than a node of [`LIMIT_MIB`] has room for.
+async fn replace_short_values_at_once(cluster: &Cluster) {
+    let mut client = cluster.connect().await.unwrap();
     let (short, long) = (DATA_BYTES / SHORT_BYTES, DATA_BYTES * 2 / 3 / LONG_BYTES);
     let set = |name, bytes| format!("redis.call('SETRANGE', '{{k}}{name}' .. i, {bytes}, i)");
     for_each(&mut client, 0..short, &set("short", SHORT_BYTES)).await;
@@ -492,23 +490,40 @@ async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
         set("long", LONG_BYTES)
     );
     assert_eq!(client.call(&["EVAL", &replace, "1", "{k}"]).await.unwrap(), Value::Null);
-    let options = roomy.options().clone();
-    roomy.kill_all();
-    let small =
-        Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", "290")]).await.unwrap();
+}
+
+async fn until_spilled_and_repacked(cluster: &Cluster, copies: usize) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    let events = loop {
-        let events = small.access().events_after(0).await.unwrap();
-        if events.iter().any(|event| event.kind == "repacked") {
-            break events;
+    loop {
+        let events = cluster.access().events_after(0).await.unwrap();
+        let count = |kind| events.iter().filter(|event| event.kind == kind).count();
+        if count("spilled") == copies && count("repacked") >= copies {
+            return;
         }
         assert!(Instant::now() < deadline, "{events:?}");
         // Events are only to be had by asking.
         tokio::time::sleep(Duration::from_millis(100)).await;
-    };
-    assert!(events.iter().any(|event| event.kind == "spilled"), "{events:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let roomy = Cluster::start(folder.path(), &clusters::options(1, 3)).await.unwrap();
+    // One has never applied it, and cannot know whether it was answered.
+    roomy.wait_healthy(Duration::from_secs(30)).await.unwrap();
+    let primary = roomy.node_name(roomy.primary(1).await.unwrap()).await.unwrap();
+    let away = roomy.names("node").into_iter().find(|name| *name != primary).unwrap();
+    roomy.signal(&away, Signal::STOP).unwrap();
+    replace_short_values_at_once(&roomy).await;
+    let (options, limit) = (roomy.options().clone(), LIMIT_MIB.to_string());
+    roomy.kill_all();
+    let small = Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", &limit)])
+        .await
+        .unwrap();
+    until_spilled_and_repacked(&small, 3).await;
     let check = format!(
         "assert(redis.call('GETRANGE', '{{k}}long' .. i, {LONG_BYTES} - 1, -1) == '\\0' .. i)"
     );
-    for_each(&mut small.connect().await.unwrap(), 0..long, &check).await;
+    for_each(&mut small.connect().await.unwrap(), 0..DATA_BYTES * 2 / 3 / LONG_BYTES, &check).await;
 }

@@ -29,8 +29,6 @@ pub(crate) struct Backlog {
     settled: AtomicU64,
     /// The same of the leader; 0: there is none, or it is this replica.
     leader_settled: AtomicU64,
-    /// The most that any leader has said so.
-    borne: AtomicU64,
     /// All decisions about entries up to this one were given to the executor; and what will take its place.
     certain: AtomicU64,
     next_certain: AtomicU64,
@@ -70,16 +68,6 @@ impl Backlog {
             );
             self.next_certain.store(leader_settled.0, Ordering::Relaxed);
         }
-    }
-
-    /// Any message of a leader says what it has settled.
-    pub(crate) fn hear(&self, leader_settled: LogIndex) {
-        self.borne.fetch_max(leader_settled.0, Ordering::Relaxed);
-    }
-
-    /// Whether a leader has come through this entry, and may have answered it.
-    pub(crate) fn is_borne(&self, index: LogIndex) -> bool {
-        index.0 <= self.borne.load(Ordering::Relaxed)
     }
 
     pub(crate) fn lose_leader(&self) {

@@ -445,7 +445,7 @@ bugs! {
         BrokenRedirectGoesOn,
         /// A replica is not repacked, however many holes the heap has.
         HolesStay,
-        /// An entry that another process has borne gets no memory in a file.
+        /// An entry that another process may have answered gets no memory in a file.
         NothingSpills,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,

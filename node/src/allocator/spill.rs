@@ -1,11 +1,11 @@
-//! A second heap, in a file, for an entry of the log that another process has borne and this one cannot.
+//! A second heap, in a file, for an entry of the log that another process may have borne and this one cannot.
 //!
 //! What an entry takes depends on where its values lie, and they lie otherwise on each replica and after each load: values that grew in
 //! place on the primary may here each leave a hole. No allocator is safe from that, since one value that stays keeps a page. The entry may
 //! have been answered, so it cannot be set aside; and the node would be killed for it at each start.
 //!
 //! So in the last sixteenth of the memory such an entry gets its blocks from a mapped file, whose pages the system can take back. That is slow, and
-//! the replica is repacked afterwards. A primary has no such help with its own entries: what it answers has fitted into memory, so others
+//! the replica is repacked afterwards. A primary has no such help with its own entries: where they have fitted into its memory, others
 //! have as much again to spare. Hot path: a flag of the thread for each allocation, a comparison for each block that is freed.
 
 #![allow(unsafe_code)]
@@ -131,9 +131,10 @@ fn take_if_short(layout: Layout, limit: u64) -> Option<*mut u8> {
 
 /// The file, if memory is too short for so many bytes and the disk is not.
 fn look(bytes: u64, limit: u64) -> Option<&'static Spill> {
-    if ENTRY.get().has_spilled {
-        existing()?.flush();
-    }
+    // Not for a script's garbage, which takes the same pages again and again.
+    existing()
+        .filter(|spill| spill.unflushed_bytes() >= limit / LOOK_EVERY_PART)
+        .inspect(|spill| spill.flush());
     memory::unused().filter(|unused| *unused < bytes.saturating_add(limit / LEFT_PART))?;
     let folder = FOLDER.get()?;
     let fits = |room: &Room| bytes <= limit && room.can_spare(bytes + limit / LOOK_EVERY_PART);
@@ -191,7 +192,14 @@ impl Spill {
             start.expose_provenance()
         };
         let taken = RefCell::new(vec![false; units]);
-        let units = Units { start, file: file.try_clone()?, taken, segments: Cell::new(0) };
+        let units = Units {
+            start,
+            file: file.try_clone()?,
+            taken,
+            segments: Cell::new(0),
+            unflushed: Cell::new(0),
+            is_trimmed: Cell::new(false),
+        };
         let heap = Mutex::new(Heap { blocks: Dlmalloc::new_with_allocator(units), bytes: 0 });
         Ok(Self { addresses: start..start + len, file, heap })
     }
@@ -214,12 +222,21 @@ impl Spill {
     }
 
     fn trim(&self) {
+        let blocks = &mut lock(&self.heap).blocks;
+        blocks.allocator().is_trimmed.set(true);
         // SAFETY: it touches only what is free.
-        unsafe { lock(&self.heap).blocks.trim(0) };
+        unsafe { blocks.trim(0) };
+        blocks.allocator().is_trimmed.set(false);
+    }
+
+    /// By which the file has grown since it was flushed.
+    fn unflushed_bytes(&self) -> u64 {
+        (lock(&self.heap).blocks.allocator().unflushed.get() * UNIT_BYTES) as u64
     }
 
     /// The system takes back only pages that are written, and this process counts as its own those that it has touched.
     fn flush(&self) {
+        lock(&self.heap).blocks.allocator().unflushed.set(0);
         if let Err(error) = self.file.sync_data() {
             // Pages that could not be written are dropped all the same, and would come back with other bytes.
             eprintln!("memory that lies in a file cannot be written ({error}): this process ends");
@@ -238,6 +255,10 @@ struct Units {
     taken: RefCell<Vec<bool>>,
     /// How many were ever given out.
     segments: Cell<u32>,
+    /// Units that were taken since the last flush.
+    unflushed: Cell<usize>,
+    /// Just now. Otherwise nothing is given back: it would be taken again at once.
+    is_trimmed: Cell<bool>,
 }
 
 impl Units {
@@ -271,6 +292,7 @@ unsafe impl dlmalloc::Allocator for Units {
         };
         let start = std::ptr::with_exposed_provenance_mut(self.start + units.start * UNIT_BYTES);
         taken[units].fill(true);
+        self.unflushed.set(self.unflushed.get() + count);
         // Neighbours with equal flags would be merged, and one block keep them all. The lowest bit is the library's.
         self.segments.set(self.segments.get().wrapping_add(1));
         (start, count * UNIT_BYTES, self.segments.get() << 1)
@@ -291,7 +313,7 @@ unsafe impl dlmalloc::Allocator for Units {
     }
 
     fn can_release_part(&self, _flags: u32) -> bool {
-        true
+        self.is_trimmed.get()
     }
 
     fn allocates_zeros(&self) -> bool {
@@ -307,6 +329,18 @@ unsafe impl dlmalloc::Allocator for Units {
 mod tests {
     use super::*;
     use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn garbage_does_not_make_the_file_grow() {
+        let folder = tempfile::tempdir().unwrap();
+        let spill = Spill::create(folder.path(), 32 << 20).unwrap();
+        let layout = Layout::array::<u8>(3 << 20).unwrap();
+        for _ in 0..100 {
+            // SAFETY: it has just been taken.
+            unsafe { spill.free(spill.take(layout).unwrap(), layout) };
+        }
+        assert_eq!(spill.unflushed_bytes(), 4 << 20);
+    }
 
     #[test]
     fn blocks_keep_their_bytes_and_the_disk_gets_back_what_is_freed() {

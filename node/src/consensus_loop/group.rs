@@ -271,7 +271,6 @@ impl Group {
         // A replay comes to its next part only when the last ones are applied.
         if message.settled > 0 && term >= self.term && !self.replica.is_replaying() {
             let serves = message.kind == APPEND && !bugs::active(bugs::Bug::AllTryAtOnce);
-            self.handle.shared.backlog.hear(LogIndex(message.settled));
             self.trail.hear(now, term, LogIndex(message.settled), serves);
             if let Some(decision) = message.entries.iter().rfind(|entry| sets_aside(&entry.data)) {
                 self.trail.expect_decision(LogIndex(decision.index));

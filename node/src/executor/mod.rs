@@ -502,9 +502,9 @@ impl Executor {
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
         let goes_first = self.primary && long_from.is_some();
         let may_swell = self.bound_swelling(entry.term, goes_first);
-        // Any other entry can be set aside, and must be if its data do not fit.
-        let is_borne = entry.index <= reached || self.shared.backlog.is_borne(entry.index);
-        let may_spill = is_borne && long_from.is_some() && !bugs::active(bugs::Bug::NothingSpills);
+        // Whether another process has answered it is often not known here.
+        let may_spill =
+            !is_awaited && long_from.is_some() && !bugs::active(bugs::Bug::NothingSpills);
         spill::begin_entry();
         self.bound_replies(is_awaited);
         self.memory.note_entry(batch.grow_to);

@@ -129,7 +129,7 @@ impl Executor {
             .filter(|bytes| *bytes >= self.node.memory_bytes / SPILLED_PART)
     }
 
-    /// Before the answers to an entry that has spilled. After a loss of power nobody knows whether it has ever fitted. While the mark
+    /// Before the answers to an entry that has spilled. It may never have fitted anywhere. While the mark
     /// names it, it can still be given up; a load that kills would name nothing.
     #[cold]
     pub(super) fn end_unless_data_fit(&mut self, index: LogIndex) {
