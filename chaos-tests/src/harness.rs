@@ -84,6 +84,8 @@ impl Cluster {
             if path.exists()
                 && let Ok(access) = ClusterAccess::from_file(&path)
                 && access.is_serving().await
+                // The sentinels record a primary a moment after it serves.
+                && access.topology().await.is_ok_and(|it| it.shards.iter().all(|shard| shard.primary_node != 0))
             {
                 let file = ClusterFile::load(&path)?;
                 let folder = folder.to_owned();
