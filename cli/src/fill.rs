@@ -45,8 +45,9 @@ pub(crate) async fn run<T>(
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let was_empty = is_empty(cluster, target, what).await?;
-    let mark = Mark::set(cluster, target, what, None, !was_empty).await?;
+    let before = setbacks(cluster).await?;
+    let was_empty = is_empty(target, what, &before).await?;
+    let mark = Mark::set(target, mark_text(what, &before), !was_empty).await?;
     let (loaded, suspended) = claim::noting_suspension(without_losses(cluster, target, load)).await;
     let error = match loaded {
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
@@ -234,19 +235,30 @@ pub(crate) async fn may_be_unfinished(target: &Target) -> bool {
     !matches!(tokio::time::timeout(FENCE, read_mark(target)).await, Ok(Ok(None)))
 }
 
+fn what_fills(mark: &str) -> &str {
+    mark.rsplit_once(BY).map_or(mark, |(what, _)| what)
+}
+
+/// A shard that has lost writes may have the mark again, and clients may have used the cluster since.
+fn refuse_if_ended(mark: Option<&str>, present: &Setbacks) -> anyhow::Result<()> {
+    let may_have_ended =
+        |mark: &&str| setbacks_in(mark).is_some_and(|it| present.may_hide_an_end(&it));
+    let Some(mark) = mark.filter(may_have_ended) else { return Ok(()) };
+    bail!(
+        "an earlier run ({}) may have finished: a shard has lost writes, or was removed, since it began (`holdfast events`). Later backups may lack keys, so name \
+         that one from now on. If clients use this cluster: `DEL {MARK}`; `restore BACKUP --only '*'` then brings the keys that are missing, also those that \
+         clients have deleted. If not: FLUSHALL, and begin anew",
+        what_fills(mark)
+    )
+}
+
 /// False if it has a part of the same thing; an error if it has anything else.
-async fn is_empty(cluster: &ClusterArgs, target: &Target, what: &str) -> anyhow::Result<bool> {
+async fn is_empty(target: &Target, what: &str, present: &Setbacks) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;
-    match read_mark(target).await? {
-        Some(mark) if mark.rsplit_once(BY).map_or(&*mark, |(with, _)| with) == what => {
-            let present = setbacks(cluster).await?;
-            ensure!(
-                setbacks_in(&mark).is_none_or(|former| !present.may_hide_an_end(&former)),
-                "a shard has lost writes, or was removed, since an earlier run began (`holdfast events`): that may have finished. If clients use this cluster, \
-                 `DEL {MARK}`; of a backup, `restore --only '*'` then adds the keys that are missing. If not: FLUSHALL, and this command again"
-            );
-            Ok(false)
-        }
+    let found = read_mark(target).await?;
+    refuse_if_ended(found.as_deref(), present)?;
+    match found {
+        Some(mark) if what_fills(&mark) == what => Ok(false),
         Some(mark) => {
             bail!("the cluster has a part of something else ({mark}); FLUSHALL removes it")
         }
@@ -272,8 +284,12 @@ impl<'a> Mark<'a> {
         what: &str,
         prepare: impl Future<Output = anyhow::Result<String>>,
     ) -> anyhow::Result<(Self, String)> {
+        // Now: nothing is to fail between the emptying and the mark.
+        let present = setbacks(cluster).await?;
+        let text = mark_text(what, &present);
         // A client may have made anything of the key.
         let found = read_mark(target).await.unwrap_or_default();
+        refuse_if_ended(found.as_deref(), &present)?;
         let earlier =
             found.as_ref().and_then(|mark| Some(mark.rsplit_once(IN_PLACE_OF)?.1.trim_end()));
         if let Some(earlier) = earlier {
@@ -308,18 +324,10 @@ impl<'a> Mark<'a> {
         }
         let backup = earlier.map_or(backup, str::to_owned);
         target.call(&["FLUSHALL"]).await?;
-        Ok((Self::set(cluster, target, what, Some(&backup), false).await?, backup))
+        Ok((Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false).await?, backup))
     }
 
-    async fn set(
-        cluster: &ClusterArgs,
-        target: &'a Target,
-        what: &str,
-        backup: Option<&str>,
-        takes_over: bool,
-    ) -> anyhow::Result<Self> {
-        let backup = backup.map(|backup| format!("{IN_PLACE_OF}{backup}")).unwrap_or_default();
-        let text = mark_text(what, &setbacks(cluster).await?) + &backup;
+    async fn set(target: &'a Target, text: String, takes_over: bool) -> anyhow::Result<Self> {
         let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
         match target.call(&["SET", MARK, &text]).await {
             Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),

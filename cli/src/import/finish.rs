@@ -239,7 +239,7 @@ pub(super) async fn without_source(
     let mut states = left_behind(caller, states).await.context("stop `holdfast import` first")?;
     let setbacks = fill::setbacks(cluster).await?;
     let is_exact = |state: &State| {
-        state.phase == Phase::Following && !setbacks.may_hide_an_end(&state.setbacks)
+        state.phase == Phase::Following && setbacks.check_against(&state.setbacks).is_ok()
     };
     let note = match states.iter().all(is_exact) {
         true => "without the source: its last writes may be missing",
@@ -249,7 +249,7 @@ pub(super) async fn without_source(
     if let Some(state) = states.iter().find(|state| state.phase == Phase::Filling) {
         // After a setback the cluster may have been in use for long.
         ensure!(
-            setbacks.may_hide_an_end(&state.setbacks),
+            setbacks.check_against(&state.setbacks).is_err(),
             "the snapshot of {} was not loaded whole. If it has arrived (not with --scan), it is in the import's --work-dir, in {}: FLUSHALL, and import that file \
              (of a cluster: one of each primary). To end with the part that is here: `DEL {OWN}`, and this command again",
             state.source,
