@@ -255,7 +255,8 @@ impl ClusterAccess {
         let Some(topology) = status.topology else { return false };
         let wanted = topology.spec.as_ref().map_or(1, |spec| spec.shards) as usize;
         let serves = |shard: u32| {
-            let mut replicas = status.nodes.iter().flat_map(|node| &node.replicas);
+            let up = status.nodes.iter().filter(|node| node.health() == v1::NodeHealth::Up);
+            let mut replicas = up.flat_map(|node| &node.replicas);
             replicas.any(|replica| replica.shard == shard && replica.serving)
         };
         topology.shards.len() == wanted
