@@ -70,16 +70,25 @@ impl ShardArchive<'_> {
         &self,
         backup: Option<&Manifest>,
         parts: &[Part],
-        stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+        mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
     ) -> anyhow::Result<Replay> {
-        self.replay(self.begin(backup, parts)?, parts, stop)
+        self.replay(self.begin(backup, parts)?, parts, |replay, index, entry| {
+            Ok(!replay.apply(index, entry, |at_ms, record| stop(index, at_ms, record))?)
+        })
     }
 
-    /// Applies all of `parts`, also moves of slots.
-    pub fn latest(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
+    /// Has `apply` apply each entry of `parts`, with its index; also moves of slots.
+    pub fn latest(
+        &self,
+        backup: Option<&Manifest>,
+        parts: &[Part],
+        mut apply: impl FnMut(&mut Replay, u64, &[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Replay> {
         let mut replay = self.begin(backup, parts)?;
         replay.alone = true;
-        self.replay(replay, parts, |_, _, _| false)
+        self.replay(replay, parts, |replay, index, entry| {
+            apply(replay, index, entry).map(|()| true)
+        })
     }
 
     fn begin(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
@@ -100,11 +109,12 @@ impl ShardArchive<'_> {
         }))
     }
 
+    /// Until `apply` answers false.
     fn replay(
         &self,
         mut replay: Replay,
         parts: &[Part],
-        mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+        mut apply: impl FnMut(&mut Replay, u64, &[u8]) -> anyhow::Result<bool>,
     ) -> anyhow::Result<Replay> {
         // These are read twice: what an entry says about earlier ones must be known when they are applied.
         let telling: Vec<Part> =
@@ -115,9 +125,7 @@ impl ShardArchive<'_> {
             }
             Ok(true)
         })?;
-        self.read_log(parts, |_, Entry { index, data, .. }| {
-            Ok(!replay.apply(index, &data, |at_ms, record| stop(index, at_ms, record))?)
-        })?;
+        self.read_log(parts, |_, Entry { index, data, .. }| apply(&mut replay, index, &data))?;
         Ok(replay)
     }
 

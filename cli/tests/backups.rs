@@ -235,7 +235,7 @@ async fn what_cannot_be_stored_is_told() {
 }
 
 /// Writes a key and waits until it is archived. Returns its entry.
-async fn archived(cluster: &Cluster, key: &str) -> String {
+pub(crate) async fn archived(cluster: &Cluster, key: &str) -> String {
     call(&mut cluster.connect().await.unwrap(), &["SET", key, "1"]).await;
     let log = find(&cluster.folder, &["--find", "set", "--key", key]).await;
     log["found"][0]["entry"].as_str().unwrap().to_owned()

@@ -36,6 +36,23 @@ fn peak_mib(pid: i32) -> u64 {
     line.split_whitespace().next().unwrap().parse::<u64>().unwrap() >> 10
 }
 
+/// Says how many keys that leaves.
+async fn replace_short_values_one_by_one(
+    client: &mut Connection,
+    half_way: impl FnOnce(),
+) -> Value {
+    let (short, long) = (DATA_BYTES / SHORT_BYTES, DATA_BYTES * 2 / 3 / LONG_BYTES);
+    let set = |name, bytes| format!("redis.call('SETRANGE', '{{k}}{name}' .. i, {bytes}, 'x')");
+    for_each(client, 0..short, &set("short", SHORT_BYTES)).await;
+    // No page is free between those that stay.
+    for_each(client, 0..short, "if i % 3 > 0 then redis.call('DEL', '{k}short' .. i) end").await;
+    half_way();
+    for number in 0..long {
+        for_each(client, number..number + 1, &set("long", LONG_BYTES)).await;
+    }
+    Value::Integer((short.div_ceil(3) + long) as i64)
+}
+
 /// Of several copies one is away meanwhile, and then has it all to apply at once.
 async fn replace_short_values(copies: u32) {
     let folder = tempfile::tempdir().unwrap();
@@ -44,21 +61,13 @@ async fn replace_short_values(copies: u32) {
     let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
     let cluster = Cluster::start_in(folder.path(), &options, &environment).await.unwrap();
     let (nodes, mut client) = (cluster.pids("node"), cluster.connect().await.unwrap());
-    let (short, long) = (DATA_BYTES / SHORT_BYTES, DATA_BYTES * 2 / 3 / LONG_BYTES);
-    let set = |name, bytes| format!("redis.call('SETRANGE', '{{k}}{name}' .. i, {bytes}, 'x')");
-    for_each(&mut client, 0..short, &set("short", SHORT_BYTES)).await;
-    // No page is free between those that stay.
-    let delete = "if i % 3 > 0 then redis.call('DEL', '{k}short' .. i) end";
-    for_each(&mut client, 0..short, delete).await;
+    cluster.wait_healthy(Duration::from_secs(30)).await.unwrap();
     let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
     let away = cluster.names("node").into_iter().find(|name| *name != primary);
-    away.iter().for_each(|name| cluster.signal(name, Signal::STOP).unwrap());
-    for number in 0..long {
-        for_each(&mut client, number..number + 1, &set("long", LONG_BYTES)).await;
-    }
-    away.iter().for_each(|name| cluster.signal(name, Signal::CONT).unwrap());
-    let keys = client.call(&["DBSIZE"]).await.unwrap();
-    assert_eq!(keys, Value::Integer((short.div_ceil(3) + long) as i64));
+    let signal = |signal| away.iter().for_each(|name| cluster.signal(name, signal).unwrap());
+    let keys = replace_short_values_one_by_one(&mut client, || signal(Signal::STOP)).await;
+    signal(Signal::CONT);
+    assert_eq!(client.call(&["DBSIZE"]).await.unwrap(), keys);
     cluster.wait_healthy(Duration::from_secs(30)).await.unwrap();
     assert_eq!(cluster.pids("node"), nodes);
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -526,4 +535,24 @@ async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
         "assert(redis.call('GETRANGE', '{{k}}long' .. i, {LONG_BYTES} - 1, -1) == '\\0' .. i)"
     );
     for_each(&mut small.connect().await.unwrap(), 0..DATA_BYTES * 2 / 3 / LONG_BYTES, &check).await;
+}
+
+#[tokio::test]
+async fn an_only_copy_is_restored_from_a_log_that_leaves_holes() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = small_cluster(folder.path(), 1).await;
+    let mut client = cluster.connect().await.unwrap();
+    crate::backups::json_or_nothing(
+        &cluster.folder,
+        &["parameters", "set", "backup-log-interval=1"],
+    )
+    .await;
+    clusters::json(&cluster.folder, &["backup", "create"]).await;
+    let keys = replace_short_values_one_by_one(&mut client, || ()).await;
+    crate::backups::archived(&cluster, "{k}short0").await;
+    crate::losses::lose_disks(&cluster, &["node-1".to_owned()]);
+    crate::backups::until_it_serves(&cluster, "{k}short0").await;
+    assert_eq!(client.call(&["DBSIZE"]).await.unwrap(), keys);
+    let peak = peak_mib(cluster.pids("node")[0]);
+    assert!(peak < LIMIT_MIB, "{peak}");
 }

@@ -2,7 +2,7 @@
 
 use crate::checkpoint::CheckpointStep;
 use crate::overdue::Overdue;
-use crate::{Engine, LEVEL, MoveError, Outcomes, ReplyBounds};
+use crate::{Engine, EngineConfig, LEVEL, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
@@ -80,12 +80,9 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub fn new(mut engine: Engine) -> Self {
-        // Replicas may have left out reads that would take hours.
-        engine.heed(Arc::new(Overdue::always()));
-        engine.bound_replies(ReplyBounds::within(0, 1, false));
+    pub fn new(engine: Engine) -> Self {
         Self {
-            engine,
+            engine: unobserved(engine),
             outcomes: Outcomes::new(),
             aside: BTreeMap::new(),
             rests: Vec::new(),
@@ -181,10 +178,27 @@ impl Replay {
     }
 
     /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads.
-    pub fn into_file(mut self) -> impl Read {
-        self.engine.checkpoint_begin();
-        StateFile { engine: self.engine, bytes: Vec::new(), at: 0, done: false }
+    pub fn into_file(self) -> impl Read {
+        StateFile::of(self.engine)
     }
+
+    /// Between two entries: goes on with what `load` makes of that file, which has the state until it is dropped. After an error the state is empty.
+    pub fn reload<E>(
+        &mut self,
+        load: impl FnOnce(Box<dyn Read>, EngineConfig) -> Result<Engine, E>,
+    ) -> Result<(), E> {
+        let config = self.engine.config().clone();
+        let state = std::mem::replace(&mut self.engine, Engine::new(config.clone()));
+        self.engine = unobserved(load(Box::new(StateFile::of(state)), config)?);
+        Ok(())
+    }
+}
+
+fn unobserved(mut engine: Engine) -> Engine {
+    // Replicas may have left out reads that would take hours.
+    engine.heed(Arc::new(Overdue::always()));
+    engine.bound_replies(ReplyBounds::within(0, 1, false));
+    engine
 }
 
 /// An engine that is read like a file.
@@ -193,6 +207,13 @@ struct StateFile {
     bytes: Vec<u8>,
     at: usize,
     done: bool,
+}
+
+impl StateFile {
+    fn of(mut engine: Engine) -> Self {
+        engine.checkpoint_begin();
+        Self { engine, bytes: Vec::new(), at: 0, done: false }
+    }
 }
 
 impl Read for StateFile {
@@ -214,7 +235,6 @@ impl Read for StateFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::EngineConfig;
     use crate::rdb::{FileItem, FileReader};
     use bytes::{BufMut as _, BytesMut};
     use holdfast_proto::frame::RecordOp;

@@ -11,6 +11,7 @@ mod progress;
 pub(crate) use progress::Progress;
 
 use crate::checkpoint_files::{self, Writer};
+use crate::long_replay::LongReplay;
 use crate::mark::Place;
 use crate::watchdog::allowed_in_replay;
 use holdfast_consensus::log::{has_data, visit_after_checkpoint};
@@ -54,16 +55,19 @@ impl Kept {
             }
             anyhow::Ok(())
         })?;
+        let mut long = LongReplay::new(all, shard);
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) {
                 let (index, bytes) = (LogIndex(entry.index), replay.engine().memory_used() as u64);
                 let allowed = allowed_in_replay(bytes, entry.data.len() as u64);
-                let applied = replay.apply(entry.index, &entry.data, |_, record| {
-                    progress.enter(Place { index, record: record.number }, allowed);
-                    false
-                });
-                progress.leave();
-                applied?;
+                long.step(&mut replay, |replay| {
+                    let applied = replay.apply(entry.index, &entry.data, |_, record| {
+                        progress.enter(Place { index, record: record.number }, allowed);
+                        false
+                    });
+                    progress.leave();
+                    applied
+                })?;
             }
             anyhow::Ok(())
         })?;

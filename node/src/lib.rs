@@ -60,6 +60,7 @@ mod link_server;
 mod links;
 mod loads;
 mod lock;
+mod long_replay;
 mod loops;
 mod mailbox;
 mod mark;

@@ -4,6 +4,7 @@
 use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
 use crate::kept::{self, Kept};
+use crate::long_replay::{LongReplay, NotRepacked};
 use anyhow::{bail, ensure};
 use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
@@ -102,7 +103,11 @@ pub(crate) fn run(
     let replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
-        archive.latest(backup, &chain).map_err(with_advice)?
+        let mut long = LongReplay::new(folder, what.shard());
+        let apply = |replay: &mut Replay, index, entry: &[u8]| {
+            long.step(replay, |replay| replay.apply(index, entry, |_, _| false))
+        };
+        archive.latest(backup, &chain, apply).map_err(with_advice)?
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(
@@ -255,6 +260,8 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
         "it cannot be restored without the right `backup.key`"
     } else if is_too_new(&error) {
         "it cannot be restored by this build: upgrade the node"
+    } else if error.is::<NotRepacked>() {
+        "it cannot be restored without more room on the disk, or more memory"
     } else {
         UNREADABLE
     };

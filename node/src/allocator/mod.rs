@@ -139,6 +139,9 @@ impl Watch {
         self.allocator.release();
         spill::trim();
         if number.is_multiple_of(RARE_PERIODS) {
+            if let Some(bytes) = spill::notable_bytes() {
+                tracing::warn!(bytes, "memory is short, so data lie in a file: shards may be slow");
+            }
             // A container may be given more or less while it runs.
             self.pool = Pool::find();
             if self.heap == Heap::Bare && Level::of(&self.pool).resident >= BARE_BYTES_MIN {

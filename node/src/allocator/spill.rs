@@ -33,6 +33,8 @@ const FILE: &str = "spill.tmp";
 const LEFT_PART: u64 = 16;
 /// Of the memory: so much is allocated between two looks at what is left.
 const LOOK_EVERY_PART: u64 = 128;
+/// Of the memory: less in the file is not worth a repacking.
+const NOTABLE_PART: u64 = 32;
 /// The disk is taken and given back in such pieces.
 const UNIT_BYTES: usize = 1 << 20;
 
@@ -85,9 +87,10 @@ pub(crate) fn end_entry() -> bool {
     ENTRY.get().has_spilled.then(existing).flatten().inspect(|spill| spill.flush()).is_some()
 }
 
-/// What the file holds, of all shards.
-pub(crate) fn bytes() -> u64 {
-    existing().map_or(0, |spill| lock(&spill.heap).bytes)
+/// What the file holds, of all shards, unless that is so little that it may stay.
+pub(crate) fn notable_bytes() -> Option<u64> {
+    let (bytes, limit) = (lock(&existing()?.heap).bytes, limit_bytes()?);
+    (bytes >= limit / NOTABLE_PART).then_some(bytes)
 }
 
 /// Gives the disk back what is free.

@@ -61,6 +61,7 @@ use moves::Moves;
 use one_by_one::{OwnTurn, Replay};
 use peaks::Peaks;
 use reads::Reads;
+pub(crate) use repack::Packing;
 use repack::Repack;
 use slot_usage::SlotUsage;
 use slowlog::Slowlog;

@@ -11,7 +11,7 @@
 //! is a follower then; one that cannot lets its clients wait.
 
 use super::Executor;
-use crate::allocator::{self, Waste};
+use crate::allocator::{self, Waste, spill};
 use crate::checkpoint_disk::Scratch;
 use crate::lock::lock;
 use crate::messages::{HostEvent, ToConsensus};
@@ -38,17 +38,44 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 const DIRE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Slots that are still arriving are written in one piece: no more than this part of the node's memory.
 const STAGED_PART: u64 = 16;
-/// Less of the node's memory may stay in the file that it has spilled into.
-const SPILLED_PART: u64 = 32;
 /// Written at a time.
 const SLICE_BYTES: usize = 512 << 10;
 
+/// How much a state has changed, by its growth and its memory. Not all that is taken counts as growth.
+#[derive(Default)]
+pub(crate) struct Packing {
+    /// When it was loaded.
+    packed: (u64, u64),
+    /// When the allocator last had to look.
+    looked_at: (u64, u64),
+}
+
+impl Packing {
+    /// Of one that is as dense as it gets.
+    pub(crate) fn of(engine: &Engine) -> Self {
+        Self { packed: (engine.growth(), engine.memory_used() as u64), looked_at: (0, 0) }
+    }
+
+    pub(crate) fn has_changed(&self, engine: &Engine) -> bool {
+        let used = engine.memory_used() as u64;
+        change(self.packed, (engine.growth(), used)) >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
+    }
+
+    /// Has the allocator look if that is due, and says whether it was. Its own thread may come too late: a replay makes a gigabyte in a second.
+    #[inline]
+    pub(crate) fn look(&mut self, now: (u64, u64), node_bytes: u64) -> bool {
+        let is_due = change(self.looked_at, now) >= node_bytes / LOOK_EVERY_PART;
+        if is_due {
+            self.looked_at = now;
+            allocator::look();
+        }
+        is_due
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Repack {
-    /// Growth and memory when the state was loaded.
-    packed: (u64, u64),
-    /// The same when the allocator last had to look. Not all that is taken counts as growth.
-    looked_at: (u64, u64),
+    packing: Packing,
     density: Density,
     handed_over: Option<Instant>,
     /// When the last try failed, and what it had taken.
@@ -60,13 +87,8 @@ pub(super) struct Repack {
 impl Repack {
     /// The state is as dense as it gets.
     pub(super) fn note_packed(&mut self, engine: &Engine) {
-        self.packed = (engine.growth(), engine.memory_used() as u64);
+        self.packing = Packing::of(engine);
         self.density.note_loaded(data_bytes(engine));
-    }
-
-    fn has_changed(&self, engine: &Engine) -> bool {
-        let used = engine.memory_used() as u64;
-        change(self.packed, (engine.growth(), used)) >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
     }
 }
 
@@ -123,19 +145,13 @@ impl Executor {
         self.repack.due = Some(waste);
     }
 
-    /// What the node has [spilled](allocator::spill), unless that is little.
-    fn spilled_bytes(&self) -> Option<u64> {
-        Some(allocator::spill::bytes())
-            .filter(|bytes| *bytes >= self.node.memory_bytes / SPILLED_PART)
-    }
-
     /// Before the answers to an entry that has spilled. It may never have fitted anywhere. While the mark
     /// names it, it can still be given up; a load that kills would name nothing.
     #[cold]
     pub(super) fn end_unless_data_fit(&mut self, index: LogIndex) {
         self.publish_memory();
         let is_too_much = |limit| self.node.shards.used_memory() >= limit / 10 * 9;
-        if self.spilled_bytes().is_some() && allocator::limit_bytes().is_some_and(is_too_much) {
+        if spill::notable_bytes().is_some() && allocator::limit_bytes().is_some_and(is_too_much) {
             tracing::error!(shard = %self.shared.shard, %index, "the data do not fit into memory: this process ends");
             faults::end_this_process();
         }
@@ -144,7 +160,7 @@ impl Executor {
     /// After them.
     #[cold]
     pub(super) fn note_spill(&mut self, index: LogIndex) {
-        let Some(bytes) = self.spilled_bytes() else { return };
+        let Some(bytes) = spill::notable_bytes() else { return };
         let (shard, node) = (self.shared.shard, self.node.node);
         self.checkpoint.note_peak();
         self.repack.due = Some(Waste::Dire);
@@ -163,14 +179,11 @@ impl Executor {
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(super) fn look_at_waste(&mut self) {
-        // The allocator's thread may come too late: a replay makes a gigabyte in a second.
         let now = (self.engine.growth(), self.shared.used_memory.load(Ordering::Relaxed));
-        if change(self.repack.looked_at, now) >= self.node.memory_bytes / LOOK_EVERY_PART {
-            self.repack.looked_at = now;
+        if self.repack.packing.look(now, self.node.memory_bytes) {
             self.repack.density.note(data_bytes(&self.engine), self.memory.max());
-            allocator::look();
         }
-        let seen = || allocator::waste().filter(|_| self.repack.has_changed(&self.engine));
+        let seen = || allocator::waste().filter(|_| self.repack.packing.has_changed(&self.engine));
         if let Some(waste) = self.repack.due.or_else(seen) {
             self.heed_waste(waste);
         } else if let Some(waste) = allocator::nearness()

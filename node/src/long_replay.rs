@@ -1,0 +1,75 @@
+//! A log that is applied outside of an executor: the archive of a lost copy, or the log of a former one.
+//!
+//! The replica that wrote it has been repacked on the way, and may have spilled. Without the same, a node of its size would be killed at each try.
+
+use crate::allocator::{self, spill};
+use crate::checkpoint_disk::Scratch;
+use crate::checkpoint_files::Writer;
+use crate::executor::Packing;
+use anyhow::Context;
+use holdfast_engine::replay::{Replay, ReplayError};
+use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::ids::ShardId;
+use std::io::Read;
+use std::path::Path;
+
+const SLICE_BYTES: usize = 512 << 10;
+
+#[derive(Debug, thiserror::Error)]
+#[error("repack the state")]
+pub(crate) struct NotRepacked;
+
+pub(crate) struct LongReplay<'a> {
+    /// For a file of the state's size.
+    folder: &'a Path,
+    shard: ShardId,
+    /// From the first entry on.
+    packing: Option<Packing>,
+}
+
+impl<'a> LongReplay<'a> {
+    pub(crate) fn new(folder: &'a Path, shard: ShardId) -> Self {
+        Self { folder, shard, packing: None }
+    }
+
+    /// Lets `apply` apply one entry.
+    pub(crate) fn step(
+        &mut self,
+        replay: &mut Replay,
+        apply: impl FnOnce(&mut Replay) -> Result<bool, ReplayError>,
+    ) -> anyhow::Result<()> {
+        let Some(limit) = allocator::limit_bytes().filter(|_| !bugs::active(Bug::HolesStay)) else {
+            return Ok(apply(replay).map(drop)?);
+        };
+        let packing = self.packing.get_or_insert_with(|| Packing::of(replay.engine()));
+        spill::begin_entry();
+        spill::allow(true, || apply(replay))?;
+        let engine = replay.engine();
+        packing.look((engine.growth(), engine.memory_used() as u64), limit);
+        let has_spilled = spill::end_entry() && spill::notable_bytes().is_some();
+        if has_spilled || (allocator::waste().is_some() && packing.has_changed(engine)) {
+            self.repack(replay).context(NotRepacked)?;
+            self.packing = None;
+        }
+        Ok(())
+    }
+
+    fn repack(&self, replay: &mut Replay) -> anyhow::Result<()> {
+        let shard = self.shard;
+        tracing::warn!(%shard, "deleted values have left too much room: the state is repacked");
+        let mut writer = Writer::create(self.folder, &format!("repacked-{shard}"))?;
+        replay.reload(|mut state, config| {
+            let mut slice = vec![0; SLICE_BYTES];
+            while let len @ 1.. = state.read(&mut slice)? {
+                writer.write(&slice[..len])?;
+            }
+            // First: there is no memory for both.
+            drop(state);
+            allocator::trim();
+            Scratch::load(&writer, config)
+        })?;
+        allocator::note_repacked();
+        allocator::look();
+        Ok(())
+    }
+}
