@@ -244,8 +244,9 @@ fn refuse_if_ended(mark: Option<&str>, present: &Setbacks) -> anyhow::Result<()>
     let may_have_ended =
         |mark: &&str| setbacks_in(mark).is_some_and(|it| present.may_hide_an_end(&it));
     let Some(mark) = mark.filter(may_have_ended) else { return Ok(()) };
+    let replaced = mark.rfind(IN_PLACE_OF).map_or("", |at| mark[at..].trim_end());
     bail!(
-        "an earlier run ({}) may have finished: a shard has lost writes, or was removed, since it began (`holdfast events`). Later backups may lack keys, so name \
+        "an earlier run ({}{replaced}) may have finished: a shard has lost writes, or was removed, since it began (`holdfast events`). Later backups may lack keys, so name \
          that one from now on. If clients use this cluster: `DEL {MARK}`; `restore BACKUP --only '*'` then brings the keys that are missing, also those that \
          clients have deleted. If not: FLUSHALL, and begin anew",
         what_fills(mark)

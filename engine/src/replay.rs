@@ -178,18 +178,32 @@ impl Replay {
     }
 
     /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads.
-    pub fn into_file(self) -> impl Read {
-        StateFile::of(self.engine)
+    pub fn into_file(mut self) -> impl Read {
+        self.engine.checkpoint_begin();
+        StateFile { engine: self.engine, bytes: Vec::new(), at: 0, done: false }
     }
 
-    /// Between two entries: goes on with what `load` makes of that file, which has the state until it is dropped. After an error the state is empty.
+    /// Between two entries: hands that file over in slices, and keeps the state.
+    pub fn write_file(&mut self, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.engine.checkpoint_begin();
+        let (mut step, mut written) = (CheckpointStep::More, Ok(()));
+        while step == CheckpointStep::More && written.is_ok() {
+            let mut bytes = Vec::new();
+            step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
+            written = write(&bytes);
+        }
+        self.engine.checkpoint_abort();
+        written
+    }
+
+    /// Drops the state, and goes on with the one that `load` then makes of such a file.
     pub fn reload<E>(
         &mut self,
-        load: impl FnOnce(Box<dyn Read>, EngineConfig) -> Result<Engine, E>,
+        load: impl FnOnce(EngineConfig) -> Result<Engine, E>,
     ) -> Result<(), E> {
         let config = self.engine.config().clone();
-        let state = std::mem::replace(&mut self.engine, Engine::new(config.clone()));
-        self.engine = unobserved(load(Box::new(StateFile::of(state)), config)?);
+        self.engine = Engine::new(config.clone());
+        self.engine = unobserved(load(config)?);
         Ok(())
     }
 }
@@ -207,13 +221,6 @@ struct StateFile {
     bytes: Vec<u8>,
     at: usize,
     done: bool,
-}
-
-impl StateFile {
-    fn of(mut engine: Engine) -> Self {
-        engine.checkpoint_begin();
-        Self { engine, bytes: Vec::new(), at: 0, done: false }
-    }
 }
 
 impl Read for StateFile {

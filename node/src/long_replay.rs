@@ -10,10 +10,7 @@ use anyhow::Context;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
-use std::io::Read;
 use std::path::Path;
-
-const SLICE_BYTES: usize = 512 << 10;
 
 #[derive(Debug, thiserror::Error)]
 #[error("repack the state")]
@@ -47,7 +44,8 @@ impl<'a> LongReplay<'a> {
         let engine = replay.engine();
         packing.look((engine.growth(), engine.memory_used() as u64), limit);
         let has_spilled = spill::end_entry() && spill::notable_bytes().is_some();
-        if has_spilled || (allocator::waste().is_some() && packing.has_changed(engine)) {
+        let is_due = has_spilled || (allocator::waste().is_some() && packing.has_changed(engine));
+        if is_due && Packing::has_room(engine, limit) {
             self.repack(replay).context(NotRepacked)?;
             self.packing = None;
         }
@@ -57,14 +55,15 @@ impl<'a> LongReplay<'a> {
     fn repack(&self, replay: &mut Replay) -> anyhow::Result<()> {
         let shard = self.shard;
         tracing::warn!(%shard, "deleted values have left too much room: the state is repacked");
-        let mut writer = Writer::create(self.folder, &format!("repacked-{shard}"))?;
-        replay.reload(|mut state, config| {
-            let mut slice = vec![0; SLICE_BYTES];
-            while let len @ 1.. = state.read(&mut slice)? {
-                writer.write(&slice[..len])?;
-            }
-            // First: there is no memory for both.
-            drop(state);
+        let written = Writer::create(self.folder, &format!("repacked-{shard}"))
+            .and_then(|mut writer| replay.write_file(|slice| writer.write(slice)).map(|()| writer));
+        // The memory may do all the same, and the disk for the final state.
+        let Ok(writer) = written
+            .inspect_err(|error| tracing::error!(%shard, %error, "the state cannot be repacked"))
+        else {
+            return Ok(());
+        };
+        replay.reload(|config| {
             allocator::trim();
             Scratch::load(&writer, config)
         })?;

@@ -261,7 +261,7 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
     } else if is_too_new(&error) {
         "it cannot be restored by this build: upgrade the node"
     } else if error.is::<NotRepacked>() {
-        "it cannot be restored without more room on the disk, or more memory"
+        "it cannot be restored while this node does not read back what it writes"
     } else {
         UNREADABLE
     };

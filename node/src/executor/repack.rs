@@ -61,6 +61,11 @@ impl Packing {
         change(self.packed, (engine.growth(), used)) >= CHANGED_BYTES_MIN.max(used / CHANGED_PART)
     }
 
+    /// To be written, on a node of so many bytes.
+    pub(crate) fn has_room(engine: &Engine, node_bytes: u64) -> bool {
+        engine.staged_bytes() as u64 <= node_bytes / STAGED_PART
+    }
+
     /// Has the allocator look if that is due, and says whether it was. Its own thread may come too late: a replay makes a gigabyte in a second.
     #[inline]
     pub(crate) fn look(&mut self, now: (u64, u64), node_bytes: u64) -> bool {
@@ -217,7 +222,7 @@ impl Executor {
         let rest = if waste == Waste::Dire { DIRE_RETRY_AFTER } else { RETRY_AFTER };
         let has_rested =
             self.repack.failed.is_none_or(|(at, took)| clock::since(at) >= rest.max(4 * took));
-        let fits = self.engine.staged_bytes() as u64 <= self.node.memory_bytes / STAGED_PART;
+        let fits = Packing::has_room(&self.engine, self.node.memory_bytes);
         // A script on trial lives in the engine, and in no file.
         has_rested && fits && self.trials.is_empty()
     }
