@@ -62,7 +62,7 @@ pub(super) async fn cut_over(
 }
 
 /// Waits until the source's last writes and the new phase are on the disks. An import that a loss of power took back
-/// would begin anew, and remove what clients have written.
+/// could not go on, while clients already write here.
 async fn make_final(
     caller: &mut Caller,
     state: &mut State,
