@@ -556,3 +556,41 @@ async fn an_only_copy_is_restored_from_a_log_that_leaves_holes() {
     let peak = peak_mib(cluster.pids("node")[0]);
     assert!(peak < LIMIT_MIB, "{peak}");
 }
+
+#[tokio::test]
+async fn a_restore_that_does_not_fit_is_given_up_and_names_memory() {
+    const SMALL_MIB: u64 = 128;
+    let folder = tempfile::tempdir().unwrap();
+    let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();
+    let (mut client, keys) = (roomy.connect().await.unwrap(), DATA_BYTES / SHORT_BYTES);
+    let set = format!("redis.call('SETRANGE', '{{k}}' .. i, {SHORT_BYTES}, i)");
+    for_each(&mut client, 0..keys, &set).await;
+    let often = ["parameters", "set", "backup-log-interval=1"];
+    crate::backups::json_or_nothing(&roomy.folder, &often).await;
+    clusters::json(&roomy.folder, &["backup", "create"]).await;
+    assert!(client.call(&["FLUSHALL"]).await.unwrap().is_ok());
+    crate::backups::archived(&roomy, "last").await;
+    let options = roomy.options().clone();
+    roomy.kill_all();
+
+    let limit = SMALL_MIB.to_string();
+    let small = Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", &limit)])
+        .await
+        .unwrap();
+    crate::losses::lose_disks(&small, &["node-1".to_owned()]);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let events = small.access().events_after(0).await.unwrap_or_default();
+        if events.iter().any(|event| event.text.contains("too little memory for its last backup")) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{events:?}");
+        // Events are only to be had by asking.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    small.kill_all();
+
+    let roomy = Cluster::start(folder.path(), &options).await.unwrap();
+    let keys = roomy.connect().await.unwrap().call(&["KEYS", "*"]).await.unwrap();
+    assert_eq!(texts(&keys), ["last"]);
+}

@@ -2,6 +2,7 @@
 
 use crate::backups::{Backups, Failure};
 use crate::shared::NodeShared;
+use crate::watched_reader::WatchedReader;
 use anyhow::{Context, ensure};
 use holdfast_backup::drill::{self, Proof};
 use holdfast_backup::rebuild::{Objects as _, Vault};
@@ -98,36 +99,10 @@ fn count_keys(file: impl Read, unused: impl Fn() -> Option<u64>) -> anyhow::Resu
     // A value is made of its bytes, and so held twice.
     let unused_min = unused().map_or(0, |unused| unused / 3 * 2);
     let is_short = || unused().is_some_and(|unused| unused < unused_min);
-    let mut file = Watched { file, is_short, unseen_bytes: 0, was_short: false };
-    match rdb::count_keys(&mut file) {
-        Err(_) if file.was_short => {
-            io::copy(&mut file.file, &mut io::sink()).map(|_| None).map_err(Into::into)
-        }
-        keys => Ok(Some(keys?)),
-    }
-}
-
-/// Fails when memory is short.
-struct Watched<R, F> {
-    file: R,
-    is_short: F,
-    unseen_bytes: usize,
-    was_short: bool,
-}
-
-impl<R: Read, F: Fn() -> bool> Read for Watched<R, F> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        const LOOK_EVERY_BYTES: usize = 256 << 10;
-        if self.unseen_bytes >= LOOK_EVERY_BYTES {
-            (self.unseen_bytes, self.was_short) = (0, (self.is_short)());
-        }
-        if self.was_short {
-            return Err(io::ErrorKind::OutOfMemory.into());
-        }
-        let len = out.len().min(LOOK_EVERY_BYTES);
-        let len = self.file.read(&mut out[..len])?;
-        self.unseen_bytes += len;
-        Ok(len)
+    let mut file = WatchedReader::new(file, is_short);
+    match (rdb::count_keys(&mut file), file.rest_if_short()) {
+        (Err(_), Some(mut rest)) => Ok(io::copy(&mut rest, &mut io::sink()).map(|_| None)?),
+        (keys, _) => Ok(Some(keys?)),
     }
 }
 
@@ -161,7 +136,7 @@ mod tests {
         let file = [&head[..], &vec![7; 4 << 20], b"\xff", &[0; 8]].concat();
         let counted = |start: u64| {
             let (unused, mut rest) = (Cell::new(start), &file[..]);
-            let keys = count_keys(&mut rest, || Some(unused.replace(unused.get() - (256 << 10))));
+            let keys = count_keys(&mut rest, || Some(unused.replace(unused.get() - (64 << 10))));
             (keys.unwrap(), rest.len())
         };
         assert_eq!([counted(100 << 20), counted(8 << 20)], [(Some(1), 0), (None, 0)]);

@@ -88,6 +88,7 @@ mod topology_cache;
 mod trial_load;
 mod turns;
 mod watchdog;
+mod watched_reader;
 
 pub use allocator::{Allocator, Heap, tune_allocator};
 pub use config::Config;

@@ -21,6 +21,8 @@ pub(crate) const PASSED_AFTER: Duration = Duration::from_secs(2);
 const EXTENSION: &str = "loads";
 /// In a replica's folder: what is counted while its data are [kept](crate::kept).
 pub(crate) const KEEPING: &str = "keeping";
+/// Likewise while it is [restored](crate::restore).
+pub(crate) const RESTORING: &str = "restoring";
 
 // Where the numbers stand.
 /// Of the program: another one may do better.
@@ -120,6 +122,11 @@ pub(crate) fn forgive(folder: &Path) {
     {
         Loads(page).set(BUILD, 0);
     }
+}
+
+/// For a count that is not needed any more. One that stays does no harm.
+pub(crate) fn remove(folder: &Path) {
+    let _ = std::fs::remove_file(folder.with_extension(EXTENSION));
 }
 
 #[cfg(test)]

@@ -435,6 +435,7 @@ pub(crate) fn forgive_folders(folders: impl Iterator<Item = std::path::PathBuf>)
     for folder in folders {
         crate::loads::forgive(&folder);
         crate::loads::forgive(&folder.join(crate::loads::KEEPING));
+        crate::loads::forgive(&folder.join(crate::loads::RESTORING));
         if folder.join(FILE).exists()
             && let Ok(mark) = Mark::of_folder(&folder)
         {

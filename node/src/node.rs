@@ -579,6 +579,7 @@ impl Starter {
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
                 restores: Gate::new(self.shared.memory_bytes, crate::restore::BUFFER_BYTES),
+                short_of_memory: Mutex::default(),
                 loads: Gate::new(self.shared.memory_bytes, crate::loads::BUFFER_BYTES),
                 reading: Mutex::default(),
                 going_through: Mutex::default(),

@@ -13,12 +13,12 @@ use crate::executor::{self, Executor};
 use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::kept::Kept;
-use crate::loads::{Advice, Loads};
+use crate::loads::{Advice, Loads, RESTORING};
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
 use crate::mark::{Life, Mark};
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
-use crate::restore::{self, Restored};
+use crate::restore::{self, NoMemory, Restored};
 use crate::salvage;
 use crate::shard_shared::{LongEntries, ShardShared};
 use crate::shared::NodeShared;
@@ -36,7 +36,7 @@ use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -147,6 +147,9 @@ fn alone_on_a_thread(turn: &Mutex<()>, read: &mut (dyn FnMut() + Send)) {
     }
 }
 
+/// After one that had too little memory. Each try leaves the node's other shards without any for a moment.
+const RESTORE_AGAIN_AFTER: Duration = Duration::from_secs(50);
+
 /// The real one.
 pub(crate) struct DataDisk {
     pub(crate) data: Arc<DataDir>,
@@ -159,6 +162,8 @@ pub(crate) struct DataDisk {
     /// Shards of which it has said that they wait for their former only copy to be kept.
     pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
     pub(crate) restores: Gate,
+    /// When the restore of a shard was last given up for that.
+    pub(crate) short_of_memory: Mutex<BTreeMap<ShardId, Instant>>,
     pub(crate) loads: Gate,
     /// Held for [`ReplicaDisk::read_aside`].
     pub(crate) reading: Mutex<()>,
@@ -281,17 +286,33 @@ impl ReplicaDisk for DataDisk {
         if !self.has_store() && what.info.slots.is_empty() {
             return restore::without_slots(what, empty, &self.folder(what.shard()));
         }
+        let (shard, folder) = (what.shard(), self.folder(what.shard()));
+        let is_recent = |at: &Instant| at.elapsed() < RESTORE_AGAIN_AFTER;
+        if lock(&self.short_of_memory).get(&shard).is_some_and(is_recent) {
+            return Err(NoMemory.into());
+        }
         let _inside = self.restores.enter_blocking();
         let term = Term(what.replica.origin.map_or(0, |origin| origin.term));
-        restore::run(
-            self.backups.config()?,
-            &to_hex(cluster_id),
-            what,
-            empty,
-            Kept::find(&self.data.kept_dir(), what.shard(), term)
-                .context("read the folder `kept`")?,
-            &self.folder(what.shard()),
-        )
+        let config = self.backups.config()?;
+        let kept =
+            Kept::find(&self.data.kept_dir(), shard, term).context("read the folder `kept`")?;
+        // One value may be too much between two looks at the memory.
+        std::fs::create_dir_all(&folder)?;
+        let tries = Loads::of(&folder.join(RESTORING), Life::of_this_process()?)?;
+        anyhow::ensure!(
+            tries.advice(what.raft_id(), self.began.elapsed()) == Advice::Load,
+            "its restore has ended processes (too little memory?); an orderly restart tries at once"
+        );
+        let restored =
+            tries.watch(|| restore::run(config, &to_hex(cluster_id), what, empty, kept, &folder));
+        crate::loads::remove(&folder.join(RESTORING));
+        // If it is empty: nothing else would remove it once the shard has gone elsewhere.
+        let _ = std::fs::remove_dir(&folder);
+        if restored.as_ref().is_err_and(anyhow::Error::is::<NoMemory>) {
+            crate::allocator::trim();
+            lock(&self.short_of_memory).insert(shard, clock::instant());
+        }
+        restored
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {

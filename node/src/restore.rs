@@ -1,24 +1,29 @@
 //! A shard whose only copy is gone for good comes back from the store: its last backup, and the log after that.
 //! If that copy has turned up again and nothing has happened since, it comes back from what was kept of it.
 
+use crate::allocator;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::core::hosting::Opening;
 use crate::kept::{self, Kept};
 use crate::long_replay::{LongReplay, NotRepacked};
+use crate::watched_reader::WatchedReader;
 use anyhow::{bail, ensure};
 use holdfast_backup::BackupError;
 use holdfast_backup::StoreConfig;
 use holdfast_backup::archive::ShardLog;
 use holdfast_backup::manifest::{self, Manifest, founding_of};
-use holdfast_backup::rebuild::{ShardArchive, Vault};
+use holdfast_backup::rebuild::{Objects, ShardArchive, Vault};
 use holdfast_backup::retention::pin_name;
 use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
+use holdfast_platform::memory::Pool;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::{placement, v1};
+use std::cell::Cell;
+use std::io::Read;
 use std::path::Path;
 
 /// Nobody here can tell a store that is away from a file that is damaged for good.
@@ -30,6 +35,61 @@ const GO_ON: &str = "`holdfast parameters set backup-log-interval=0`. Set it bac
 
 /// What a restore holds besides the data: pieces on their way, and what unpacks them.
 pub(crate) const BUFFER_BYTES: u64 = 32 << 20;
+
+/// A restore is given up with less of the node's memory left than a 32nd, or so much.
+const RESERVE_BYTES_MAX: u64 = 64 << 20;
+
+/// The data may have shrunk since the backup, and the node with them.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this node has too little memory for its last backup and the log behind that, which may have had more than the shard did in the \
+     end. Give the node more until the shard is back; it tries again within a minute"
+)]
+pub(crate) struct NoMemory;
+
+/// The store, for as long as this node has memory for what is made of it. Its other shards would end with it.
+struct Bounded<'a> {
+    vault: &'a Vault,
+    pool: Pool,
+    /// Of the data at the last look.
+    seen_bytes: Cell<u64>,
+    was_short: Cell<bool>,
+}
+
+impl<'a> Bounded<'a> {
+    fn new(vault: &'a Vault) -> Self {
+        Self { vault, pool: Pool::find(), seen_bytes: Cell::new(0), was_short: Cell::new(false) }
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        (self.pool.limit.bytes / 32).min(RESERVE_BYTES_MAX)
+    }
+
+    fn is_short(&self) -> bool {
+        let is_short =
+            || self.pool.unused_at_most().is_some_and(|unused| unused < self.reserve_bytes());
+        if is_short() && !bugs::active(Bug::RestoreUnbounded) {
+            allocator::trim();
+            self.was_short.set(is_short());
+        }
+        self.was_short.get()
+    }
+
+    /// A short entry may make much.
+    fn look_after_entry(&self, data_bytes: u64) -> Result<(), NoMemory> {
+        if data_bytes.abs_diff(self.seen_bytes.get()) < self.reserve_bytes() / 4 {
+            return Ok(());
+        }
+        self.seen_bytes.set(data_bytes);
+        if self.is_short() { Err(NoMemory) } else { Ok(()) }
+    }
+}
+
+impl Objects for Bounded<'_> {
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(WatchedReader::new(self.vault.open(name)?, || self.is_short())))
+    }
+}
 
 /// A checkpoint that was made of what is in the store.
 pub(crate) struct Restored {
@@ -103,11 +163,14 @@ pub(crate) fn run(
     let replay = if let Some(kept) = &kept {
         Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
     } else if end.is_some() {
-        let mut long = LongReplay::new(folder, what.shard());
+        let (mut long, objects) = (LongReplay::new(folder, what.shard()), Bounded::new(&vault));
         let apply = |replay: &mut Replay, index, entry: &[u8]| {
-            long.step(replay, |replay| replay.apply(index, entry, |_, _| false))
+            long.step(replay, |replay| replay.apply(index, entry, |_, _| false))?;
+            Ok(objects.look_after_entry(replay.engine().memory_used() as u64)?)
         };
-        archive.latest(backup, &chain, apply).map_err(with_advice)?
+        let latest = ShardArchive { objects: &objects, ..archive }.latest(backup, &chain, apply);
+        latest
+            .map_err(|it| if objects.was_short.get() { NoMemory.into() } else { with_advice(it) })?
     } else {
         // An empty store may be a folder that is not mounted yet.
         ensure!(

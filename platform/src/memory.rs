@@ -56,9 +56,18 @@ impl Pool {
 
     /// What no process has taken. `None`: not known.
     pub fn unused(&self) -> Option<u64> {
+        self.left_beside(bytes("/proc/self/status", "VmRSS:")?)
+    }
+
+    /// The same with the pages of this program's file, which the system takes back before it kills.
+    pub fn unused_at_most(&self) -> Option<u64> {
+        self.left_beside(anonymous()?)
+    }
+
+    fn left_beside(&self, own: u64) -> Option<u64> {
         let statistics = self.statistics.as_ref().and_then(|path| fs::read_to_string(path).ok());
         let of_group = statistics.map_or(0, |text| held_by_group(&text));
-        let taken = of_group.max(bytes("/proc/self/status", "VmRSS:")?);
+        let taken = of_group.max(own);
         Some(self.limit.bytes.saturating_sub(taken).min(bytes("/proc/meminfo", "MemAvailable:")?))
     }
 }

@@ -447,6 +447,10 @@ bugs! {
         HolesStay,
         /// An entry that another process may have answered gets no memory in a file.
         NothingSpills,
+        /// The restore of a lost copy goes on until the system kills its node.
+        RestoreUnbounded,
+        /// A node takes a link that was meant for another one.
+        AnyNodeGreeted,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,
         /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.

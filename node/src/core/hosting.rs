@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Before a replica that could not be opened is tried again, or reported again as lost.
 const REOPEN_AFTER: Duration = Duration::from_secs(5);
+/// The first reason why a replica does not open may pass, and hide one that lasts. But some have other words each time.
+const REASONS_TOLD_MAX: usize = 3;
 
 pub(crate) enum Input {
     Topology(Arc<v1::Topology>),
@@ -180,8 +182,8 @@ pub(crate) struct Hosting {
     unloadable: BTreeMap<RaftId, String>,
     /// Replicas that only another build can run, and why.
     unreadable: BTreeMap<RaftId, String>,
-    /// Replicas that did not open, which operators were told.
-    told: BTreeSet<RaftId>,
+    /// Replicas that did not open, and the reasons that operators were told.
+    told: BTreeMap<RaftId, BTreeSet<String>>,
     topology: Arc<v1::Topology>,
     places: BTreeMap<ShardId, Place>,
     /// Whose data the disk has.
@@ -200,7 +202,7 @@ impl Hosting {
             amnesiacs: BTreeMap::new(),
             unloadable: BTreeMap::new(),
             unreadable: BTreeMap::new(),
-            told: BTreeSet::new(),
+            told: BTreeMap::new(),
             topology: Arc::default(),
             places: BTreeMap::new(),
             restarts: BTreeSet::new(),
@@ -304,7 +306,8 @@ impl Hosting {
                 if matches!(error, OpenError::Unloadable(_)) {
                     self.unloadable.insert(raft_id, reason.clone());
                 }
-                if self.told.insert(raft_id) {
+                let told = self.told.entry(raft_id).or_default();
+                if told.len() < REASONS_TOLD_MAX && told.insert(reason.clone()) {
                     let text = format!(
                         "the copy of shard {shard:#} on node {node:#} does not open, and is tried again: {reason}"
                     );

@@ -112,8 +112,9 @@ fn a_checkpoint_that_does_not_load_is_reported_and_tried_again() {
     node.step(Input::Topology(topology(&[11])));
     let unloadable = Err(OpenError::Unloadable("permission denied".to_owned()));
     assert_eq!(node.opened(SHARD, unloadable), ["replica-does-not-open", "doubtful r11"]);
-    let later = Err(OpenError::Other(anyhow::anyhow!("not now")));
-    for (result, effects) in [(later, &["doubtful r11"][..]), (Ok(()), &[])] {
+    let later = || Err(OpenError::Other(anyhow::anyhow!("not now")));
+    let anew = &["replica-does-not-open", "doubtful r11"][..];
+    for (result, effects) in [(later(), anew), (later(), &["doubtful r11"]), (Ok(()), &[])] {
         node.now += REOPEN_AFTER;
         assert_eq!(node.step(Input::Wake), ["open r11 of s1"]);
         assert_eq!(node.opened(SHARD, result), effects);
