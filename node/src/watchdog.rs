@@ -1,7 +1,8 @@
 //! Ends the process when an executor works on one thing for far longer than that can take: it would never end, and
 //! nothing else ends a thread. The next process knows what it was (`crate::mark`), and a primary first spares its followers (`crate::attempt`).
 //!
-//! What counts is the thread's processor time: on a starved or paused machine everything takes long.
+//! What counts is the thread's processor time: on a starved or paused machine everything takes long. Only a script or transaction that has
+//! [spilled](crate::allocator::spill), and that nobody is known to have come through, is also broken off for reading that back too long.
 //!
 //! Half-way there, a transaction is told to leave out its further reads ([`holdfast_engine::Overdue`]). If it has begun some and does not
 //! end, the next process leaves all of them out.
@@ -10,6 +11,7 @@
 //!
 //! It also notices a consensus loop that hangs, which is reported to the sentinels.
 
+use crate::allocator::spill;
 use crate::attempt::{Why, await_decisions};
 use crate::backlog::Backlog;
 use crate::mark::Mark;
@@ -37,6 +39,9 @@ const AT_LEAST: Duration = Duration::from_secs(4);
 /// A script's budget ends it after some seconds.
 const SCRIPT: Duration = Duration::from_secs(20);
 
+/// For a record that reads back what it has spilled. It has most likely killed its primary, and to work at random on a file takes minutes.
+const PAGING: Duration = Duration::from_secs(4);
+
 /// What is broken off ends with the command that it is at. That may be the one which never does.
 const LAST_COMMAND: Duration = Duration::from_secs(2);
 
@@ -63,11 +68,15 @@ struct Watched {
     payload_bytes: u64,
     /// Looks in a row at which it loaded its state, and had hardly had a processor.
     idle_looks: u64,
+    /// For how long it was seen to read back what it has spilled, and what its thread had read by the last look.
+    paging: Duration,
+    read_bytes: Option<u64>,
 }
 
 impl Watched {
     fn new(doing: Doing, since: Duration) -> Self {
-        Self { doing, since, late_since: None, payload_bytes: 0, idle_looks: 0 }
+        let (late_since, paging, read_bytes) = (None, Duration::ZERO, None);
+        Self { doing, since, late_since, payload_bytes: 0, idle_looks: 0, paging, read_bytes }
     }
 }
 
@@ -108,6 +117,17 @@ impl Watchdog {
         let Some(watched) = self.0.get_mut(&shard) else { return Duration::ZERO };
         watched.payload_bytes = watched.payload_bytes.max(bytes);
         Duration::from_secs(watched.payload_bytes / STAGED_BYTES_PER_S)
+    }
+
+    /// How long its record has read from the disk: by looks, so that a pause of the process is one. `None`: that is not held against it.
+    fn paging(&mut self, shard: ShardId, read_bytes: Option<u64>) -> Duration {
+        let Some(watched) = self.0.get_mut(&shard) else { return Duration::ZERO };
+        match (std::mem::replace(&mut watched.read_bytes, read_bytes), read_bytes) {
+            (Some(before), Some(now)) if now > before => watched.paging += PERIOD,
+            (_, Some(_)) => {}
+            (_, None) => watched.paging = Duration::ZERO,
+        }
+        watched.paging
     }
 
     /// It has spent too much: how long it has gone on since that was first said.
@@ -152,6 +172,11 @@ fn patience(
         Some(place) if backlog.is_certain(place.index) => allowed * SETTLED,
         _ => allowed,
     }
+}
+
+/// Whether no replica is known to have come through what the mark says.
+fn is_untried(mark: &Mark, backlog: &Backlog) -> bool {
+    mark.busy().is_some_and(|it| it.index.0 > mark.reached() && !backlog.is_certain(it.index))
 }
 
 /// Watches for as long as `control` lives, on a thread of its own: those of that runtime may wait for a disk that hangs.
@@ -201,6 +226,12 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             // After the mark: then it is no earlier record's payload.
             let allowed = allowed(shared)
                 + watchdog.for_payload(shared.shard, shared.overdue.unpacked_bytes());
+            let spills = spill::is_used_by(thread) && is_untried(mark, &shared.backlog);
+            let read_bytes = spills.then(|| read_bytes(thread)).flatten();
+            // No process ends for that: a single command comes to an end, and a move must.
+            if watchdog.paging(shared.shard, read_bytes) > PAGING {
+                break_off(shared, transaction, script);
+            }
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
                 continue;
             }
@@ -262,6 +293,11 @@ fn coarse_time(thread: u32) -> Option<Duration> {
     Some(Duration::from_millis(ticks.sum::<Result<u64, _>>().ok()? * TICK_MS))
 }
 
+/// From the disk itself.
+fn read_bytes(thread: u32) -> Option<u64> {
+    of_thread(thread, "io")?.lines().find_map(|it| it.strip_prefix("read_bytes: "))?.parse().ok()
+}
+
 fn of_thread(thread: u32, file: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/self/task/{thread}/{file}")).ok()
 }
@@ -308,6 +344,25 @@ mod tests {
             patience(&mark, Term(term), &Backlog::default(), AT_LEAST, false).as_secs()
         });
         assert_eq!(seconds, [4, 32, 1024]);
+    }
+
+    #[test]
+    fn a_record_that_pages_is_timed_unless_a_replica_has_come_through_it() {
+        use holdfast_proto::ids::LogIndex;
+        let (mark, backlog) = (Mark::forgetful(), Backlog::default());
+        let untried = [(4, 4), (5, 4), (4, 5)].map(|(reached, settled)| {
+            backlog.follow(LogIndex(settled), LogIndex(5));
+            mark.enter(LogIndex(5), LogIndex(reached));
+            is_untried(&mark, &backlog)
+        });
+        assert_eq!(untried, [true, false, false]);
+        let mut watchdog = Watchdog::default();
+        let looks = [(1, 5), (1, 6), (1, 6), (1, 9), (2, 10), (2, 11), (2, 0)];
+        let periods = looks.map(|(doing, read_bytes)| {
+            watchdog.spent(ShardId(1), (1, doing), Duration::ZERO);
+            watchdog.paging(ShardId(1), Some(read_bytes).filter(|it| *it > 0))
+        });
+        assert_eq!(periods, [0, 1, 1, 2, 0, 1, 0].map(|count| PERIOD * count));
     }
 
     #[test]

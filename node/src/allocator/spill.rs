@@ -12,6 +12,7 @@
 
 use super::{limit_bytes, surges};
 use crate::lock::lock;
+use crate::watchdog::this_thread;
 use dlmalloc::Dlmalloc;
 use holdfast_platform::memory;
 use holdfast_platform::room::{self, Room};
@@ -41,6 +42,8 @@ const UNIT_BYTES: usize = 1 << 20;
 /// The heap is the process's, so these are too.
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 static SPILL: OnceLock<Spill> = OnceLock::new();
+/// The threads whose present entry has spilled, by the kernel's numbers.
+static THREADS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
 thread_local! {
     static IS_ALLOWED: Cell<bool> = const { Cell::new(false) };
@@ -84,7 +87,24 @@ pub(crate) fn allow<R>(is_allowed: bool, work: impl FnOnce() -> R) -> R {
 /// Whether the entry has had blocks of the file.
 #[inline]
 pub(crate) fn end_entry() -> bool {
-    ENTRY.get().has_spilled.then(existing).flatten().inspect(|spill| spill.flush()).is_some()
+    let has_spilled = ENTRY.get().has_spilled;
+    if has_spilled {
+        abandon_entry();
+        existing().inspect(|spill| spill.flush());
+    }
+    has_spilled
+}
+
+/// This thread is not at its entry any more.
+#[cold]
+pub(crate) fn abandon_entry() {
+    let own = this_thread();
+    lock(&THREADS).retain(|thread| *thread != own);
+}
+
+/// Whether that thread is at an entry which has spilled, and so may go at the pace of the disk.
+pub(crate) fn is_used_by(thread: u32) -> bool {
+    lock(&THREADS).contains(&thread)
 }
 
 /// What the file holds, of all shards, unless that is so little that it may stay.
@@ -127,6 +147,9 @@ fn take_if_short(layout: Layout, limit: u64) -> Option<*mut u8> {
         entry = Entry { bytes: 0, is_short, ..entry };
     }
     let block = existing().filter(|_| entry.is_short).and_then(|spill| spill.take(layout));
+    if block.is_some() && !entry.has_spilled {
+        surges::apart(|| lock(&THREADS).push(this_thread()));
+    }
     ENTRY.set(Entry { has_spilled: entry.has_spilled || block.is_some(), ..entry });
     IS_ALLOWED.set(true);
     block

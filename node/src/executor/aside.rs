@@ -390,6 +390,7 @@ impl Executor {
         let shard = self.shared.shard;
         tracing::error!(%shard, index = %place.index, record = place.record, "a record is broken off: the replica begins again");
         (self.torn, self.stopped) = (true, true);
+        crate::allocator::spill::abandon_entry();
         self.mark.blame_for_slowness(self.shared.overdue.has_read());
         // To free the data is another thing to the watchdog.
         self.mark.turn();
