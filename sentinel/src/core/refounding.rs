@@ -229,9 +229,10 @@ pub fn from_backups(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Refound
         let replicas = shard.replicas.iter().filter(move |r| is_unmade(r) == unmade);
         replicas.map(v1::ReplicaInfo::node).filter(|id| view.is_live(*id))
     };
-    // Last a node that lives, and whose copy is damaged.
+    // Behind a spare with room comes a node that lives, and whose copy is damaged.
     let heirs = own(true).chain(sites::choose_for_restore(view, shard)).chain(own(false));
     let heir = heirs
+        .chain(sites::last_resort_for_restore(view, shard))
         .filter_map(node)
         .find(|node| sites::can_restore(view, shard, node) && !node.heartbeat_addr.is_empty())?;
     // How far the backups go is for the node to find out; any log reaches this far.
@@ -298,9 +299,15 @@ fn refusal(
     if !none {
         return String::new();
     }
+    let lacks = sites::lacks_for_restore(view, shard).join(", ");
+    let needs = if lacks.is_empty() || from_backups(view, shard).is_some() {
+        "whose configuration names a store ([backup])".to_owned()
+    } else {
+        format!("that has room for its {} MiB ({lacks}): start one", sites::size(view, shard) >> 20)
+    };
     format!(
         "no copy of shard {id} can be reached. If all are gone for good (`holdfast node remove`), it can go on from its \
-         backups, on a node whose configuration names a store ([backup])"
+         backups, on a node {needs}"
     )
 }
 

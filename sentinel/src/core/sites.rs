@@ -171,10 +171,7 @@ pub fn choose_besides(
         (taken.contains(node.zone.as_str()), load(view, node.id()), Reverse(node.id))
     });
     best.map(|node| node.id()).ok_or_else(|| {
-        let lacks = free.iter().filter_map(|node| {
-            Some(format!("node {} has not enough {}", node.id, lacks_room(view, node, needed)?))
-        });
-        let lacks: Vec<String> = lacks.collect();
+        let lacks: Vec<_> = free.iter().filter_map(|node| lack_text(view, node, needed)).collect();
         format!("no node can take another copy of {} MiB: {}", needed >> 20, lacks.join(", "))
     })
 }
@@ -184,11 +181,7 @@ pub fn choose_besides(
 pub fn choose_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
     let needed = size(view, shard);
     let is_unknown = needed == 0 && !bugs::active(Bug::RestoredAnywhere);
-    let able = view.topology.nodes.iter().filter(|node| {
-        can_restore(view, shard, node)
-            && is_free(view, shard, node)
-            && lacks_room(view, node, needed).is_none()
-    });
+    let able = restorers(view, shard).filter(|node| lacks_room(view, node, needed).is_none());
     let best = able.max_by_key(|node| {
         let load = load(view, node.id());
         // A node that was started without its volume comes back with no copies of its own, and more than the backups have.
@@ -197,6 +190,46 @@ pub fn choose_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<N
         (may_have_it, room, Reverse(load), node.id)
     });
     best.map(v1::NodeInfo::id)
+}
+
+/// If that finds none. The room that is asked for is generous, and the lost copy may have done with as little: so a node tries that has
+/// only restored copies, and where it may just fit. It says so if it does not.
+pub fn last_resort_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
+    // A restore stays where it has begun, and the node that has just taken the lost one's address may be better.
+    let is_new = |node: &v1::NodeInfo| {
+        !node.heartbeat_addr.is_empty() && view.verdict(node.id()) == Verdict::Unknown
+    };
+    if view.topology.nodes.iter().any(is_new) {
+        return None;
+    }
+    let may_do = |node: &&v1::NodeInfo| {
+        let others = view.topology.shards.iter().filter(|it| it.id != shard.id);
+        let memory = size(view, shard) + used_by(view, node, others);
+        has_only_restored(view, node.id())
+            && view.nodes.get(&node.id()).is_some_and(|known| !known.short_of_room)
+            && !has_run_out_of_disk(view, shard, node.id())
+            && !(1..=memory / 9 * 10).contains(&node.memory_bytes)
+    };
+    let able = restorers(view, shard).filter(may_do);
+    able.max_by_key(|node| (room_for_restore(view, node), node.id)).map(v1::NodeInfo::id)
+}
+
+/// What nodes lack that could otherwise restore a shard, for people.
+pub fn lacks_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Vec<String> {
+    let needed = size(view, shard);
+    restorers(view, shard).filter_map(|node| lack_text(view, node, needed)).collect()
+}
+
+fn lack_text(view: &ClusterView, node: &v1::NodeInfo, needed: u64) -> Option<String> {
+    Some(format!("node {} has not enough {}", node.id, lacks_room(view, node, needed)?))
+}
+
+fn restorers<'a>(
+    view: &'a ClusterView,
+    shard: &'a v1::ShardInfo,
+) -> impl Iterator<Item = &'a v1::NodeInfo> {
+    let nodes = view.topology.nodes.iter();
+    nodes.filter(|node| can_restore(view, shard, node) && is_free(view, shard, node))
 }
 
 fn has_only_restored(view: &ClusterView, node: NodeId) -> bool {
@@ -339,13 +372,21 @@ fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
 
 /// By the copies on all nodes that share this one's memory, also those that are on their way there.
 fn used_memory(view: &ClusterView, node: &v1::NodeInfo) -> u64 {
+    used_by(view, node, view.topology.shards.iter())
+}
+
+fn used_by<'a>(
+    view: &ClusterView,
+    node: &v1::NodeInfo,
+    shards: impl Iterator<Item = &'a v1::ShardInfo>,
+) -> u64 {
     let shares = |replica: &&v1::ReplicaInfo| {
         let info = view.topology.nodes.iter().find(|info| info.id == replica.node);
         info.is_some_and(|info| info.memory_pool == node.memory_pool)
     };
     let used =
         |it: &v1::ShardInfo| it.replicas.iter().filter(shares).count() as u64 * size(view, it);
-    view.topology.shards.iter().map(used).sum()
+    shards.map(used).sum()
 }
 
 #[cfg(test)]
@@ -463,6 +504,31 @@ mod tests {
         assert_eq!(heir(&view), 3);
         topology_mut(&mut view).shards[1].replicas = restoring(9);
         assert_eq!(heir(&view), 5, "it may have had both");
+    }
+
+    #[test]
+    fn a_restore_is_tried_where_it_may_just_fit_if_no_node_has_the_usual_room() {
+        let mut view = with_spares(&["a", "b"]);
+        let topology = topology_mut(&mut view);
+        topology.nodes.iter_mut().for_each(|node| node.stores_backups = true);
+        let others = topology.shards[0].replicas.split_off(1);
+        topology.shards.push(v1::ShardInfo { id: 2, replicas: others, ..Default::default() });
+        for (node, mib) in [(2, 190), (3, 190), (4, 150), (5, 120)] {
+            leave_disk(&mut view, node, mib);
+        }
+        let last_resort =
+            |view: &ClusterView| last_resort_for_restore(view, &view.topology.shards[0]);
+        assert_eq!(choose_for_restore(&view, &view.topology.shards[0]), None);
+        assert_eq!(last_resort(&view), Some(NodeId(4)));
+        verdict(&mut view, 5, Verdict::Unknown);
+        assert_eq!(last_resort(&view), None, "it may have more room");
+        verdict(&mut view, 5, Verdict::Up);
+        topology_mut(&mut view).nodes[3].memory_bytes = 110 * MIB;
+        assert_eq!(last_resort(&view), Some(NodeId(5)));
+        leave_disk(&mut view, 5, 70);
+        assert_eq!(last_resort(&view), None);
+        let lacks = lacks_for_restore(&view, &view.topology.shards[0]);
+        assert_eq!((lacks.len(), &*lacks[0]), (4, "node 2 has not enough disk"));
     }
 
     #[test]
