@@ -109,6 +109,7 @@ pub fn frames() -> Vec<Vec<u8>> {
             worker: WorkerId(3),
             origins: true,
             founding: Default::default(),
+            node: holdfast_proto::ids::NodeId(4),
         },
         Request::Write { shard: ShardId(1), record: record.freeze() },
         Request::Read(ReadRequest {

@@ -232,7 +232,7 @@ async fn read_hello(
     buffer: &mut BytesMut,
 ) -> anyhow::Result<Hello> {
     while buffer.first_chunk::<4>().is_none_or(|len| {
-        // A hello is 68 bytes; anything long is another protocol.
+        // A hello is 80 bytes; anything long is another protocol.
         let len = u32::from_le_bytes(*len) as usize;
         len < 256 && buffer.len() < 4 + len
     }) {
@@ -246,7 +246,8 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
     anyhow::ensure!(whole > 0, "the first frame is not a hello");
     let (request, len) = RequestRef::decode(buffer)?;
-    let RequestRef::Hello { version, cluster_id, secret, worker, origins, founding } = request
+    let RequestRef::Hello { version, cluster_id, secret, worker, origins, founding, node: meant } =
+        request
     else {
         anyhow::bail!("the first frame is not a hello");
     };
@@ -256,6 +257,9 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     );
     anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
     anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
+    // It would take the place of the worker's real link to this node.
+    let is_meant = [NodeId(0), node.node].contains(&meant) || bugs::active(Bug::AnyNodeGreeted);
+    anyhow::ensure!(is_meant, "this is node {:#}", node.node);
     check_founding(node, founding)?;
     let _ = buffer.split_to(len);
     Ok(Hello { worker, version, origins, founding })

@@ -215,6 +215,17 @@ fn strangers_at_the_port_for_links_make_room() {
 }
 
 #[test]
+fn a_link_that_is_meant_for_another_node_displaces_none() {
+    let cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
+    Client::new(&cluster.topology, 1, 1).write(&[b"INCR", b"n"]);
+    let mut link = Link::connect(cluster.link_addr(1), 1, 2).unwrap();
+    let astray = Link::connect(cluster.link_addr(1), 7, 2);
+    assert!(astray.is_err_and(|it| it.to_string().contains("this is node 1")));
+    link.send(&Request::Ping { nonce: 1 }).unwrap();
+    while link.receive(PATIENCE).unwrap() != (Response::Pong { nonce: 1 }) {}
+}
+
+#[test]
 fn a_worker_of_another_founding_is_not_served() {
     let mut cluster = Cluster::start(1, 1, PersistenceMode::AofEverysec);
     Client::new(&cluster.topology, 1, 1).write(&[b"INCR", b"n"]);

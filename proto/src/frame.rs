@@ -93,6 +93,8 @@ pub enum Request {
         origins: bool,
         /// Whose sentinels gave the worker its id.
         founding: Founding,
+        /// Whom the worker means; 0: not said. The address of a dead node may lead to another one.
+        node: NodeId,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -300,16 +302,16 @@ impl ReadRequest {
     }
 }
 
-/// `rest` is what follows the worker's id.
-fn founding_of_hello(rest: &[u8]) -> Founding {
-    Founding(rest.get(1..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes))
+/// One of the numbers that were added to a hello over time; 0 in an older one. `rest` is what follows the worker's id.
+fn added_to_hello(rest: &[u8], number: usize) -> u64 {
+    rest.get(1 + 8 * number..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes)
 }
 
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker, origins, founding } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8);
+            Self::Hello { version, cluster_id, secret, worker, origins, founding, node } => {
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
@@ -317,6 +319,7 @@ impl Request {
                 out.put_u64_le(worker.0);
                 out.put_u8(u8::from(*origins));
                 out.put_u64_le(founding.0);
+                out.put_u64_le(node.0);
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -350,7 +353,8 @@ impl Request {
                 secret: take(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(take(&mut body)?)),
                 origins: body.first() == Some(&1),
-                founding: founding_of_hello(&body),
+                founding: Founding(added_to_hello(&body, 0)),
+                node: NodeId(added_to_hello(&body, 1)),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -499,6 +503,7 @@ pub enum RequestRef<'a> {
         worker: WorkerId,
         origins: bool,
         founding: Founding,
+        node: NodeId,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -592,7 +597,8 @@ impl<'a> RequestRef<'a> {
                 secret: take_ref(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(*take_ref(&mut body)?)),
                 origins: body.first() == Some(&1),
-                founding: founding_of_hello(body),
+                founding: Founding(added_to_hello(body, 0)),
+                node: NodeId(added_to_hello(body, 1)),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

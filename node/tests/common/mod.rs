@@ -353,6 +353,7 @@ impl Link {
             worker: WorkerId(worker),
             origins: false,
             founding: holdfast_proto::topology::Founding(founding),
+            node: holdfast_proto::ids::NodeId(node),
         })?;
         match link.receive(Duration::from_secs(2))? {
             Response::HelloOk { .. } => Ok(link),

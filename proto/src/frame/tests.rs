@@ -28,6 +28,7 @@ fn requests() -> Vec<Request> {
             worker: WorkerId(5),
             origins: true,
             founding: Founding(6),
+            node: NodeId(7),
         },
         Request::Write { shard: ShardId(2), record: record.freeze() },
         Request::Read(ReadRequest {
@@ -192,6 +193,6 @@ fn the_hello_of_an_older_proxy_asks_for_no_origins() {
     frame.extend([1; 58]);
     assert!(matches!(
         RequestRef::decode(&frame),
-        Ok((RequestRef::Hello { origins: false, founding: Founding(0), .. }, 63))
+        Ok((RequestRef::Hello { origins: false, founding: Founding(0), node: NodeId(0), .. }, 63))
     ));
 }

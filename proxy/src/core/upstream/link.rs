@@ -82,7 +82,8 @@ impl Link {
         self.follows = 0;
         self.moment_ms = None;
         self.origin = None;
-        Frame::Hello { version: LINK_VERSION, cluster_id, secret, worker, origins: true, founding }
+        let (version, node) = (LINK_VERSION, self.node);
+        Frame::Hello { version, cluster_id, secret, worker, origins: true, founding, node }
             .encode(&mut self.out);
     }
 
