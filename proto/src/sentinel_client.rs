@@ -783,6 +783,8 @@ fn judge<A>(addr: &str, outcome: Attempt<A>) -> Result<A, Verdict> {
             Verdict::Next(format!("{addr}: {}", status.message()))
         }
         Code::Unauthenticated => Verdict::Foreign(status),
+        // Of the connection: something else may listen at that address.
+        _ if status.source().is_some() => Verdict::Next(format!("{addr}: {}", status.message())),
         _ => Verdict::Final(ClientError::Refused(status)),
     })
 }
@@ -818,6 +820,9 @@ mod tests {
         assert!(matches!(judge::<()>("a:1", Ok(Err(refused))), Err(Verdict::Final(_))));
         let absent = Status::unavailable("connection refused");
         assert!(matches!(judge::<()>("a:1", Ok(Err(absent))), Err(Verdict::Next(_))));
+        let mut garbled = Status::internal("h2 protocol error");
+        garbled.set_source(Arc::new(std::io::Error::other("frame with invalid size")));
+        assert!(matches!(judge::<()>("a:1", Ok(Err(garbled))), Err(Verdict::Next(_))));
     }
 
     #[tokio::test]
