@@ -63,7 +63,7 @@ const resume = (cluster, node) => ask({
 
 function Plan({ cluster }) {
   const { plan, replicas, maxmemory, databases, backup_days: days, persistence } = cluster.status.spec;
-  const backups = days === null ? 'no scheduled backups' : days ? `backups of ${days} ${days === 1 ? 'day' : 'days'}` : 'only the latest backup';
+  const backups = days === null ? 'no scheduled backups' : days ? `backups of ${days} ${days === 1 ? 'day' : 'days'}` : 'only the latest day’s backups';
   const choices = (...values) => [...new Set(values)].map((value) => [value, value]);
   const change = () => ask({
     title: 'Change the plan',

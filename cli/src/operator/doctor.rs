@@ -268,7 +268,7 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
     if mark.await.ok()?.ok()?.as_integer() == Some(1) {
         return Some(advice(
             format!("a restore or import has not finished, keys may be missing (`GET {MARK}`)"),
-            "unless it is still running: give the same command again",
+            "unless it is still running: give the same command again. That goes on, or says why it must not",
         ));
     }
     let (field, finished) = IMPORT_FINISHED;

@@ -19,7 +19,7 @@ pub struct Named {
     memory_max: u64,
     /// 0: all that the cluster was founded with.
     databases: u32,
-    /// 0: only the latest backup, to come back from a disaster.
+    /// 0: only those of the latest day, to come back from a disaster.
     backup_days: u64,
 }
 
