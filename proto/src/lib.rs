@@ -30,6 +30,7 @@ pub mod sha1;
 pub mod slot;
 pub mod snapshot_read;
 mod status;
+pub mod stranger;
 pub mod text;
 pub mod topology;
 

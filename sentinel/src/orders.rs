@@ -7,6 +7,7 @@
 
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::stranger;
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
@@ -265,6 +266,12 @@ impl Orders {
                 return Err(Status::deadline_exceeded("no answer in time"));
             };
             match result {
+                Err(status) if stranger::may_have_said(&status) => {
+                    self.forget(role, addr);
+                    if attempts == 0 {
+                        return Err(stranger::explain(addr, &status));
+                    }
+                }
                 // What the other side says has no source; what happens to the connection has.
                 Err(status)
                     if status.source().is_some()
@@ -334,7 +341,9 @@ mod tests {
         use tonic::body::Body;
         use tonic::codegen::{BoxFuture, Service, http};
         #[derive(Clone)]
-        struct OtherNode;
+        struct OtherNode {
+            is_node: bool,
+        }
         impl Service<http::Request<Body>> for OtherNode {
             type Response = http::Response<Body>;
             type Error = std::convert::Infallible;
@@ -351,23 +360,27 @@ mod tests {
                 let mut refusal =
                     Status::unavailable(request.headers()[grpc::NODE_HEADER].to_str().unwrap());
                 refusal.metadata_mut().insert(grpc::NODE_HEADER, 2.into());
+                let refusal = if self.is_node { refusal } else { Status::unimplemented("") };
                 Box::pin(std::future::ready(Ok(refusal.into_http())))
             }
         }
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (to, limits) =
-            (node_at(&listener), grpc::Limits { connections: 8, message_bytes: 1024 });
-        tokio::spawn(grpc::serve(
-            listener,
-            Mtls::default(),
-            limits,
-            [0; 32],
-            |_| &Role::ALL,
-            OtherNode,
-        ));
-        let orders = Orders::new(Bytes::new(), Mtls::default());
-        assert_eq!(orders.restart_replica(&to, ShardId(1)).await.unwrap_err().message(), "1");
-        assert!(orders.channels.lock().unwrap().is_empty());
+        for (is_node, said) in [(true, "1"), (false, "no such method")] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let (to, limits) =
+                (node_at(&listener), grpc::Limits { connections: 8, message_bytes: 1024 });
+            tokio::spawn(grpc::serve(
+                listener,
+                Mtls::default(),
+                limits,
+                [0; 32],
+                |_| &Role::ALL,
+                OtherNode { is_node },
+            ));
+            let orders = Orders::new(Bytes::new(), Mtls::default());
+            let refusal = orders.restart_replica(&to, ShardId(1)).await.unwrap_err();
+            assert!(refusal.message().ends_with(said), "{refusal}");
+            assert!(orders.channels.lock().unwrap().is_empty());
+        }
     }
 
     /// As a machine that lost power: the connection stands, nobody answers.
