@@ -451,6 +451,10 @@ bugs! {
         RestoreUnbounded,
         /// A node takes a link that was meant for another one.
         AnyNodeGreeted,
+        /// The copies of a lost node go to its neighbours before its successor is heard.
+        NewcomerPassedOver,
+        /// Copies stay on a node that would not bear them at `maxmemory`.
+        CrowdedNodeStays,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,
         /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.

@@ -10,6 +10,7 @@ use holdfast_platform::{clock, tls};
 use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
+use holdfast_sentinel::core::crowding::Crowding;
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::{Condition, examine};
 use indicatif::HumanBytes;
@@ -54,6 +55,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         file.internal_tls.as_ref().map_or(Mode::Off, |tls| tls.mode),
     ));
     found.extend(examine_memory(&status, &spec));
+    found.extend(examine_crowding(&topology));
     found.extend(examine_min_replicas(&spec));
     found.extend(examine_libraries(&status, &topology));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
@@ -177,6 +179,18 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
         found.push(advice(text, remedy));
     }
     found
+}
+
+fn examine_crowding(topology: &Topology) -> Option<Advice> {
+    let crowding = Crowding::of(topology);
+    let crowded = topology.nodes.iter().filter(|node| crowding.is_crowded(node.id()));
+    let nodes: Vec<String> = crowded.map(|node| node.id.to_string()).collect();
+    let text = format!(
+        "node {} would not bear its copies if the data grew to maxmemory: the system would end it",
+        nodes.join(" and ")
+    );
+    let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: copies then move there";
+    (!nodes.is_empty()).then(|| advice(text, remedy))
 }
 
 fn examine_min_replicas(spec: &ClusterSpec) -> Option<Advice> {

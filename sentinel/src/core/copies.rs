@@ -15,6 +15,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
+use super::crowding::Crowding;
 use super::metadata::Command;
 use super::metadata::command::{
     AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
@@ -72,6 +73,8 @@ enum Need {
     More,
     /// This replica shares a zone with another one, and could have its own.
     Spread { raft_id: RaftId },
+    /// This replica's node is [crowded](super::crowding), and another one would not be.
+    Relieve { raft_id: RaftId },
 }
 
 /// What comes next for a shard.
@@ -91,6 +94,8 @@ struct Round<'a> {
     /// Why nobody is replaced.
     outage: Option<String>,
     settled: bool,
+    crowding: Crowding,
+    relief: Option<(ShardId, RaftId)>,
     traffic: Traffic,
     learning: &'a sites::Learning,
     /// Where copies are given up in this round.
@@ -103,6 +108,8 @@ impl Copies {
         let settings = view.topology.settings();
         self.look(now, view);
         let mut changes: Vec<Command> = self.end_restarts(now, view).collect();
+        let settled = self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE);
+        let crowding = Crowding::of(&view.topology);
         let mut round = Round {
             now,
             view,
@@ -110,7 +117,9 @@ impl Copies {
             copy_after: Duration::from_secs(settings.replace_copy_after),
             vote_after: Duration::from_secs(settings.replace_vote_after),
             outage: outage(view, &self.away),
-            settled: self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE),
+            settled,
+            relief: crowding.relief(view, settled.then_some(now.as_secs())),
+            crowding,
             traffic: self.learning.traffic(now, view),
             learning: &self.learning,
             relieved: Vec::new(),
@@ -322,11 +331,18 @@ impl Round<'_> {
             (self.settled && !is_changing(shard))
                 .then_some(Need::Spread { raft_id: RaftId(raft_id) })
         };
+        let relieve = || {
+            let (_, raft_id) = self.relief.filter(|(id, _)| *id == shard.id())?;
+            Some(Need::Relieve { raft_id })
+        };
         // No voter is replaced while a learner has a place.
         let mut learners = places(shard).filter(|r| r.role() == ReplicaRole::Learner);
         let in_the_way = learners.find_map(|learner| replace(learner).or_else(|| drain(learner)));
         let lost = in_the_way.or_else(|| places(shard).find_map(replace));
-        lost.or_else(|| places(shard).find_map(drain)).or_else(more).or_else(spread)
+        lost.or_else(|| places(shard).find_map(drain))
+            .or_else(more)
+            .or_else(spread)
+            .or_else(relieve)
     }
 
     /// Nothing is to be done yet; a node may be waited for.
@@ -519,8 +535,11 @@ impl Round<'_> {
         let node = sites::choose_besides(self.view, shard, need.instead_of(), is_avoided).ok()?;
         let taken = sites::zones(self.view, shard, need.instead_of());
         // There it would be dropped, and begun again.
-        let is_useless =
-            matches!(need, Need::Spread { .. }) && taken.contains(sites::zone(self.view, node));
+        let is_useless = match need {
+            Need::Spread { .. } => taken.contains(sites::zone(self.view, node)),
+            Need::Relieve { raft_id } => !self.crowding.is_better(self.view, shard, raft_id, node),
+            _ => false,
+        };
         (!is_useless).then_some(node)
     }
 
@@ -632,7 +651,8 @@ impl Need {
             Self::Fewer | Self::More => None,
             Self::Replace { raft_id, .. }
             | Self::Drain { raft_id, .. }
-            | Self::Spread { raft_id, .. } => Some(raft_id),
+            | Self::Spread { raft_id, .. }
+            | Self::Relieve { raft_id } => Some(raft_id),
         }
     }
 
@@ -643,6 +663,7 @@ impl Need {
             Self::Drain { node, .. } => format!("node {node:#} is drained"),
             Self::More => "it is to have more copies".to_owned(),
             Self::Spread { .. } => "two copies share a zone".to_owned(),
+            Self::Relieve { .. } => "a node has more copies than it bears at maxmemory".to_owned(),
         }
     }
 }

@@ -669,3 +669,41 @@ fn so_does_one_that_never_opens_but_not_one_that_loads_after_a_restart() {
     };
     assert_eq!([false, true].map(is_dropped), [true, false]);
 }
+
+#[test]
+fn copies_leave_a_crowded_node_one_at_a_time() {
+    let mut cluster = cluster(2);
+    let topology = topology_mut(&mut cluster.view);
+    // Each of two shards may have 500: node 3 and the spares bear one copy.
+    topology.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), "1000".to_owned());
+    for (node, memory_bytes) in topology.nodes.iter_mut().zip([2000, 2000, 1000, 1000, 1000]) {
+        (node.memory_bytes, node.memory_pool) = (memory_bytes, node.id);
+    }
+    let other = v1::ShardInfo { id: 2, ..topology.shards[0].clone() };
+    topology.shards.push(other);
+    let (at, begun) = cluster.until(300).unwrap();
+    assert!(at > 60 && matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
+    cluster.apply(begun).unwrap();
+    let relief = |view: &ClusterView| Crowding::of(&view.topology).relief(view, None);
+    assert_eq!(relief(&cluster.view), Some((ShardId(1), RaftId(13))));
+    cluster.catches_up(5);
+    let (_, taken) = cluster.until(400).unwrap();
+    assert!(matches!(&taken, Command::TakePlace(take) if take.old_raft_id == 13), "{taken:?}");
+    cluster.apply(taken).unwrap();
+    let next = Crowding::of(&cluster.view.topology).relief(&cluster.view, Some(1));
+    assert_eq!(next, None, "node 3 still has both, but one is leaving");
+}
+
+#[test]
+fn no_copy_moves_to_where_it_is_as_crowded_or_shares_a_zone() {
+    for (spare_bytes, zone, moves) in [(2000, "d", true), (1000, "d", false), (2000, "a", false)] {
+        let mut cluster = cluster(1);
+        let topology = topology_mut(&mut cluster.view);
+        topology.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), "1000".to_owned());
+        let nodes = [(2000, "a"), (2000, "b"), (1000, "c"), (spare_bytes, zone)];
+        for (node, (bytes, zone)) in topology.nodes.iter_mut().zip(nodes) {
+            (node.memory_bytes, node.memory_pool, node.zone) = (bytes, node.id, zone.to_owned());
+        }
+        assert_eq!(cluster.until(300).is_some(), moves, "{spare_bytes} in {zone}");
+    }
+}

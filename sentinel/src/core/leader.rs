@@ -829,7 +829,8 @@ fn replicas_of_gone(
     mut traffic: Traffic,
 ) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo, NodeId)> {
     view.topology.shards.iter().filter_map(move |shard| {
-        let lost = places(shard).find(|r| view.is_gone(r.node()))?;
+        let lost = places(shard).find(|r| view.is_gone(r.node()));
+        let lost = lost.filter(|_| !sites::awaits_newcomer(view))?;
         let has_reserve = shard.replicas.iter().any(|r| r.role() == v1::ReplicaRole::Reserve);
         let node =
             sites::choose(view, shard, Some(RaftId(lost.raft_id))).ok().filter(|_| !has_reserve)?;

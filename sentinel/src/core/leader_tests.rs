@@ -117,6 +117,8 @@ fn a_replica_of_a_lost_node_goes_to_the_latest_free_one() {
     }
     assert_eq!(replaced(&step(&mut Leader::new(ms(1000)), 1000, &view)), [(12, 5)]);
     verdict(&mut view, 5, Verdict::Unknown);
+    assert_eq!(replaced(&step(&mut Leader::new(ms(1000)), 1000, &view)), [], "it is waited for");
+    verdict(&mut view, 5, Verdict::SubjectivelyDown);
     assert_eq!(replaced(&step(&mut Leader::new(ms(1000)), 1000, &view)), [(12, 4)]);
 }
 

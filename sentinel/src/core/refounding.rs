@@ -209,7 +209,7 @@ pub fn restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard
     } else {
         shard.replicas.iter().all(is_gone) && places(shard).count() == 1
     };
-    is_lost.then(|| from_backups(view, shard)).flatten()
+    (is_lost && !sites::awaits_newcomer(view)).then(|| from_backups(view, shard)).flatten()
 }
 
 /// It is still to learn from those that vote, also if they are all gone.

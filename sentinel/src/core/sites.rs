@@ -13,6 +13,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
+use super::crowding::Crowding;
 use super::metadata::copies::places;
 use super::quorum::Verdict;
 use super::view::ClusterView;
@@ -166,9 +167,11 @@ pub fn choose_besides(
     }
     let needed = size(view, shard);
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
+    let crowding = Crowding::of(&view.topology);
     // Of equal ones the latest: it may have the address, and the machine, of the one that is lost.
     let best = able.min_by_key(|node| {
-        (taken.contains(node.zone.as_str()), load(view, node.id()), Reverse(node.id))
+        let id = node.id();
+        (taken.contains(node.zone.as_str()), crowding.is_full(id), load(view, id), Reverse(id))
     });
     best.map(|node| node.id()).ok_or_else(|| {
         let lacks: Vec<_> = free.iter().filter_map(|node| lack_text(view, node, needed)).collect();
@@ -192,20 +195,27 @@ pub fn choose_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<N
     best.map(v1::NodeInfo::id)
 }
 
-/// If that finds none. The room that is asked for is generous, and the lost copy may have done with as little: so a node tries that has
-/// only restored copies, and where it may just fit. It says so if it does not.
-pub fn last_resort_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
-    // A restore stays where it has begun, and the node that has just taken the lost one's address may be better.
+/// Whether a node has registered that nobody has heard yet. It may be the one that has taken a lost one's address, and is to
+/// have its copies: they would otherwise go to the neighbours.
+pub fn awaits_newcomer(view: &ClusterView) -> bool {
     let is_new = |node: &v1::NodeInfo| {
-        !node.heartbeat_addr.is_empty() && view.verdict(node.id()) == Verdict::Unknown
+        !node.heartbeat_addr.is_empty()
+            && view.verdict(node.id()) == Verdict::Unknown
+            && !view.hosts(node.id())
     };
-    if view.topology.nodes.iter().any(is_new) {
-        return None;
-    }
+    view.topology.nodes.iter().any(is_new) && !bugs::active(Bug::NewcomerPassedOver)
+}
+
+/// If [`choose_for_restore`] finds none. The room that it asks for is generous, and the lost copy may have done with as little: so a node
+/// tries where it may just fit, and that has no copy which serves. It says so if it does not.
+pub fn last_resort_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
     let may_do = |node: &&v1::NodeInfo| {
         let others = view.topology.shards.iter().filter(|it| it.id != shard.id);
         let memory = size(view, shard) + used_by(view, node, others);
-        has_only_restored(view, node.id())
+        let mut hosted =
+            view.topology.shards.iter().filter(|it| it.replicas.iter().any(|r| r.node == node.id));
+        !awaits_newcomer(view)
+            && hosted.all(|it| it.restoring_node().is_some())
             && view.nodes.get(&node.id()).is_some_and(|known| !known.short_of_room)
             && !has_run_out_of_disk(view, shard, node.id())
             && !(1..=memory / 9 * 10).contains(&node.memory_bytes)
@@ -366,7 +376,7 @@ pub(super) fn would_burst(view: &ClusterView, node: &v1::NodeInfo, bytes: u64) -
 }
 
 /// `None`: the node does not know its machine's.
-fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
+pub(super) fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
     (node.memory_bytes > 0).then_some(node.memory_bytes / 100 * MEMORY_PERCENT)
 }
 
@@ -491,6 +501,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_has_just_registered_is_waited_for() {
+        let mut view = with_lost_shard();
+        verdict(&mut view, 5, Verdict::Unknown);
+        assert!(super::super::refounding::restore(&view, &view.topology.shards[1]).is_none());
+        verdict(&mut view, 5, Verdict::SubjectivelyDown);
+        assert_eq!(heir(&view), 4);
+    }
+
+    #[test]
     fn restores_are_spread_and_a_second_one_avoids_nodes_with_copies_of_their_own() {
         let restoring = |node| {
             let origin = Some(v1::ReplicaOrigin::default());
@@ -512,7 +531,14 @@ mod tests {
         let topology = topology_mut(&mut view);
         topology.nodes.iter_mut().for_each(|node| node.stores_backups = true);
         let others = topology.shards[0].replicas.split_off(1);
-        topology.shards.push(v1::ShardInfo { id: 2, replicas: others, ..Default::default() });
+        // It was restored once, and has served since.
+        topology.shards.push(v1::ShardInfo {
+            id: 2,
+            replicas: others,
+            term: 5,
+            ..Default::default()
+        });
+        topology.shards[1].replicas.iter_mut().for_each(|it| it.origin = Some(Default::default()));
         for (node, mib) in [(2, 190), (3, 190), (4, 150), (5, 120)] {
             leave_disk(&mut view, node, mib);
         }
@@ -520,9 +546,6 @@ mod tests {
             |view: &ClusterView| last_resort_for_restore(view, &view.topology.shards[0]);
         assert_eq!(choose_for_restore(&view, &view.topology.shards[0]), None);
         assert_eq!(last_resort(&view), Some(NodeId(4)));
-        verdict(&mut view, 5, Verdict::Unknown);
-        assert_eq!(last_resort(&view), None, "it may have more room");
-        verdict(&mut view, 5, Verdict::Up);
         topology_mut(&mut view).nodes[3].memory_bytes = 110 * MIB;
         assert_eq!(last_resort(&view), Some(NodeId(5)));
         leave_disk(&mut view, 5, 70);
