@@ -62,6 +62,7 @@ const DIAL_MAX: Duration = Duration::from_millis(500);
 const DELAY_ACKS_EVERY: u32 = 16;
 /// Limits how long a hello may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+const PROBE_ANSWER: u8 = 0;
 /// Probes in a row that may stay unanswered.
 const UNANSWERED_MAX: u32 = 2;
 /// The same for a peer that has never answered one: earlier builds do not, and each new connection costs messages.
@@ -577,7 +578,10 @@ impl Dialer {
                 tokio::select! {
                     () = outbox.wake.notified() => {}
                     answer = read.read_u8() => {
-                        answer?;
+                        if answer? != PROBE_ANSWER {
+                            // Such as an echo, which would answer each probe for good.
+                            return Err(invalid("something else listens at its address"));
+                        }
                         (unanswered, self.unanswered_max) = (0, UNANSWERED_MAX);
                     }
                     _ = probes.tick() => {
@@ -722,7 +726,7 @@ async fn receive_messages(
             shared.events.received(place.0, messages);
         }
         if probed {
-            stream.send(&[0]).await?;
+            stream.send(&[PROBE_ANSWER]).await?;
         }
     }
 }

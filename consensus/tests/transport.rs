@@ -202,6 +202,15 @@ fn connections_through_a_relay_that_hangs_are_made_anew() {
 }
 
 #[test]
+fn an_echo_is_not_taken_for_a_peer() {
+    let (echo, (a, _)) = (TcpListener::bind("127.0.0.1:0").unwrap(), start(1));
+    a.handle().set_peers(&peers(&[(2, echo.local_addr().unwrap())]));
+    let (stream, _) = echo.accept().unwrap();
+    let echoes = std::thread::spawn(move || std::io::copy(&mut &stream, &mut &stream));
+    wait("the connection is given up", || echoes.is_finished());
+}
+
+#[test]
 fn a_full_queue_drops_and_reports() {
     // Accepts connections and reads nothing.
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
