@@ -442,8 +442,7 @@ fn has_moved(info: &v1::NodeInfo, known: &v1::Topology) -> bool {
 fn stay_refused(error: anyhow::Error, data: &DataDir, start: Start) -> anyhow::Error {
     let Some(ClientError::Refused(status)) = error.downcast_ref() else { return error };
     // Then the configuration is wrong, or it may be the sentinels' folders.
-    let is_stranger = holdfast_proto::stranger::may_have_said(status)
-        || matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied);
+    let is_stranger = !holdfast_proto::stranger::is_ruled_out_by(status);
     match starts::take_back(&data.path, start) {
         Ok(()) if is_stranger || data.shard_dirs().next().is_none() => error,
         Ok(()) => error.context(

@@ -756,12 +756,11 @@ fn is_broken<A>(outcome: &Attempt<A>) -> bool {
     }
 }
 
-/// Whether another process than the one at `addr` has answered, because its name was stale when the connection was made: one of another
+/// Whether another process than the one at `addr` may have answered, because its name was stale when the connection was made: one of another
 /// cluster or kind, or one that says that the leader is at `addr`.
 fn leads_elsewhere<A>(addr: &str, outcome: &Attempt<A>) -> bool {
     let Ok(Err(status)) = outcome else { return false };
-    status.code() == Code::Unauthenticated
-        || stranger::may_have_said(status)
+    !stranger::is_ruled_out_by(status)
         || status.metadata().get(LEADER_HINT).is_some_and(|leader| leader == addr)
 }
 

@@ -10,7 +10,23 @@ pub fn may_have_said(status: &Status) -> bool {
         || status.message().starts_with("grpc-status header missing")
 }
 
-/// The same with words: such a server may give none.
+/// Whether a refusal is one that only who has understood the request gives. After any other the connection is made anew: a server of
+/// another cluster, or one that answers everything, says such things too.
+pub fn is_ruled_out_by(status: &Status) -> bool {
+    use Code::*;
+    matches!(
+        status.code(),
+        InvalidArgument
+            | NotFound
+            | AlreadyExists
+            | ResourceExhausted
+            | FailedPrecondition
+            | Aborted
+            | OutOfRange
+    )
+}
+
+/// What [`may_have_said`] with words: such a server may give none.
 pub fn explain(addr: &str, status: &Status) -> Status {
     let said = Some(status.message()).filter(|it| !it.is_empty()).unwrap_or("no such method");
     Status::unimplemented(format!(

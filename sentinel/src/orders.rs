@@ -282,7 +282,13 @@ impl Orders {
                         return Err(status);
                     }
                 }
-                other => return other.map(tonic::Response::into_inner),
+                Err(status) => {
+                    if !stranger::is_ruled_out_by(&status) {
+                        self.forget(role, addr);
+                    }
+                    return Err(status);
+                }
+                Ok(answer) => return Ok(answer.into_inner()),
             }
         }
     }
@@ -342,7 +348,7 @@ mod tests {
         use tonic::codegen::{BoxFuture, Service, http};
         #[derive(Clone)]
         struct OtherNode {
-            is_node: bool,
+            code: tonic::Code,
         }
         impl Service<http::Request<Body>> for OtherNode {
             type Response = http::Response<Body>;
@@ -360,11 +366,15 @@ mod tests {
                 let mut refusal =
                     Status::unavailable(request.headers()[grpc::NODE_HEADER].to_str().unwrap());
                 refusal.metadata_mut().insert(grpc::NODE_HEADER, 2.into());
-                let refusal = if self.is_node { refusal } else { Status::unimplemented("") };
+                let is_own = self.code == refusal.code();
+                let refusal = if is_own { refusal } else { Status::new(self.code, "") };
                 Box::pin(std::future::ready(Ok(refusal.into_http())))
             }
         }
-        for (is_node, said) in [(true, "1"), (false, "no such method")] {
+        use tonic::Code::{PermissionDenied, Unavailable, Unimplemented};
+        for (code, said) in
+            [(Unavailable, "1"), (Unimplemented, "no such method"), (PermissionDenied, "")]
+        {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let (to, limits) =
                 (node_at(&listener), grpc::Limits { connections: 8, message_bytes: 1024 });
@@ -374,7 +384,7 @@ mod tests {
                 limits,
                 [0; 32],
                 |_| &Role::ALL,
-                OtherNode { is_node },
+                OtherNode { code },
             ));
             let orders = Orders::new(Bytes::new(), Mtls::default());
             let refusal = orders.restart_replica(&to, ShardId(1)).await.unwrap_err();
