@@ -317,6 +317,8 @@ fn examine_shard(
         member.is_some_and(|member| votes.contains(&member.role()))
             && replica.takes_part()
             && replica.is_up_to_date(primary.commit_index)
+            // On a quiet shard it would take hours until it lacks much.
+            && (replica.leader_raft_id != 0 || replica.applied_index >= primary.commit_index)
     };
     let copies = replicas.iter().filter(is_copy).count();
     let done = status.copies.iter().find(|copies| copies.shard == shard.id);
@@ -392,6 +394,7 @@ mod tests {
                 serving: id == 1,
                 commit_index: 50_000,
                 applied_index: 49_990,
+                leader_raft_id: 1,
                 membership: Some(Membership::default()),
                 ..ReplicaStatus::default()
             };
@@ -547,6 +550,18 @@ mod tests {
         assert_eq!(examined(false, true), (Condition::Healthy, false));
         assert_eq!(examined(true, false), (Condition::Healthy, true));
         assert_eq!(examined(true, true), (Condition::Degraded, true));
+    }
+
+    #[test]
+    fn a_follower_that_hears_nothing_is_no_copy() {
+        let (mut status, topology) = cluster();
+        let commit_index = status.nodes[0].replicas[0].commit_index;
+        let conditions = [1, 0].map(|leader| {
+            let follower = &mut status.nodes[1].replicas[0];
+            (follower.applied_index, follower.leader_raft_id) = (commit_index - 1, leader);
+            examine(&status, &topology, &[]).condition
+        });
+        assert_eq!(conditions, [Condition::Healthy, Condition::Degraded]);
     }
 
     #[test]
