@@ -189,7 +189,7 @@ fn examine_crowding(topology: &Topology) -> Option<Advice> {
         "node {} would not bear its copies if the data grew to maxmemory: the system would end it",
         nodes.join(" and ")
     );
-    let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: copies then move there";
+    let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: copies move there after a quiet minute, or by `holdfast node drain`";
     (!nodes.is_empty()).then(|| advice(text, remedy))
 }
 

@@ -38,6 +38,8 @@ const DISK_PER_DATA: u64 = 2;
 pub struct Traffic {
     from: BTreeMap<NodeId, usize>,
     on: BTreeMap<NodeId, usize>,
+    /// In this round. The topology does not show that yet, so the next shard would choose the same node beside an idle one.
+    begun_on: BTreeSet<NodeId>,
 }
 
 /// The copies that are being made, as far as this leader has seen.
@@ -129,7 +131,9 @@ impl Traffic {
         let is_free = |known: &BTreeMap<NodeId, usize>, node, most| {
             known.get(&node).copied().unwrap_or(0) < most
         };
-        let free = is_free(&self.from, from, FROM_ONE_MAX) && is_free(&self.on, on, ON_ONE_MAX);
+        let free = is_free(&self.from, from, FROM_ONE_MAX)
+            && is_free(&self.on, on, ON_ONE_MAX)
+            && self.begun_on.insert(on);
         if free {
             self.count(from, on);
         }
@@ -167,11 +171,17 @@ pub fn choose_besides(
     }
     let needed = size(view, shard);
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
-    let crowding = Crowding::of(&view.topology);
+    let (crowding, needs_store) =
+        (Crowding::of(&view.topology), !has_store(view, shard, instead_of));
     // Of equal ones the latest: it may have the address, and the machine, of the one that is lost.
     let best = able.min_by_key(|node| {
         let id = node.id();
-        (taken.contains(node.zone.as_str()), crowding.is_full(id), load(view, id), Reverse(id))
+        let flaws = (
+            taken.contains(node.zone.as_str()),
+            crowding.is_full(id),
+            needs_store && !node.stores_backups,
+        );
+        (flaws, load(view, id), Reverse(id))
     });
     best.map(|node| node.id()).ok_or_else(|| {
         let lacks: Vec<_> = free.iter().filter_map(|node| lack_text(view, node, needed)).collect();
@@ -283,6 +293,13 @@ pub fn better_zone<'a>(
         None => choose(view, shard, Some(replica.raft_id())).ok()?.0,
     };
     (!others.contains(zone(view, NodeId(target)))).then_some(replica)
+}
+
+/// Whether one of the places of a shard but one is on a node that can archive its log and make its backups.
+pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<RaftId>) -> bool {
+    let mut others = places(shard).filter(|replica| Some(replica.raft_id()) != besides);
+    others
+        .any(|it| view.topology.nodes.iter().any(|node| node.id == it.node && node.stores_backups))
 }
 
 /// Of the places of a shard but one.
@@ -454,6 +471,26 @@ mod tests {
     }
 
     #[test]
+    fn a_node_gets_one_copy_in_a_round() {
+        let mut traffic = Traffic::default();
+        let begun =
+            [(1, 4), (2, 4), (2, 5)].map(|(from, on)| traffic.begin(NodeId(from), NodeId(on)));
+        assert_eq!(begun, [true, false, true]);
+    }
+
+    #[test]
+    fn a_node_with_a_store_is_preferred_and_none_without_relieves_one() {
+        let mut view = with_spares(&["c", "c"]);
+        topology_mut(&mut view).nodes[2..4].iter_mut().for_each(|node| node.stores_backups = true);
+        assert_eq!(instead_of(&view, 12), Ok(5), "another copy has one");
+        assert_eq!(instead_of(&view, 13), Ok(4));
+        let shard = &view.topology.shards[0];
+        let is_better =
+            |node| Crowding::default().is_better(&view, shard, RaftId(13), NodeId(node));
+        assert_eq!([4, 5].map(is_better), [true, false]);
+    }
+
+    #[test]
     fn a_node_without_room_gets_nothing() {
         let mut view = with_spares(&["c", "c"]);
         view.nodes.get_mut(&NodeId(5)).unwrap().disk_left_bytes = 199 * MIB;
@@ -604,10 +641,9 @@ mod tests {
     fn one_copy_at_a_time_leaves_a_node_and_two_come() {
         let mut traffic = Traffic::default();
         assert!(traffic.begin(NodeId(1), NodeId(4)) && !traffic.begin(NodeId(1), NodeId(5)));
-        assert!(
-            traffic.begin(NodeId(2), NodeId(4))
-                && !traffic.begin(NodeId(3), NodeId(4))
-                && traffic.begin(NodeId(3), NodeId(5))
-        );
+        traffic.begun_on.clear();
+        assert!(traffic.begin(NodeId(2), NodeId(4)));
+        traffic.begun_on.clear();
+        assert!(!traffic.begin(NodeId(3), NodeId(4)) && traffic.begin(NodeId(3), NodeId(5)));
     }
 }
