@@ -536,7 +536,9 @@ impl Round<'_> {
         let taken = sites::zones(self.view, shard, need.instead_of());
         // There it would be dropped, and begun again.
         let is_useless = match need {
-            Need::Spread { .. } => taken.contains(sites::zone(self.view, node)),
+            Need::Spread { .. } => {
+                taken.contains(sites::zone(self.view, node)) || self.crowding.is_full(node)
+            }
             Need::Relieve { raft_id } => !self.crowding.is_better(self.view, shard, raft_id, node),
             _ => false,
         };

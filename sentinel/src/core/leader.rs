@@ -393,6 +393,10 @@ impl Leader {
         }
         for (shard, lost, node) in replicas_of_gone(view, self.copies.learning.traffic(now, view)) {
             let reason = format!("node {} is gone", lost.node);
+            if view.serving(shard.id()).is_some() && is_served_without(view, shard, lost.raft_id())
+            {
+                self.copies.learning.note_begun(now, node);
+            }
             self.replace(now, view, shard, RaftId(lost.raft_id), node, reason, out);
         }
         for shard in &topology.shards {

@@ -51,6 +51,8 @@ pub struct Learning {
     opened: BTreeSet<(ShardId, RaftId)>,
     /// From which node on which one a copy was stuck, and when last.
     avoided: BTreeMap<(NodeId, NodeId), Duration>,
+    /// In which round each node was last given a lost one's place.
+    given_at: BTreeMap<NodeId, Duration>,
 }
 
 impl Learning {
@@ -90,7 +92,9 @@ impl Learning {
                 }
             }
         }
-        let mut traffic = Traffic::default();
+        self.given_at.retain(|_, at| *at == now);
+        let begun_on = self.given_at.keys().copied().collect();
+        let mut traffic = Traffic { begun_on, ..Traffic::default() };
         for &(from, on, since) in &copies {
             let others = copies.iter().filter(|copy| copy.0 == from).count() - 1;
             if now < since + WAITED_FOR_MAX * (1 << others.min(10)) {
@@ -98,6 +102,11 @@ impl Learning {
             }
         }
         traffic
+    }
+
+    /// A copy is begun on this node, which the further [`Self::traffic`] of this round is to know.
+    pub fn note_begun(&mut self, now: Duration, on: NodeId) {
+        self.given_at.insert(on, now);
     }
 
     /// As of the last [`Self::traffic`].
@@ -292,7 +301,13 @@ pub fn better_zone<'a>(
         Some(reserve) => reserve.node,
         None => choose(view, shard, Some(replica.raft_id())).ok()?.0,
     };
-    (!others.contains(zone(view, NodeId(target)))).then_some(replica)
+    // A node that is killed for memory is no gain.
+    let bears_it = |target| match (Crowding::of(&view.topology), reserve) {
+        (crowding, Some(_)) => !crowding.is_crowded(target),
+        (crowding, None) => crowding.is_better(view, shard, replica.raft_id(), target),
+    };
+    let target = NodeId(target);
+    (!others.contains(zone(view, target)) && bears_it(target)).then_some(replica)
 }
 
 /// Whether one of the places of a shard but one is on a node that can archive its log and make its backups.
@@ -476,6 +491,10 @@ mod tests {
         let begun =
             [(1, 4), (2, 4), (2, 5)].map(|(from, on)| traffic.begin(NodeId(from), NodeId(on)));
         assert_eq!(begun, [true, false, true]);
+        let (mut learning, view) = (Learning::default(), with_spares(&["c"]));
+        learning.note_begun(ms(5), NodeId(4));
+        let begun = [5, 6].map(|at| learning.traffic(ms(at), &view).begin(NodeId(1), NodeId(4)));
+        assert_eq!(begun, [false, true]);
     }
 
     #[test]
@@ -633,6 +652,13 @@ mod tests {
         assert_eq!(better_zone(&view, &shard, None), None);
         topology_mut(&mut view).nodes[2].zone = "b".to_owned();
         assert_eq!(better_zone(&view, &shard, None).map(|r| r.raft_id), Some(12));
+        let mut small = view.clone();
+        let topology = topology_mut(&mut small);
+        let settings = [("maxmemory".to_owned(), (500 * MIB).to_string())].into();
+        topology.spec = Some(v1::ClusterSpec { settings, ..Default::default() });
+        (topology.nodes[3].memory_bytes, topology.nodes[3].memory_pool) = (500 * MIB, 4);
+        assert!(choose(&small, &shard, Some(RaftId(12))).is_ok());
+        assert_eq!(better_zone(&small, &shard, None), None, "it would be crowded");
         verdict(&mut view, 4, Verdict::Unknown);
         assert_eq!(better_zone(&view, &shard, None), None);
     }
