@@ -3,7 +3,7 @@
 //! Who dials gives up after half a second and tries again. A resolver whose first server is dead answers after five, each time: so
 //! an answer that comes late is kept for the next attempts.
 
-use crate::clock;
+use crate::{clock, tcp};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -48,13 +48,13 @@ pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
 
 async fn connect_to_any(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     if let [only] = addrs {
-        return TcpStream::connect(only).await;
+        return tcp::dial(*only).await;
     }
     let (mut untried, mut attempts) = (addrs.iter(), JoinSet::new());
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     loop {
         if let Some(addr) = untried.next() {
-            attempts.spawn(TcpStream::connect(*addr));
+            attempts.spawn(tcp::dial(*addr));
         }
         let Ok(ended) = tokio::time::timeout(HEAD_START, attempts.join_next()).await else {
             continue;
@@ -109,6 +109,18 @@ mod tests {
         assert_eq!(reached.unwrap().unwrap().peer_addr().unwrap(), good);
         let refusal = connect_to_any(&[refusing, refusing]).await.unwrap_err();
         assert_eq!(refusal.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn packets_fit_every_path_both_ways() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        for addrs in [&[addr][..], &[addr, addr]] {
+            let dialed = connect_to_any(addrs).await.unwrap();
+            for side in [dialed, listener.accept().await.unwrap().0] {
+                assert!(socket2::SockRef::from(&side).tcp_mss().unwrap() <= 1220);
+            }
+        }
     }
 
     #[tokio::test]

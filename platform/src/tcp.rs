@@ -3,9 +3,10 @@
 use crate::mtls::Stream;
 use bytes::BytesMut;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// A connection whose peer acknowledges nothing for this long is given up. Without it TCP sends again
 /// after ever longer pauses, and a path that heals stays silent for up to as long as it was cut.
@@ -15,6 +16,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// A silent connection is probed this often: who waits for an answer has nothing to send that would
 /// tell it of a peer that gave the connection up. The kernel's smallest interval.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
+
+/// What fits into the 1,280 bytes that IPv6 and QUIC ask of every path. A tunnel with a wrong MTU loses longer packets and
+/// lets heartbeats through: everybody would seem well, and nothing be replicated.
+const SEGMENT_BYTES_MAX: u32 = 1220;
+
+/// Connects to another process of the cluster.
+pub(crate) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // The handshake tells the other side, so it holds both ways. Sandboxes may not know the option.
+    let _ = socket2::SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES_MAX);
+    socket.connect(addr).await
+}
 
 /// Prepares a connection between two processes of a cluster. A process that is only slow or stopped
 /// keeps it, since its kernel acknowledges; but not if that has had no room for as long ([`Patience`]).
