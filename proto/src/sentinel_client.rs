@@ -757,11 +757,10 @@ fn is_broken<A>(outcome: &Attempt<A>) -> bool {
 }
 
 /// Whether another process than the one at `addr` may have answered, because its name was stale when the connection was made: one of another
-/// cluster or kind, or one that says that the leader is at `addr`.
+/// cluster or kind may refuse in any way, or say that the leader is at `addr`.
 fn leads_elsewhere<A>(addr: &str, outcome: &Attempt<A>) -> bool {
     let Ok(Err(status)) = outcome else { return false };
-    !stranger::is_ruled_out_by(status)
-        || status.metadata().get(LEADER_HINT).is_some_and(|leader| leader == addr)
+    status.metadata().get(LEADER_HINT).is_none_or(|leader| leader == addr)
 }
 
 fn judge<A>(addr: &str, outcome: Attempt<A>) -> Result<A, Verdict> {

@@ -19,9 +19,8 @@ fn a_connection_that_leads_to_another_sentinel_is_found_out() {
     let is_found = |status| leads_elsewhere::<()>("a:1", &Ok(Err(status)));
     assert!(is_found(not_leader("a:1")) && is_found(Status::unauthenticated("")));
     let unknown = || Status::unimplemented("");
-    assert!(
-        [unknown(), Status::internal(""), Status::permission_denied("")].map(is_found) == [true; 3]
-    );
+    let refusals = [unknown(), Status::permission_denied(""), Status::resource_exhausted("")];
+    assert_eq!(refusals.map(is_found), [true; 3]);
     assert!(matches!(judge::<()>("a:1", Ok(Err(unknown()))), Err(Verdict::Foreign(_))));
     assert!(!is_found(not_leader("b:2")) && !is_found(not_leader("")));
 }
