@@ -48,6 +48,8 @@ pub struct Copies {
     /// Nodes that are up and about to restart, and since when.
     restarting: BTreeMap<NodeId, Duration>,
     quiet_since: Option<Duration>,
+    /// The same but for crowded nodes, which may be killed again and again until they are relieved.
+    calm_since: Option<Duration>,
     looked_at: Duration,
     /// Since when so many are away that nobody is replaced.
     outage_since: Option<Duration>,
@@ -106,10 +108,11 @@ impl Copies {
     /// The changes that are due.
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Vec<Command> {
         let settings = view.topology.settings();
-        self.look(now, view);
-        let mut changes: Vec<Command> = self.end_restarts(now, view).collect();
-        let settled = self.quiet_since.is_some_and(|since| now >= since + QUIET_BEFORE);
         let crowding = Crowding::of(&view.topology);
+        self.look(now, view, &crowding);
+        let mut changes: Vec<Command> = self.end_restarts(now, view).collect();
+        let lasts = |since: Option<Duration>| since.is_some_and(|it| now >= it + QUIET_BEFORE);
+        let may_relieve = lasts(self.calm_since) && self.outage_since.is_none();
         let mut round = Round {
             now,
             view,
@@ -117,8 +120,8 @@ impl Copies {
             copy_after: Duration::from_secs(settings.replace_copy_after),
             vote_after: Duration::from_secs(settings.replace_vote_after),
             outage: outage(view, &self.away),
-            settled,
-            relief: crowding.relief(view, settled.then_some(now.as_secs())),
+            settled: lasts(self.quiet_since),
+            relief: crowding.relief(view, may_relieve.then_some(now.as_secs())),
             crowding,
             traffic: self.learning.traffic(now, view),
             learning: &self.learning,
@@ -169,10 +172,10 @@ impl Copies {
         view.topology.shards.iter().map(of_shard).collect()
     }
 
-    fn look(&mut self, now: Duration, view: &ClusterView) {
+    fn look(&mut self, now: Duration, view: &ClusterView, crowding: &Crowding) {
         if now > std::mem::replace(&mut self.looked_at, now) + SLEPT_AFTER {
             self.away.clear();
-            self.quiet_since = None;
+            (self.quiet_since, self.calm_since) = (None, None);
         }
         let nodes = || view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
         self.away.retain(|id, _| {
@@ -200,9 +203,11 @@ impl Copies {
             }
         }
         self.waited_anew.retain(|id| self.away.contains_key(id));
-        let quiet =
-            nodes().all(|node| view.verdict(node.id()) == Verdict::Up || !view.hosts(node.id()));
-        self.quiet_since = quiet.then(|| self.quiet_since.unwrap_or(now));
+        let is_missed = |id: &NodeId| view.verdict(*id) != Verdict::Up && view.hosts(*id);
+        let missed: Vec<_> = nodes().map(v1::NodeInfo::id).filter(is_missed).collect();
+        self.quiet_since = missed.is_empty().then(|| self.quiet_since.unwrap_or(now));
+        let calm = missed.iter().all(|id| crowding.is_crowded(*id));
+        self.calm_since = calm.then(|| self.calm_since.unwrap_or(now));
     }
 
     /// Who said that it restarts, and did not, takes part in everything again.
@@ -502,12 +507,25 @@ impl Round<'_> {
         };
         let is_right =
             |r: &v1::ReplicaInfo| !self.view.audits.was_outvoted(shard.id(), r.raft_id());
+        let archives = |r: &v1::ReplicaInfo| {
+            sites::has_store(self.view, shard, None)
+                && !sites::has_store(self.view, shard, Some(r.raft_id()))
+                && is_right(r)
+                && has_room(r)
+        };
+        // The two that would stay must not keep the shard in their zone.
+        let costs_zone = |r: &v1::ReplicaInfo| {
+            places(shard).any(|o| archives(o) && zone(o.node()) == zone(r.node()))
+                && places(shard).any(alone)
+        };
         // Among equals the next node after the primary's: primaries are spread, and so is that.
         let least = places(shard).min_by_key(|r| {
             let (busiest, turn) = (Reverse(load(r.node())), r.node.wrapping_sub(primary));
-            (fit(r), r.node == primary, is_right(r), has_room(r), alone(r), busiest, turn)
+            let leads = r.node == primary && !costs_zone(r);
+            (fit(r), archives(r), leads, is_right(r), has_room(r), alone(r), busiest, turn)
         });
-        let Some(least) = least.filter(|least| least.node != primary) else {
+        // One that is fit hands over when it is to leave.
+        let Some(least) = least.filter(|least| least.node != primary || fit(least)) else {
             return Next::Wait("its primary is to go, and hands over first".to_owned());
         };
         // What is left must serve without it.
@@ -543,6 +561,16 @@ impl Round<'_> {
             _ => false,
         };
         (!is_useless).then_some(node)
+    }
+
+    /// Than this crowded node, and one that would be chosen before it.
+    fn has_roomier_site(&self, shard: &v1::ShardInfo, need: Need, node: NodeId) -> bool {
+        let shares_zone = |node| {
+            sites::zones(self.view, shard, need.instead_of()).contains(sites::zone(self.view, node))
+        };
+        let is_better =
+            |other| !self.crowding.is_full(other) && (!shares_zone(other) || shares_zone(node));
+        self.crowding.is_crowded(node) && self.reached_site(shard, need).is_some_and(is_better)
     }
 
     fn begin(&mut self, shard: &v1::ShardInfo, need: Need) -> Next {
@@ -592,6 +620,16 @@ impl Round<'_> {
             && self.reached_site(shard, need).is_some()
         {
             return self.let_go(shard, reserve, "nothing of it arrives there");
+        }
+        // Only one that is down: what gets on is not begun anew.
+        if self.away.contains_key(&reserve.node())
+            && self.has_roomier_site(shard, need, reserve.node())
+        {
+            return self.let_go(
+                shard,
+                reserve,
+                "its node is down and crowded, and another one is not",
+            );
         }
         if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
             return Next::Wait(format!("a copy is made on node {node:#}"));

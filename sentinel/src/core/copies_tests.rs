@@ -707,3 +707,71 @@ fn no_copy_moves_to_where_it_is_as_crowded_or_shares_a_zone() {
         assert_eq!(cluster.until(300).is_some(), moves, "{spare_bytes} in {zone}");
     }
 }
+
+/// The shard may have 1,000 bytes; nodes of 1,000 do not bear that, those of 2,000 do.
+fn with_memory(bytes: &[u64]) -> Cluster {
+    let mut cluster = cluster(bytes.len() as u64 - 3);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().settings.insert("maxmemory".to_owned(), "1000".to_owned());
+    for (node, bytes) in topology.nodes.iter_mut().zip(bytes) {
+        (node.memory_bytes, node.memory_pool) = (*bytes, node.id);
+    }
+    cluster
+}
+
+#[test]
+fn a_crowded_node_that_is_killed_again_and_again_is_relieved() {
+    let is_relieved = |killed| {
+        let mut cluster = with_memory(&[2000, 2000, 1000, 2000]);
+        (0..20).any(|round| {
+            cluster.down(killed);
+            let begun = cluster.until(10 * round + 5);
+            cluster.up(killed);
+            matches!(begun.or(cluster.until(10 * round + 10)), Some((_, Command::AddReserve(_))))
+        })
+    };
+    assert_eq!([3, 2].map(is_relieved), [true, false]);
+}
+
+#[test]
+fn a_reserve_whose_crowded_node_is_killed_makes_way_for_one_that_fits() {
+    let mut cluster = with_memory(&[2000, 2000, 2000, 1000, 2000]);
+    cluster.duty(3, NodeDuty::Drained);
+    cluster.down(5);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    cluster.up(5);
+    assert_eq!(cluster.until(10), None, "it may still get through");
+    cluster.down(4);
+    let (_, dropped) = cluster.until(11).expect("it goes");
+    cluster.apply(dropped).unwrap();
+    let (_, begun) = cluster.until(12).expect("another reserve");
+    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
+}
+
+#[test]
+fn the_last_copy_that_can_archive_stays_though_another_one_leads() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 1;
+    topology.nodes[1].stores_backups = true;
+    let (_, fewer) = cluster.until(1).unwrap();
+    cluster.apply(fewer).unwrap();
+    cluster.members(&[11, 12], &[]);
+    cluster.release(13);
+    let (_, fewer) = cluster.until(2).unwrap();
+    cluster.apply(fewer).unwrap();
+    let next = super::super::balance::Balancer::default().next(ms(0), &cluster.view, false);
+    assert_eq!(next.map(|transfer| transfer.to_node), Some(NodeId(2)));
+}
+
+#[test]
+fn a_primary_in_the_zone_of_that_copy_goes_before_another_zone_does() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 2;
+    topology.nodes[1].stores_backups = true;
+    topology.nodes[2].zone = "other".to_owned();
+    let (_, fewer) = cluster.until(1).unwrap();
+    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 11), "{fewer:?}");
+}

@@ -60,16 +60,17 @@ impl Crowding {
         let mut made = shards.iter().filter_map(|it| Some((it, reserve_node(it)?))).peekable();
         if made.peek().is_some() {
             return made.find_map(|(shard, target)| {
-                let mut copies = self.crowded_copies(shard).filter(|_| !self.is_crowded(target));
+                let mut copies =
+                    self.crowded_copies(view, shard).filter(|_| !self.is_crowded(target));
                 let copy = copies.find(|copy| keeps_zones(view, shard, copy.raft_id(), target))?;
                 Some((shard.id(), copy.raft_id()))
             });
         }
         let turn = turn.filter(|_| !shards.iter().any(is_changing))?;
         let crowded: Vec<_> =
-            shards.iter().filter(|shard| self.crowded_copies(shard).next().is_some()).collect();
+            shards.iter().filter(|it| self.crowded_copies(view, it).next().is_some()).collect();
         let shard = crowded[(turn as usize).checked_rem(crowded.len())?];
-        let copy = self.crowded_copies(shard).map(v1::ReplicaInfo::raft_id).find(|copy| {
+        let copy = self.crowded_copies(view, shard).map(v1::ReplicaInfo::raft_id).find(|copy| {
             let target = sites::choose(view, shard, Some(*copy));
             target.is_ok_and(|target| self.is_better(view, shard, *copy, target))
         })?;
@@ -90,11 +91,15 @@ impl Crowding {
         !self.is_full(target) && keeps_zones(view, shard, copy, target) && keeps_store
     }
 
+    /// No copy that is there moves while another one is away: that one's turn comes first.
     fn crowded_copies<'a>(
         &self,
+        view: &ClusterView,
         shard: &'a v1::ShardInfo,
     ) -> impl Iterator<Item = &'a v1::ReplicaInfo> {
-        places(shard).filter(|replica| self.is_crowded(replica.node()))
+        let is_away = move |replica: &v1::ReplicaInfo| !view.is_live(replica.node());
+        let misses_one = places(shard).any(is_away);
+        places(shard).filter(move |it| self.is_crowded(it.node()) && is_away(it) == misses_one)
     }
 }
 
