@@ -33,7 +33,7 @@ struct NoRoom(u64);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "shard {0} may have lost writes meanwhile (`holdfast events`): give the same command again"
+    "shard {0} may have lost writes meanwhile (`holdfast events`). Give the same command again: that goes on, or says what to do instead"
 )]
 struct SetBack(String);
 
