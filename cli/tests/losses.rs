@@ -781,6 +781,27 @@ async fn one_of_two_copies_goes_on_while_the_file_system_of_its_primary_is_froze
 }
 
 #[tokio::test]
+async fn the_other_of_two_copies_is_given_up_though_its_disk_has_just_frozen() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 2), "0").await.unwrap();
+    assert!(holdfast(&cluster, &["status", "--wait", "60"]).status.success());
+    write_keys(&cluster).await;
+    let follower = cluster.node_name(3 - cluster.primary(1).await.unwrap()).await.unwrap();
+    cluster.set_faults(&follower, "frozen").unwrap();
+    assert!(holdfast(&cluster, &["plan", "set", "--copies", "1"]).status.success());
+    // A slow machine may have given it up for its disk first.
+    until("it is left out", || {
+        let events = text(&holdfast(&cluster, &["events"]).stdout);
+        events.contains("replica-released") || events.contains("copy-away")
+    })
+    .await;
+    let mut client = cluster.connect().await.unwrap();
+    let served = async { while !call(&mut client, &["SET", "key:0", "2"]).await.is_ok() {} };
+    tokio::time::timeout(LIMIT, served).await.expect("the primary goes on");
+    assert_eq!(call(&mut client, &["DBSIZE"]).await.as_integer(), Some(KEYS as i64));
+}
+
+#[tokio::test]
 async fn processes_serve_though_there_is_no_room_for_what_they_say() {
     let folder = tempfile::tempdir().unwrap();
     let logs = folder.path().join("logs");

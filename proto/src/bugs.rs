@@ -455,6 +455,8 @@ bugs! {
         NewcomerPassedOver,
         /// Copies stay on a node that would not bear them at `maxmemory`.
         CrowdedNodeStays,
+        /// The last copy gets no vote for one that fails while it leaves.
+        FailedLeaverWaitedFor,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,
         /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordEvent;
+use crate::core::metadata::copies::places;
 use crate::core::metadata::resharding::ReshardStep;
 use crate::orders::Orders;
 use crate::shared::Sentinel;
@@ -127,6 +128,10 @@ impl Reminder {
                 .as_ref()
                 .is_some_and(|new| own.nodes.iter().all(|it| it.instance != new.instance)),
             Command::Reshard(change) => matches!(change.step, Some(ReshardStep::Begin(_))),
+            // The other copy may get its vote for that.
+            Command::ReleaseReplica(release) => {
+                own.shards.iter().any(|it| it.id == release.shard && places(it).count() == 1)
+            }
             // What is only noted, what ends a change that is under way, and what a recovery keeps.
             Command::Found(_)
             | Command::LeaderIs(_)
@@ -138,7 +143,6 @@ impl Reminder {
             | Command::RegisterProxy(_)
             | Command::RetireProxy(_)
             | Command::PromoteReplica(_)
-            | Command::ReleaseReplica(_)
             | Command::RecordFailover(_)
             | Command::AmendFailover(_)
             | Command::RecordEvent(_)

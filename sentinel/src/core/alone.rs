@@ -13,8 +13,8 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 use holdfast_proto::v1::order_request::Order;
 
-use super::metadata::command::GoOnAlone;
-use super::metadata::copies::{other_of_two, places};
+use super::metadata::command::{GoOnAlone, ReleaseReplica};
+use super::metadata::copies::{only_leaver, other_of_two, outvotes_unlisted, places};
 use super::observer::NodeOrder;
 use super::view::{ClusterView, HEARD_WITHIN, is_left_out};
 
@@ -30,6 +30,8 @@ const AGAIN: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     Record(GoOnAlone),
+    /// The other one was to leave anyway, which the group cannot decide without it.
+    Release(ReleaseReplica),
     Order(NodeOrder),
 }
 
@@ -92,8 +94,17 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
             || view.stays_behind(shard, replica)
     };
     // Nobody watches a node that is gone, so nobody finds it down.
-    let away = voters()
-        .find(|r| view.verdict(r.node()).is_down() || view.is_gone(r.node()) || is_useless(r));
+    let has_failed = |r: &&v1::ReplicaInfo| {
+        view.verdict(r.node()).is_down() || view.is_gone(r.node()) || is_useless(r)
+    };
+    let away = voters().find(has_failed);
+    if let Some(leaver) = only_leaver(shard).filter(has_failed)
+        && is_last_other_voter(now, view, shard, leaver)
+    {
+        let (shard, expected_epoch, raft_id) = (shard.id, shard.epoch, leaver.raft_id);
+        let step = Step::Release(ReleaseReplica { shard, expected_epoch, raft_id });
+        return Some(Missing { patience: PATIENCE, step });
+    }
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
         let status = view.status(replica.node(), shard.id(), replica.raft_id());
@@ -128,7 +139,7 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
         return Some(Missing { patience, step });
     }
     // It is decided; the group still counts the other one.
-    let left = voters().next().filter(|_| places(shard).count() == 2 && voters().count() == 1)?;
+    let left = voters().next().filter(|_| outvotes_unlisted(shard) && voters().count() == 1)?;
     let status = view
         .status(NodeId(left.node), shard.id(), RaftId(left.raft_id))
         .filter(|_| view.is_live(NodeId(left.node)))?;
@@ -168,10 +179,45 @@ fn intact<'a>(
     // A third voter may have come and gone since it last heard its primary, and has acknowledged writes in its place.
     let both = are_both(status.membership.as_ref()?)
         && (status.pending_memberships.iter().all(are_both) || bugs::active(Bug::AloneAfterThird));
+    (both && is_fit(now, view, shard, left.node(), status)).then_some((left, status))
+}
+
+fn is_fit(
+    now: Duration,
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    node: NodeId,
+    status: &v1::ReplicaStatus,
+) -> bool {
     let last = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
     let fit = !status.held && !status.disk_hangs && !status.recovering && status.recovery == last;
-    let heard = now < view.nodes.get(&NodeId(left.node))?.last_reply + HEARD_WITHIN;
-    (both && fit && heard && view.is_live(NodeId(left.node))).then_some((left, status))
+    let heard = view.nodes.get(&node).is_some_and(|it| now < it.last_reply + HEARD_WITHIN);
+    fit && heard && view.is_live(node)
+}
+
+/// Whether the shard's one place is its last primary's, whose group still counts `leaver` and nobody else. A former
+/// follower would not do: the other one may have answered a record that is deadly here.
+fn is_last_other_voter(
+    now: Duration,
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    leaver: &v1::ReplicaInfo,
+) -> bool {
+    let Some(left) = places(shard).next().filter(|_| places(shard).count() == 1) else {
+        return false;
+    };
+    let Some(status) = view.status(left.node(), shard.id(), left.raft_id()) else { return false };
+    let has_no_others = |members: &v1::Membership| {
+        members.voters.contains(&left.raft_id)
+            && members.voters.iter().all(|id| [left.raft_id, leaver.raft_id].contains(id))
+            && members.voters_outgoing.is_empty()
+    };
+    let members = status.membership.as_ref();
+    members.is_some_and(|members| members.voters.len() == 2 && has_no_others(members))
+        && status.pending_memberships.iter().all(has_no_others)
+        && (shard.primary_node, shard.term) == (left.node, status.term)
+        && !status.stands_still
+        && is_fit(now, view, shard, left.node(), status)
 }
 
 /// To go on without a replica that has lost its data, if that is possible.
@@ -229,6 +275,37 @@ mod tests {
             let shard = &view.topology.shards[0];
             assert_eq!(view.has_caught_up(shard, &shard.replicas[1]), !is_given_up);
         }
+    }
+
+    #[test]
+    fn the_last_but_one_copy_leaves_though_its_disk_hangs() {
+        let leaving = |primary_node| {
+            let mut view = two_copies();
+            let term = status_mut(&mut view, 1).term;
+            let shard = &mut topology_mut(&mut view).shards[0];
+            shard.replicas[1].role = ReplicaRole::Leaving.into();
+            (shard.primary_node, shard.term) = (primary_node, term);
+            let alone = v1::Membership { voters: vec![11], ..Default::default() };
+            status_mut(&mut view, 1).pending_memberships = vec![alone];
+            status_mut(&mut view, 2).disk_hangs = true;
+            view
+        };
+        let due = |view: &mut ClusterView| {
+            let mut alone = Alone::default();
+            [1000, 1300].map(|at| next(&mut alone, at, view)).concat()
+        };
+        assert_eq!(due(&mut leaving(2)), [], "it has not served last");
+        let mut view = leaving(1);
+        let release = ReleaseReplica { shard: SHARD, expected_epoch: 1, raft_id: 12 };
+        assert_eq!(due(&mut view), [Step::Release(release)]);
+        topology_mut(&mut view).shards[0].replicas.truncate(1);
+        let order = Order::VoteFor(v1::VoteFor { lost: vec![12] });
+        let order = NodeOrder { node: NodeId(1), shard: ShardId(SHARD), order };
+        assert_eq!(due(&mut view).first(), Some(&Step::Order(order)));
+
+        let mut view = leaving(1);
+        status_mut(&mut view, 1).pending_memberships[0].voters = vec![12];
+        assert_eq!(due(&mut view), [], "the other one may be alone already");
     }
 
     #[test]

@@ -8,11 +8,12 @@ use holdfast_proto::v1::{
     DrainNodeReply, NodeDuty, PersistenceMode, ReplicaRole, SetPlanReply, SetPlanRequest,
 };
 
+use super::crowding::Crowding;
 use super::memory;
 use super::metadata::copies::{COPIES, places};
 use super::plans::Wanted;
 use super::quorum::Verdict;
-use super::sites::{choose, size, zone, zones};
+use super::sites::{choose, only_store, size, zone, zones};
 use super::view::{ClusterView, quorum};
 
 /// A node is to restart, to be emptied, or neither any more.
@@ -172,7 +173,14 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         let text = format!("{copies} copies need {copies} nodes, and {nodes} are up: start more");
         return reply.obstacles.push(text);
     }
+    let crowding = Crowding::of(&view.topology);
     for shard in view.topology.shards.iter().filter(|_| copies < present) {
+        if let Some(copy) = only_store(view, shard).filter(|it| crowding.is_crowded(it.node())) {
+            reply.obstacles.push(format!(
+                "only node {} can back shard {} up, and it does not bear its copies at maxmemory: give the other nodes `[backup]` too, or lower that",
+                copy.node, shard.id
+            ));
+        }
         // Only a copy that votes can be given up, or one whose node is gone.
         let is_unmade = |r: &v1::ReplicaInfo| {
             r.role() == ReplicaRole::Learner && !view.is_live(r.node()) && !view.is_gone(r.node())
@@ -397,6 +405,21 @@ mod tests {
         topology_mut(&mut view).spec.as_mut().unwrap().replicas = 1;
         topology_mut(&mut view).shards[0].replicas.truncate(1);
         assert_eq!(copies(&view, 3).steps[0], "shard 1: another copy is made on node 4");
+    }
+
+    #[test]
+    fn fewer_copies_leave_no_choice_between_memory_and_backups() {
+        let is_refused = |memory_bytes| {
+            let mut view = three_nodes();
+            let topology = topology_mut(&mut view);
+            let settings = [("maxmemory".to_owned(), "1000".to_owned())].into();
+            topology.spec = Some(v1::ClusterSpec { replicas: 3, settings, ..Default::default() });
+            let node = &mut topology.nodes[2];
+            (node.stores_backups, node.memory_bytes, node.memory_pool) = (true, memory_bytes, 3);
+            let reply = plan(&view, &SetPlanRequest { copies: 1, ..Default::default() });
+            reply.obstacles.iter().any(|it| it.contains("[backup]"))
+        };
+        assert_eq!([1000, 2000].map(is_refused), [true, false]);
     }
 
     #[test]

@@ -407,7 +407,9 @@ impl Round<'_> {
             self.stays_away(replica.node())
                 || is_left_out(shard, replica.raft_id())
                 || self.view.is_live(replica.node())
-                    && status.is_none_or(|status| status.held || status.stands_still && !only_votes)
+                    && status.is_none_or(|it| {
+                        it.held || (it.stands_still || it.disk_hangs) && !only_votes
+                    })
         };
         let failed = places(shard).find(has_failed)?;
         let is_due = places(shard).filter(|replica| !has_failed(replica)).count() < quorum(shard);
@@ -489,9 +491,10 @@ impl Round<'_> {
             return Next::Wait("a copy comes or goes".to_owned());
         }
         let primary = self.view.serving(shard.id()).map_or(0, |primary| primary.node.0);
-        let fit = |r: &v1::ReplicaInfo| {
-            self.view.has_caught_up(shard, r) && self.duty(r.node()) == NodeDuty::Serves
-        };
+        let status = |r: &v1::ReplicaInfo| self.view.status(r.node(), shard.id(), r.raft_id());
+        let hangs = |r: &v1::ReplicaInfo| status(r).is_some_and(|status| status.disk_hangs);
+        let works = |r: &v1::ReplicaInfo| self.view.has_caught_up(shard, r) && !hangs(r);
+        let fit = |r: &v1::ReplicaInfo| works(r) && self.duty(r.node()) == NodeDuty::Serves;
         let zone = |node: NodeId| self.node(node).map(|node| node.zone.as_str());
         let alone = |r: &v1::ReplicaInfo| {
             !places(shard).any(|o| o.raft_id != r.raft_id && zone(NodeId(o.node)) == zone(r.node()))
@@ -508,8 +511,8 @@ impl Round<'_> {
         let is_right =
             |r: &v1::ReplicaInfo| !self.view.audits.was_outvoted(shard.id(), r.raft_id());
         let archives = |r: &v1::ReplicaInfo| {
-            sites::has_store(self.view, shard, None)
-                && !sites::has_store(self.view, shard, Some(r.raft_id()))
+            sites::only_store(self.view, shard) == Some(r)
+                && !self.crowding.is_crowded(r.node())
                 && is_right(r)
                 && has_room(r)
         };
@@ -528,13 +531,22 @@ impl Round<'_> {
         let Some(least) = least.filter(|least| least.node != primary || fit(least)) else {
             return Next::Wait("its primary is to go, and hands over first".to_owned());
         };
-        // What is left must serve without it.
+        let may_be_back = !(self.settled || self.stays_away(least.node()) || hangs(least));
+        if archives(least) && may_be_back && self.duty(least.node()) != NodeDuty::Drained {
+            return Next::Wait(format!("node {} is waited for: no other can archive", least.node));
+        }
+        // What is left must serve without it. A change of the voters takes effect on a copy when its disk has that, so one that
+        // has hung unnoticed shows by the second.
+        let voters = |r: &v1::ReplicaInfo| {
+            Some(BTreeSet::from_iter(&status(r)?.membership.as_ref()?.voters))
+        };
+        let settled = places(shard).find(|r| r.node == primary).and_then(voters);
         let left = || places(shard).filter(|r| r.raft_id != least.raft_id);
         let needed = match self.away.contains_key(&least.node()) || self.is_gone(least.node()) {
             true => left().count() / 2 + 1,
             false => left().count(),
         };
-        if left().filter(|r| self.view.has_caught_up(shard, r)).count() < needed {
+        if left().filter(|r| works(r) && voters(r) == settled).count() < needed {
             return Next::Wait("a copy is to go when all others are there".to_owned());
         }
         let (id, expected_epoch, raft_id) = (shard.id, shard.epoch, least.raft_id);

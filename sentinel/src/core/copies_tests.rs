@@ -563,7 +563,8 @@ fn two_of_five_go(removed: bool) {
 
 #[test]
 fn a_copy_that_fails_while_a_third_one_leaves_goes_instead() {
-    let failures: [fn(&mut Cluster); 3] = [
+    let failures: [fn(&mut Cluster); 4] = [
+        |cluster| status_mut(&mut cluster.view, 2).disk_hangs = true,
         |cluster| status_mut(&mut cluster.view, 2).held = true,
         |cluster| cluster.down(2),
         |cluster| {
@@ -759,6 +760,7 @@ fn the_last_copy_that_can_archive_stays_though_another_one_leads() {
     cluster.apply(fewer).unwrap();
     cluster.members(&[11, 12], &[]);
     cluster.release(13);
+    status_mut(&mut cluster.view, 2).membership.as_mut().unwrap().voters = vec![12, 11];
     let (_, fewer) = cluster.until(2).unwrap();
     cluster.apply(fewer).unwrap();
     let next = super::super::balance::Balancer::default().next(ms(0), &cluster.view, false);
@@ -774,4 +776,29 @@ fn a_primary_in_the_zone_of_that_copy_goes_before_another_zone_does() {
     topology.nodes[2].zone = "other".to_owned();
     let (_, fewer) = cluster.until(1).unwrap();
     assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 11), "{fewer:?}");
+}
+
+#[test]
+fn that_copy_is_waited_for_until_its_node_stays_away() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 2;
+    topology.nodes[1].stores_backups = true;
+    cluster.down(2);
+    let (at, fewer) = cluster.until(300).unwrap();
+    assert!(at > 100 && matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 12));
+}
+
+#[test]
+fn no_copy_is_left_alone_that_has_not_stored_the_last_change() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 1;
+    topology.nodes[1].stores_backups = true;
+    topology.shards[0].replicas.truncate(2);
+    cluster.members(&[11, 12], &[]);
+    assert_eq!(cluster.until(3), None);
+    status_mut(&mut cluster.view, 2).disk_hangs = true;
+    let (_, fewer) = cluster.until(4).unwrap();
+    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 12), "{fewer:?}");
 }

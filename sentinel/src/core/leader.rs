@@ -212,6 +212,9 @@ impl Leader {
                 alone::Step::Record(command) => {
                     self.propose(now.monotonic, Command::GoOnAlone(command), out);
                 }
+                alone::Step::Release(command) => {
+                    self.propose(now.monotonic, Command::ReleaseReplica(command), out);
+                }
                 alone::Step::Order(order) => out.push(Effect::Order(order)),
             }
         }

@@ -256,13 +256,10 @@ impl<'a> Group<'a> {
         !self.last.left_out.contains(raft_id) || !(outdated || self.has_begun())
     }
 
-    fn is_pair(&self) -> bool {
-        super::metadata::copies::places(self.shard).count() == 2
-    }
-
     /// One of two copies that is to go on alone has the other's vote, though its group still counts that one.
     fn without_given_up(&self, mut members: v1::Membership) -> v1::Membership {
-        if self.is_pair() && members.voters.len() == 2 && members.voters_outgoing.is_empty() {
+        let is_pair = members.voters.len() == 2 && members.voters_outgoing.is_empty();
+        if is_pair && super::metadata::copies::outvotes_unlisted(self.shard) {
             members.voters.retain(|id| self.shard.replicas.iter().any(|r| r.raft_id == *id));
         }
         members
@@ -477,6 +474,9 @@ mod tests {
         replicas.truncate(2);
         (replicas[1].raft_id, replicas[1].role) = (14, v1::ReplicaRole::Learner.into());
         status_mut(&mut view, 1).membership.as_mut().unwrap().voters = vec![11, 12];
+        assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
+        // The other one was to leave.
+        topology_mut(&mut view).shards[0].replicas.truncate(1);
         assert_eq!(Recoveries::default().plan(ms(0), &view), [recover(&[11], 45)]);
     }
 

@@ -317,6 +317,12 @@ pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<Raft
         .any(|it| view.topology.nodes.iter().any(|node| node.id == it.node && node.stores_backups))
 }
 
+/// The place without which no other one could.
+pub fn only_store<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v1::ReplicaInfo> {
+    let needed = places(shard).find(|it| !has_store(view, shard, Some(it.raft_id())));
+    needed.filter(|_| has_store(view, shard, None))
+}
+
 /// Of the places of a shard but one.
 pub fn zones<'a>(
     view: &'a ClusterView,

@@ -153,6 +153,16 @@ fn place(view: &ClusterView, count: u32) -> Result<Vec<PlacedShard>, String> {
     let placed = place_beside(&sites, &present, count, copies).ok_or_else(|| {
         format!("{copies} copies need {copies} nodes, and {} are up: start more", sites.len())
     })?;
+    let stores = |id: &NodeId| topology.nodes.iter().any(|it| it.id() == *id && it.stores_backups);
+    let is_backed_up = |nodes: &Vec<NodeId>| nodes.iter().any(stores);
+    if let Some(nodes) = placed.iter().find(|nodes| !is_backed_up(nodes))
+        && present.iter().all(is_backed_up)
+    {
+        return Err(format!(
+            "a new shard would be only on nodes without `[backup]`, and no backup could be made any more: give node {:#} that section first",
+            nodes[0]
+        ));
+    }
     Ok(placed
         .into_iter()
         .map(|nodes| PlacedShard { nodes: nodes.iter().map(|node| node.0).collect() })

@@ -210,6 +210,18 @@ fn a_shard_that_is_too_full_already_stops_only_plans_that_make_it_worse() {
 }
 
 #[test]
+fn no_shard_is_added_that_would_end_the_backups() {
+    let mut view = cluster(1);
+    let topology = topology_mut(&mut view);
+    topology.spec.as_mut().unwrap().replicas = 1;
+    topology.shards[0].replicas.truncate(1);
+    topology.nodes[0].stores_backups = true;
+    assert!(planned(&view, Order::AddShards(1), &[]).unwrap_err().contains("give node 2"));
+    topology_mut(&mut view).nodes[1].stores_backups = true;
+    assert!(planned(&view, Order::AddShards(1), &[]).is_ok());
+}
+
+#[test]
 fn what_cannot_work_is_refused() {
     let refusal =
         |view: &ClusterView| planned(view, Order::AddShards(1), &[600 * MIB]).unwrap_err();
