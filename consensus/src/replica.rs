@@ -59,7 +59,7 @@ pub struct Replica {
     pub(crate) lease_wanted: bool,
     /// When the current leader was last heard, or the start; `None` in the first run of a replica, and when that
     /// leader is said to be gone.
-    heard_leader: Option<Duration>,
+    pub(crate) heard_leader: Option<Duration>,
     /// Until then a leader may hold a lease that this replica confirmed.
     promised_until: Duration,
     pub(crate) seen: RoleChange,

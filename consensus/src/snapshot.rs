@@ -27,6 +27,8 @@ const ARCHIVE_FACTOR: u64 = 16;
 pub(crate) struct Incoming {
     message: Message,
     on_disk: bool,
+    /// What a later leader has offered meanwhile. That would wait long before it offers it again.
+    next: Option<Message>,
 }
 
 impl Incoming {
@@ -79,8 +81,13 @@ impl Replica {
                 from: RaftId(message.from),
                 data,
             });
-            self.incoming =
-                Some(Incoming { message, on_disk: bugs::active(Bug::SnapshotBeforeDisk) });
+            let on_disk = bugs::active(Bug::SnapshotBeforeDisk);
+            self.incoming = Some(Incoming { message, on_disk, next: None });
+        } else if let Some(incoming) = &mut self.incoming
+            && message.term > incoming.message.term
+            && !bugs::active(Bug::LaterOfferDropped)
+        {
+            incoming.next = Some(message);
         }
         self.after_step();
         Ok(())
@@ -103,9 +110,17 @@ impl Replica {
     }
 
     /// The checkpoint named in `Outputs::install` could not be pulled. The leader will offer one
-    /// again.
-    pub fn install_failed(&mut self, _now: Duration, index: LogIndex) {
-        self.incoming.take_if(|incoming| incoming.place().0 == index.0);
+    /// again; that of a later leader is taken at once.
+    pub fn install_failed(&mut self, now: Duration, index: LogIndex) {
+        let failed = self.incoming.take_if(|incoming| incoming.place().0 == index.0);
+        let next = failed.and_then(|failed| failed.next);
+        let next = next.filter(|offer| offer.from == self.raw.raft.leader_id);
+        if let Some(offer) = next.filter(|_| !(self.held || self.is_stopped())) {
+            // It was found valid when it came, and does not show that its sender still lives.
+            let heard = self.heard_leader;
+            let _ = self.step_snapshot(now, offer);
+            self.heard_leader = heard;
+        }
     }
 
     /// Raft takes a snapshot only from the leader of its current term. What is on disk consists of

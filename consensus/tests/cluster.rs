@@ -396,7 +396,12 @@ fn a_log_shorter_than_its_commit_index_is_not_opened() {
 
 /// It has just been offered a checkpoint.
 fn follower_behind_the_log() -> (Cluster, RaftId) {
+    follower_behind_the_log_with(|_| {})
+}
+
+fn follower_behind_the_log_with(change: fn(&mut World)) -> (Cluster, RaftId) {
     let mut world = World::calm(15);
+    change(&mut world);
     world.tune = |cfg| {
         cfg.log_tail_bytes = 1000;
         cfg.cache_bytes = 1000;
@@ -422,6 +427,19 @@ fn follower_behind_the_log() -> (Cluster, RaftId) {
     let lags = |cluster: &mut Cluster| !cluster.status(behind).is_up_to_date(commit);
     assert!(cluster.run_until(ms(5000), lags), "however few entries it lacks");
     (cluster, behind)
+}
+
+#[test]
+fn the_offer_of_a_new_leader_is_taken_when_the_pull_from_the_former_one_fails() {
+    let (mut cluster, behind) =
+        follower_behind_the_log_with(|world| world.pull = (ms(3900), ms(4000)));
+    let former = cluster.leader().unwrap();
+    let next = others(&cluster, former).into_iter().find(|id| *id != behind).unwrap();
+    cluster.checkpoint(next);
+    cluster.kill(former);
+    cluster.world.pull = (ms(0), ms(200));
+    // The offer would be repeated after 10 s.
+    assert!(cluster.run_until(ms(6000), |cluster| cluster.converged()));
 }
 
 #[test]

@@ -498,7 +498,11 @@ impl Host {
                 let inside = tokio::time::timeout(PULL_WAIT_MAX, pulls.enter()).await;
                 let _inside = inside.context("those of other shards go first")?;
                 let source = source.context("the leader's address is not known")?;
-                pull::pull(&source, &node, shard.0, &folder, index, term).await
+                let is_deposed = || {
+                    let leads = node.shards.get(shard).map(|handle| handle.shared.leader_node());
+                    leads.is_some_and(|leads| ![NodeId(0), leader].contains(&leads))
+                };
+                pull::pull(&source, &node, shard.0, &folder, index, term, is_deposed).await
             };
             let input = match fetched.await {
                 Ok(()) => ToConsensus::Fetched { shard, index },

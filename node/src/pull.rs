@@ -16,6 +16,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a chunk for this long the source is given up.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The same once another node leads. That has a checkpoint too, and may commit nothing until this replica has one.
+const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// What one holds: the window of its connection, and a chunk in hand.
 pub(crate) const BUFFER_BYTES: u64 = 4 << 20;
 
@@ -30,6 +33,7 @@ pub(crate) async fn pull(
     folder: &Path,
     index: LogIndex,
     term: Term,
+    is_deposed: impl Fn() -> bool,
 ) -> anyhow::Result<()> {
     let endpoint = Endpoint::from_shared(format!("http://{source}"))?;
     let channel =
@@ -41,14 +45,14 @@ pub(crate) async fn pull(
         term: term.0,
     };
     let mut source = CheckpointSourceClient::new(channel);
-    let chunks = tokio::time::timeout(CHUNK_TIMEOUT, source.pull(request)).await;
+    let chunks = in_time(source.pull(request), &is_deposed).await;
     let mut chunks = chunks.context("the source does not answer")??.into_inner();
     // One for a replica that was closed meanwhile may still be going on.
     let name = format!("pulled-{}", PULLS.fetch_add(1, Ordering::Relaxed));
     let mut writer = Writer::create(folder, &name)?;
     let mut total = None;
     loop {
-        let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;
+        let chunk = in_time(chunks.message(), &is_deposed).await;
         let Some(chunk) = chunk.context("the source sends nothing")?? else { break };
         anyhow::ensure!(chunk.offset == writer.len_bytes(), "a chunk is missing");
         anyhow::ensure!(crc32fast::hash(&chunk.data) == chunk.crc32, "a chunk is damaged");
@@ -61,4 +65,30 @@ pub(crate) async fn pull(
     // Syncing takes its time, and other orders share this runtime.
     tokio::task::spawn_blocking(move || writer.finish(index)).await??;
     Ok(())
+}
+
+async fn in_time<T>(answer: impl Future<Output = T>, is_deposed: impl Fn() -> bool) -> Option<T> {
+    let (mut answer, mut waited) = (std::pin::pin!(answer), Duration::ZERO);
+    loop {
+        if let Ok(answer) = tokio::time::timeout(DEPOSED_TIMEOUT, &mut answer).await {
+            return Some(answer);
+        }
+        waited += DEPOSED_TIMEOUT;
+        if waited >= CHUNK_TIMEOUT || is_deposed() {
+            return None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_source_is_waited_for_only_while_it_leads() {
+        let looks = AtomicU64::new(0);
+        let is_deposed = || looks.fetch_add(1, Ordering::Relaxed) > 0;
+        assert_eq!(in_time(std::future::pending::<()>(), is_deposed).await, None);
+        assert_eq!(looks.into_inner(), 2);
+    }
 }

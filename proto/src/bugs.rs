@@ -457,6 +457,10 @@ bugs! {
         CrowdedNodeStays,
         /// The last copy gets no vote for one that fails while it leaves.
         FailedLeaverWaitedFor,
+        /// A copy is given up before the others have shown that they can store.
+        NoRollCall,
+        /// A replica that pulls a checkpoint forgets that a later leader has offered one.
+        LaterOfferDropped,
         /// A large value that changes during a checkpoint is serialised into memory, however short that is.
         LargeValueHeldTwice,
         /// Messages for a slow worker gather up to 2 GiB, however little memory the node has.

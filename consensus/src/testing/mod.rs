@@ -67,6 +67,8 @@ pub struct World {
     pub duplicates: u64,
     /// How long a log write takes.
     pub write: (Duration, Duration),
+    /// How long it takes to fetch a checkpoint, or to fail.
+    pub pull: (Duration, Duration),
     /// Sync each write; otherwise once per second.
     pub sync_always: bool,
     /// Clocks run at 1000 ± this many per mille.
@@ -87,6 +89,7 @@ impl World {
             loss: 0,
             duplicates: 0,
             write: (ms(1), ms(1)),
+            pull: (ms(0), ms(200)),
             sync_always: true,
             drift: 0,
             checkpoints: 0,
@@ -505,7 +508,7 @@ impl Cluster {
             self.reads.insert(token, None);
         }
         if let Some(install) = out.install.take() {
-            let pull = self.rng.between(Duration::ZERO, Duration::from_millis(200));
+            let pull = self.rng.between(self.world.pull.0, self.world.pull.1);
             self.after(pull, id, Event::Install(install.meta.index, install.from));
         }
         if std::mem::take(&mut out.checkpoint_wanted) {
