@@ -135,8 +135,13 @@ impl Archivist {
             || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
         let ends = view.is_emptied(shard);
-        let is_wanted =
-            is_time || ends != progress.is_last || enough || progress.more || progress.failures > 0;
+        let is_overtaken = progress.archived.0 < start_of_new_copy(view, shard);
+        let is_wanted = is_time
+            || ends != progress.is_last
+            || enough
+            || is_overtaken
+            || progress.more
+            || progress.failures > 0;
         if progress.asked || now < progress.not_before || !is_wanted {
             return None;
         }
@@ -153,8 +158,16 @@ impl Archivist {
         }
         // Followers first; after a failure another one.
         nodes.sort_by_key(|node| (*node == primary, *node));
+        let leaves = |node: &NodeId| {
+            shard
+                .replicas
+                .iter()
+                .any(|it| it.node() == *node && it.role() == v1::ReplicaRole::Leaving)
+        };
+        let leaver = nodes.iter().position(leaves).filter(|_| is_overtaken);
         let place = match nodes.iter().position(|node| *node == progress.node) {
             Some(last) if progress.has_failed => (last + 1) % nodes.len(),
+            _ if leaver.is_some() => leaver?,
             Some(last) if progress.node != primary || progress.failures > 0 => last,
             _ => 0,
         };
@@ -262,6 +275,18 @@ impl Archivist {
     }
 }
 
+/// While a copy comes or goes: behind which entry the logs of all begin at the latest. A new one has none from before its checkpoint,
+/// and the former one may be the only other.
+fn start_of_new_copy(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
+    let is_moving = shard.replicas.iter().any(|it| it.role() != v1::ReplicaRole::Voter);
+    let staying =
+        shard.replicas.iter().filter(|it| is_moving && it.role() != v1::ReplicaRole::Leaving);
+    let statuses = staying.filter_map(|it| view.status(it.node(), shard.id(), it.raft_id()));
+    // One that was left out of a recovery may be further than the log.
+    let end = view.leading(shard.id()).map_or(0, |(_, leader)| leader.commit_index);
+    statuses.map(|status| status.checkpoint_index).filter(|it| *it <= end).max().unwrap_or(0)
+}
+
 fn event(kind: &str, order: &Order, text: String) -> Command {
     let (kind, shard, node) = (kind.to_owned(), order.shard, order.node);
     Command::RecordEvent(RecordEvent { kind, shard: shard.0, node: node.0, text })
@@ -324,6 +349,27 @@ mod tests {
         assert_eq!(archivist.step(ms(120_300), second, &view).len(), 1, "the new interval counts");
         assert_eq!(archivist.step(ms(120_400), None, &view), [], "no more");
         assert_eq!(archivist.status(), (0, String::new()));
+    }
+
+    #[test]
+    fn a_copy_that_moves_archives_what_its_heir_lacks() {
+        for roles in [
+            [v1::ReplicaRole::Voter, v1::ReplicaRole::Reserve],
+            [v1::ReplicaRole::Leaving, v1::ReplicaRole::Voter],
+        ] {
+            let (mut view, mut archivist) = (view(), Archivist::default());
+            let first = only(archivist.step(ms(0), MINUTE, &view));
+            archivist.answered(ms(1), 7, &first, Ok(reply(30)));
+            status_mut(&mut view, 2).checkpoint_index = 40;
+            assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "nothing moves");
+            let replicas = &mut topology_mut(&mut view).shards[0].replicas;
+            replicas.truncate(2);
+            replicas.iter_mut().zip(roles).for_each(|(it, role)| it.role = role.into());
+            let second = only(archivist.step(ms(3), MINUTE, &view));
+            assert_eq!(second.node, NodeId(1));
+            archivist.answered(ms(4), 7, &second, Ok(reply(40)));
+            assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
+        }
     }
 
     #[test]
