@@ -216,6 +216,7 @@ impl NodeControl for FakeNode {
             | Order::SetAside(_)
             | Order::VoteFor(_)
             | Order::PassOver(_)
+            | Order::WriteEmptyEntry(_)
             | Order::MoveSlots(_) => return unused(),
         };
         if let Some(term) = elected {

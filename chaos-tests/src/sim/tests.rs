@@ -188,7 +188,7 @@ fn the_first_leader_of_a_recovery_may_have_only_a_checkpoint() {
 /// Those of the table in docs/simulation.md.
 #[test]
 fn power_may_fail_while_voters_change() {
-    for seed in [17, 66, 222, 354, 594, 3510, 4031, 46_100_902, 48_000_024] {
+    for seed in [17, 66, 222, 354, 594, 3510, 4031, 46_100_902, 48_000_024, 1_799_097_001_371] {
         assert_eq!(run_caught(&PlanKind::Regroup.plan(seed), false).violation, None, "seed {seed}");
     }
 }

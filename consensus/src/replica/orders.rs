@@ -144,6 +144,15 @@ impl Replica {
         }
     }
 
+    /// Proposes an entry without data: who applies it can store.
+    pub fn propose_nothing(&mut self) -> Result<(), ProposeError> {
+        self.check_leads()?;
+        if !self.serving || self.raw.raft.has_pending_conf() {
+            return Err(ProposeError::Busy);
+        }
+        self.propose_entry(Entry::default()).map(drop)
+    }
+
     /// Proposes a membership change: its place. It took effect if a membership entry is committed
     /// at that very (term, index).
     pub fn change_membership(

@@ -114,6 +114,13 @@ fn may_move(
         return reply.obstacles.push(text);
     }
     reply.steps.push(format!("shard {id}: its copy moves to node {target:#}"));
+    let stores = view.topology.nodes.iter().any(|it| it.id() == target && it.stores_backups);
+    if only_store(view, shard) == Some(replica) && !stores {
+        let text = format!(
+            "shard {id} then has no node with `[backup]`: no backup can be made until one is started"
+        );
+        reply.steps.push(text);
+    }
 }
 
 /// The cluster is to be another one.

@@ -15,7 +15,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
-use super::crowding::Crowding;
+use super::crowding::{Crowding, keeps_zones};
 use super::metadata::Command;
 use super::metadata::command::{
     AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
@@ -25,6 +25,7 @@ use super::metadata::copies::{
 };
 use super::quorum::Verdict;
 use super::recovery::memberships;
+use super::roll_call::RollCalls;
 use super::sites::{self, Traffic};
 use super::view::{ClusterView, is_left_out, quorum};
 
@@ -60,6 +61,7 @@ pub struct Copies {
     /// What is being done about each shard, or waited for.
     progress: BTreeMap<ShardId, String>,
     pub(super) learning: sites::Learning,
+    pub(super) roll_calls: RollCalls,
 }
 
 /// Why a shard's copies are not as they should be.
@@ -77,6 +79,8 @@ enum Need {
     Spread { raft_id: RaftId },
     /// This replica's node is [crowded](super::crowding), and another one would not be.
     Relieve { raft_id: RaftId },
+    /// No copy is on a node that can make backups, and this one could be.
+    Store { raft_id: RaftId },
 }
 
 /// What comes next for a shard.
@@ -100,6 +104,7 @@ struct Round<'a> {
     relief: Option<(ShardId, RaftId)>,
     traffic: Traffic,
     learning: &'a sites::Learning,
+    roll_calls: &'a mut RollCalls,
     /// Where copies are given up in this round.
     relieved: Vec<NodeId>,
 }
@@ -125,6 +130,7 @@ impl Copies {
             crowding,
             traffic: self.learning.traffic(now, view),
             learning: &self.learning,
+            roll_calls: &mut self.roll_calls,
             relieved: Vec::new(),
         };
         self.progress.clear();
@@ -340,6 +346,11 @@ impl Round<'_> {
             let (_, raft_id) = self.relief.filter(|(id, _)| *id == shard.id())?;
             Some(Need::Relieve { raft_id })
         };
+        let store = || {
+            let is_due = self.settled && !is_changing(shard);
+            let raft_id = is_due.then(|| self.copy_for_store(shard, reserve))??;
+            Some(Need::Store { raft_id })
+        };
         // No voter is replaced while a learner has a place.
         let mut learners = places(shard).filter(|r| r.role() == ReplicaRole::Learner);
         let in_the_way = learners.find_map(|learner| replace(learner).or_else(|| drain(learner)));
@@ -348,6 +359,33 @@ impl Round<'_> {
             .or_else(more)
             .or_else(spread)
             .or_else(relieve)
+            .or_else(store)
+    }
+
+    /// The copy that is to move to a node with a store for backups, if the shard has none there.
+    fn copy_for_store(
+        &self,
+        shard: &v1::ShardInfo,
+        reserve: Option<&v1::ReplicaInfo>,
+    ) -> Option<RaftId> {
+        let is_possible = self.view.topology.nodes.iter().any(|node| node.stores_backups);
+        if !is_possible || sites::has_store(self.view, shard, None) {
+            return None;
+        }
+        places(shard).map(v1::ReplicaInfo::raft_id).find(|&copy| match reserve {
+            Some(reserve) => {
+                self.stores(reserve.node())
+                    && !self.crowding.is_crowded(reserve.node())
+                    && keeps_zones(self.view, shard, copy, reserve.node())
+            }
+            None => sites::choose(self.view, shard, Some(copy)).is_ok_and(|node| {
+                self.stores(node) && self.crowding.is_better(self.view, shard, copy, node)
+            }),
+        })
+    }
+
+    fn stores(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.stores_backups)
     }
 
     /// Nothing is to be done yet; a node may be waited for.
@@ -387,8 +425,14 @@ impl Round<'_> {
     /// counts the heir already the change ends as planned, and the heir is replaced like any voter.
     fn give_back(&self, shard: &v1::ShardInfo) -> Option<Next> {
         let (heir, leaver) = heir_and_leaver(shard)?;
+        // It is of no use itself, but its place can be made anew on its node.
+        let can_be_remade = is_left_out(shard, leaver.raft_id())
+            && self.view.is_live(leaver.node())
+            && self.duty(leaver.node()) == NodeDuty::Serves;
+        let voters = self.settled_voters(shard).filter(|it| it.contains(&leaver.raft_id))?;
         let is_due = self.stays_away(heir.node())
-            && !self.voters_with(shard, leaver)?.contains(&heir.raft_id)
+            && (can_be_remade || self.view.has_caught_up(shard, leaver))
+            && !voters.contains(&heir.raft_id)
             && sites::choose(self.view, shard, Some(heir.raft_id())).is_err();
         is_due.then(|| self.return_place(shard, heir, leaver, &self.view.knowing_returned_places))
     }
@@ -535,22 +579,20 @@ impl Round<'_> {
         if archives(least) && may_be_back && self.duty(least.node()) != NodeDuty::Drained {
             return Next::Wait(format!("node {} is waited for: no other can archive", least.node));
         }
-        // What is left must serve without it. A change of the voters takes effect on a copy when its disk has that, so one that
-        // has hung unnoticed shows by the second.
-        let voters = |r: &v1::ReplicaInfo| {
-            Some(BTreeSet::from_iter(&status(r)?.membership.as_ref()?.voters))
-        };
-        let settled = places(shard).find(|r| r.node == primary).and_then(voters);
+        // What is left must serve without it.
         let left = || places(shard).filter(|r| r.raft_id != least.raft_id);
         let needed = match self.away.contains_key(&least.node()) || self.is_gone(least.node()) {
             true => left().count() / 2 + 1,
             false => left().count(),
         };
-        if left().filter(|r| works(r) && voters(r) == settled).count() < needed {
+        if left().filter(|r| works(r)).count() < needed {
             return Next::Wait("a copy is to go when all others are there".to_owned());
         }
         let (id, expected_epoch, raft_id) = (shard.id, shard.epoch, least.raft_id);
         self.relieved.push(least.node());
+        if !self.roll_calls.is_answered(self.now, self.view, shard, least.raft_id(), needed) {
+            return Next::Wait("a copy is to go when the others have stored an entry".to_owned());
+        }
         let command = GiveUpPlace { shard: id, expected_epoch, raft_id };
         Next::Change(
             Box::new(Command::GiveUpPlace(command)),
@@ -570,6 +612,9 @@ impl Round<'_> {
                 taken.contains(sites::zone(self.view, node)) || self.crowding.is_full(node)
             }
             Need::Relieve { raft_id } => !self.crowding.is_better(self.view, shard, raft_id, node),
+            Need::Store { raft_id } => {
+                !(self.stores(node) && self.crowding.is_better(self.view, shard, raft_id, node))
+            }
             _ => false,
         };
         (!is_useless).then_some(node)
@@ -704,7 +749,8 @@ impl Need {
             Self::Replace { raft_id, .. }
             | Self::Drain { raft_id, .. }
             | Self::Spread { raft_id, .. }
-            | Self::Relieve { raft_id } => Some(raft_id),
+            | Self::Relieve { raft_id }
+            | Self::Store { raft_id } => Some(raft_id),
         }
     }
 
@@ -716,6 +762,7 @@ impl Need {
             Self::More => "it is to have more copies".to_owned(),
             Self::Spread { .. } => "two copies share a zone".to_owned(),
             Self::Relieve { .. } => "a node has more copies than it bears at maxmemory".to_owned(),
+            Self::Store { .. } => "none of its nodes has a store for backups".to_owned(),
         }
     }
 }

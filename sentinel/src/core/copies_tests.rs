@@ -12,6 +12,8 @@ struct Cluster {
     copies: Copies,
     view: ClusterView,
     seconds: u64,
+    /// Nodes whose disks take nothing, though they look well.
+    frozen: Vec<u64>,
 }
 
 fn cluster(spares: u64) -> Cluster {
@@ -26,7 +28,7 @@ fn cluster(spares: u64) -> Cluster {
         view.heartbeat(ms(1000), v1::HeartbeatReply { node: id, ..Default::default() });
         verdict(&mut view, id, Verdict::Up);
     }
-    Cluster { copies: Copies::default(), view, seconds: 0 }
+    Cluster { copies: Copies::default(), view, seconds: 0, frozen: Vec::new() }
 }
 
 impl Cluster {
@@ -46,12 +48,34 @@ impl Cluster {
     fn until(&mut self, seconds: u64) -> Option<(u64, Command)> {
         while self.seconds < seconds {
             self.seconds += 1;
-            let changes = self.copies.next(Duration::from_secs(self.seconds), &self.view);
+            let changes = self.changes();
             if let Some(change) = changes.into_iter().next() {
                 return Some((self.seconds, change));
             }
         }
         None
+    }
+
+    /// Of one round, in which a roll call is answered at once.
+    fn changes(&mut self) -> Vec<Command> {
+        let now = Duration::from_secs(self.seconds);
+        let changes = self.copies.next(now, &self.view);
+        if self.copies.roll_calls.take_orders().is_empty() {
+            return changes;
+        }
+        self.write_entry();
+        self.copies.next(now, &self.view)
+    }
+
+    fn write_entry(&mut self) {
+        for (id, node) in &mut self.view.nodes {
+            for status in &mut node.replicas {
+                status.last_index += 1;
+                if !self.frozen.contains(&id.0) {
+                    status.applied_index = status.last_index;
+                }
+            }
+        }
     }
 
     /// As the metadata do it.
@@ -327,7 +351,7 @@ fn of_too_many_copies_the_one_goes_that_was_outvoted() {
             };
             cluster.view.audits.hear(&status);
         }
-        let changes = cluster.copies.next(Duration::from_secs(1), &cluster.view);
+        let changes = cluster.changes();
         assert!(
             matches!(&changes[..], [Command::GiveUpPlace(it)] if it.raft_id == odd),
             "{changes:?}"
@@ -345,7 +369,7 @@ fn fewer_copies_leave_the_nodes_even() {
     for node in cluster.view.nodes.values_mut() {
         node.replicas.push(v1::ReplicaStatus { shard: 2, ..node.replicas[0].clone() });
     }
-    let changes = cluster.copies.next(Duration::from_secs(1), &cluster.view);
+    let changes = cluster.changes();
     let [Command::GiveUpPlace(first), Command::GiveUpPlace(second)] = &changes[..] else {
         panic!("{changes:?}")
     };
@@ -492,6 +516,18 @@ fn a_group_that_gave_the_heir_its_vote_after_all_takes_it_back() {
     assert_eq!(cluster.change(), (vec![], vec![13], vec![14]));
     cluster.members(&[11, 12, 13], &[]);
     cluster.release(14);
+}
+
+#[test]
+fn a_leaver_that_missed_a_recovery_gets_its_place_back_if_its_node_may_have_a_copy() {
+    let is_returned = |duty| {
+        let mut cluster = with_a_lost_heir();
+        let recovery = v1::ShardRecovery { left_out: vec![13], ..Default::default() };
+        topology_mut(&mut cluster.view).shards[0].recovery = Some(recovery);
+        cluster.duty(3, duty);
+        matches!(cluster.until(900), Some((_, Command::ReturnPlace(_))))
+    };
+    assert_eq!([NodeDuty::Drained, NodeDuty::Serves].map(is_returned), [false, true]);
 }
 
 #[test]
@@ -760,7 +796,6 @@ fn the_last_copy_that_can_archive_stays_though_another_one_leads() {
     cluster.apply(fewer).unwrap();
     cluster.members(&[11, 12], &[]);
     cluster.release(13);
-    status_mut(&mut cluster.view, 2).membership.as_mut().unwrap().voters = vec![12, 11];
     let (_, fewer) = cluster.until(2).unwrap();
     cluster.apply(fewer).unwrap();
     let next = super::super::balance::Balancer::default().next(ms(0), &cluster.view, false);
@@ -790,15 +825,40 @@ fn that_copy_is_waited_for_until_its_node_stays_away() {
 }
 
 #[test]
-fn no_copy_is_left_alone_that_has_not_stored_the_last_change() {
-    let mut cluster = cluster(0);
-    let topology = topology_mut(&mut cluster.view);
-    topology.spec.as_mut().unwrap().replicas = 1;
-    topology.nodes[1].stores_backups = true;
-    topology.shards[0].replicas.truncate(2);
-    cluster.members(&[11, 12], &[]);
-    assert_eq!(cluster.until(3), None);
-    status_mut(&mut cluster.view, 2).disk_hangs = true;
-    let (_, fewer) = cluster.until(4).unwrap();
-    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 12), "{fewer:?}");
+fn no_copy_goes_before_the_others_have_stored_an_entry() {
+    // Node 2 is the first choice; 1 leads.
+    for frozen in [1, 3] {
+        let mut cluster = cluster(0);
+        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
+        cluster.frozen = vec![frozen];
+        assert_eq!(cluster.until(60), None);
+        cluster.frozen.clear();
+        cluster.write_entry();
+        assert!(matches!(cluster.until(61), Some((_, Command::GiveUpPlace(_)))));
+    }
+}
+
+#[test]
+fn a_primary_that_does_not_know_that_order_is_done_without() {
+    let goes_at = |knows| {
+        let mut cluster = cluster(0);
+        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
+        (1..60).find(|second| {
+            let changes = cluster.copies.next(Duration::from_secs(*second), &cluster.view);
+            cluster.copies.roll_calls.note_order(ShardId(SHARD), knows);
+            !changes.is_empty()
+        })
+    };
+    assert_eq!([false, true].map(goes_at), [Some(9), None]);
+}
+
+#[test]
+fn a_shard_without_a_store_gets_a_copy_on_a_node_with_one() {
+    let mut cluster = cluster(2);
+    topology_mut(&mut cluster.view).nodes[3].stores_backups = true;
+    let (_, begun) = cluster.until(100).unwrap();
+    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 4), "{begun:?}");
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(4);
+    assert!(matches!(cluster.until(101), Some((_, Command::TakePlace(_)))));
 }

@@ -108,7 +108,12 @@ fn reserve_node(shard: &v1::ShardInfo) -> Option<NodeId> {
 }
 
 /// Otherwise the copy would be moved back for that.
-fn keeps_zones(view: &ClusterView, shard: &v1::ShardInfo, copy: RaftId, target: NodeId) -> bool {
+pub fn keeps_zones(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    copy: RaftId,
+    target: NodeId,
+) -> bool {
     let others = sites::zones(view, shard, Some(copy));
     let is_shared = |node| others.contains(sites::zone(view, node));
     !is_shared(target) || places(shard).any(|it| it.raft_id() == copy && is_shared(it.node()))

@@ -247,6 +247,10 @@ impl Leader {
             Order::VoteFor(_) => return None,
             // Each round repeats it.
             Order::PassOver(_) => return None,
+            Order::WriteEmptyEntry(_) => {
+                self.copies.roll_calls.note_order(shard, reply.is_some());
+                return None;
+            }
             Order::MoveSlots(step) => {
                 self.mover.answered(now.monotonic, shard, (node, step), reply);
                 return None;
@@ -411,6 +415,7 @@ impl Leader {
         for command in self.copies.next(now, view) {
             self.propose(now, command, out);
         }
+        out.extend(self.copies.roll_calls.take_orders().into_iter().map(Effect::Order));
         self.rebuild_different(now, view, out);
         self.recover(now, view, out);
         self.repair(now, view, out);

@@ -5,7 +5,7 @@
 //! [`quorum`] turns opinions into a verdict; [`clocks`] knows what time it is; [`view`] is what a sentinel knows of replicas right now, and [`audits`] whether they are equal.
 //! [`observer`] is what every sentinel does with these, [`leader`] what the leading one does besides:
 //! [`policy`] decides when a shard is failed over and [`election`] does it; [`placement`], [`copies`] with their
-//! [`sites`] and [`crowding`], [`repair`], [`alone`] for shards of two copies, [`levels`], [`recovery`] from power cuts, [`balance`] and the
+//! [`sites`], [`crowding`] and [`roll_call`], [`repair`], [`alone`] for shards of two copies, [`levels`], [`recovery`] from power cuts, [`balance`] and the
 //! [`archive`] of the logs are its slow work; [`backups`] wait for their hour or an operator, [`plans`], [`checks`] and
 //! [`refounding`] for him alone. [`resharding`] moves slots. [`history`] is what the dashboard draws.
 //! [`cipher`] keeps passwords off the disk.
@@ -43,6 +43,7 @@ pub mod recovery;
 pub mod refounding;
 pub mod repair;
 pub mod resharding;
+pub mod roll_call;
 pub mod sites;
 mod undelivered;
 pub mod view;

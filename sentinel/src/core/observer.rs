@@ -137,6 +137,7 @@ impl NodeOrder {
             | Order::Campaign(_)
             | Order::SetAside(_)
             | Order::PassOver(_)
+            | Order::WriteEmptyEntry(_)
             | Order::VoteFor(_) => Duration::from_millis(200),
             // Raft's own abort timer is much shorter.
             Order::TransferLeader(_) => Duration::from_secs(5),

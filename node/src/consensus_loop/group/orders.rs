@@ -53,6 +53,9 @@ impl Group {
                 self.heirs.pass_over(order.outvoted.into_iter().map(RaftId).collect());
                 Ok(())
             }
+            Order::WriteEmptyEntry(_) => {
+                self.replica.propose_nothing().or_else(|error| refused(error.to_string()))
+            }
             Order::Campaign(_) => refused("at another term".to_owned()),
             // The host names no heir, and closes the replica whatever the answer is.
             Order::TransferLeader(order) if order.to_raft_id != 0 && self.leads && self.seen.is_long(now) => refused(
