@@ -40,7 +40,7 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
     let interval = interval.map(Duration::from_secs);
     let orders = {
         let mut observer = sentinel.observer();
-        observer.set_ended_logs(sentinel.archivist().ended());
+        observer.hear_archivist(&sentinel.archivist());
         sentinel.archivist().step(clock::monotonic(), interval, observer.view())
     };
     for order in orders {

@@ -237,6 +237,12 @@ impl Archivist {
         self.shards.iter().filter(|(_, it)| has_ended(it)).map(|(shard, _)| *shard).collect()
     }
 
+    /// The last archived entry of each shard for which the last order has not failed.
+    pub fn archived(&self) -> BTreeMap<ShardId, u64> {
+        let working = self.shards.iter().filter(|(_, it)| !it.has_failed);
+        working.map(|(shard, it)| (*shard, it.archived.0)).collect()
+    }
+
     /// When a gap was found that only a full backup closes, Unix time in ms; 0: there is none.
     pub fn gap_ms(&self) -> u64 {
         self.gap_ms

@@ -705,6 +705,17 @@ impl Round<'_> {
         if !goes_at_once && (is_changing(shard) || learns()) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
+        // A new copy has no log from before its checkpoint.
+        let archived = self.view.archived.get(&shard.id());
+        if archived
+            .zip(status)
+            .is_some_and(|(archived, status)| *archived < status.checkpoint_index)
+            && sites::only_store(self.view, shard).is_some_and(|it| {
+                Some(it.raft_id()) == need.instead_of() && self.view.has_caught_up(shard, it)
+            })
+        {
+            return Next::Wait(format!("the copy on node {node:#} waits for the archive"));
+        }
         let command = TakePlace {
             shard: shard.id,
             expected_epoch: shard.epoch,

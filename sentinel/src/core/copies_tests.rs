@@ -60,10 +60,14 @@ impl Cluster {
     fn changes(&mut self) -> Vec<Command> {
         let now = Duration::from_secs(self.seconds);
         let changes = self.copies.next(now, &self.view);
-        if self.copies.roll_calls.take_orders().is_empty() {
+        let orders = self.copies.roll_calls.take_orders();
+        if orders.is_empty() {
             return changes;
         }
         self.write_entry();
+        let status = Some(status_mut(&mut self.view, 1).clone());
+        let reply = v1::OrderReply { done: true, status, ..Default::default() };
+        orders.iter().for_each(|order| self.copies.roll_calls.hear(order.shard, Some(&reply)));
         self.copies.next(now, &self.view)
     }
 
@@ -845,7 +849,8 @@ fn a_primary_that_does_not_know_that_order_is_done_without() {
         topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
         (1..60).find(|second| {
             let changes = cluster.copies.next(Duration::from_secs(*second), &cluster.view);
-            cluster.copies.roll_calls.note_order(ShardId(SHARD), knows);
+            let refusal = v1::OrderReply::default();
+            cluster.copies.roll_calls.hear(ShardId(SHARD), Some(&refusal).filter(|_| knows));
             !changes.is_empty()
         })
     };
@@ -861,4 +866,34 @@ fn a_shard_without_a_store_gets_a_copy_on_a_node_with_one() {
     cluster.apply(begun).unwrap();
     cluster.catches_up(4);
     assert!(matches!(cluster.until(101), Some((_, Command::TakePlace(_)))));
+}
+
+#[test]
+fn neither_entries_of_clients_nor_old_answers_count_for_a_roll_call() {
+    let mut cluster = cluster(0);
+    topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
+    assert_eq!(cluster.copies.next(ms(0), &cluster.view), []);
+    cluster.write_entry();
+    assert_eq!(cluster.copies.next(ms(1), &cluster.view), [], "its own is not written");
+    cluster.frozen = vec![3];
+    assert_eq!(cluster.until(2), None);
+    // The slow one has it now; the primary had it long ago.
+    cluster.frozen = vec![1];
+    cluster.write_entry();
+    assert_eq!(cluster.until(10), None);
+}
+
+#[test]
+fn the_last_copy_that_can_archive_keeps_its_place_until_it_has() {
+    let mut cluster = cluster(1);
+    topology_mut(&mut cluster.view).nodes[2].stores_backups = true;
+    cluster.duty(3, NodeDuty::Drained);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(4);
+    status_mut(&mut cluster.view, 4).checkpoint_index = 40;
+    cluster.view.archived.insert(ShardId(SHARD), 39);
+    assert_eq!(cluster.until(10), None);
+    cluster.view.archived.insert(ShardId(SHARD), 40);
+    assert!(matches!(cluster.until(11), Some((_, Command::TakePlace(_)))));
 }

@@ -248,7 +248,7 @@ impl Leader {
             // Each round repeats it.
             Order::PassOver(_) => return None,
             Order::WriteEmptyEntry(_) => {
-                self.copies.roll_calls.note_order(shard, reply.is_some());
+                self.copies.roll_calls.hear(shard, reply.as_deref());
                 return None;
             }
             Order::MoveSlots(step) => {

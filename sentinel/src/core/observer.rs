@@ -210,9 +210,9 @@ impl Observer {
         &self.view
     }
 
-    /// See [`ClusterView::ended_logs`].
-    pub fn set_ended_logs(&mut self, shards: std::collections::BTreeSet<ShardId>) {
-        self.view.ended_logs = shards;
+    /// See [`ClusterView::ended_logs`] and [`ClusterView::archived`].
+    pub fn hear_archivist(&mut self, archivist: &super::archive::Archivist) {
+        (self.view.ended_logs, self.view.archived) = (archivist.ended(), archivist.archived());
     }
 
     /// Whether it knows nodes, and has seen or missed each of them: one that has just started has not.

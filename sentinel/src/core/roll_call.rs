@@ -16,8 +16,10 @@ use super::view::ClusterView;
 
 /// An earlier build does not know the order. After so many in a row without an answer it is done without.
 const UNANSWERED_MAX: u32 = 8;
-/// An answer to an older call says too little about the present.
-const VALID_FOR: Duration = Duration::from_secs(20);
+/// Those who have answered first may fail while the last one is waited for, so a call that takes longer is repeated. The next one has
+/// twice the time: disks may be slow.
+const PATIENCE: Duration = Duration::from_millis(1500);
+const PATIENCE_MAX: Duration = Duration::from_secs(24);
 
 /// Of the leading sentinel.
 #[derive(Debug, Default)]
@@ -31,8 +33,9 @@ struct Call {
     /// The shard's epoch, and who is to go.
     occasion: (u64, RaftId),
     since: Duration,
-    /// Where the primary's log ended then.
-    end: u64,
+    patience: Duration,
+    /// The index of its entry. Others prove nothing: they may be older than the primary's last report makes them seem.
+    entry: Option<u64>,
     unanswered: u32,
 }
 
@@ -46,29 +49,34 @@ impl RollCalls {
         leaver: RaftId,
         needed: usize,
     ) -> bool {
-        let Some((node, primary)) = view.leading(shard.id()) else { return false };
+        let Some((primary, _)) = view.leading(shard.id()) else { return false };
         let occasion = (shard.epoch, leaver);
         self.calls.retain(|id, call| {
-            now < call.since + VALID_FOR && (*id != shard.id() || call.occasion == occasion)
+            now < call.since + 2 * PATIENCE_MAX && (*id != shard.id() || call.occasion == occasion)
         });
-        let begun = Call { occasion, since: now, end: primary.last_index, unanswered: 0 };
-        let call = self.calls.entry(shard.id()).or_insert(begun);
-        if primary.last_index <= call.end {
-            self.orders.push(order(node, shard.id()));
-            return call.unanswered >= UNANSWERED_MAX || bugs::active(Bug::NoRollCall);
+        let first = Call { occasion, since: now, patience: PATIENCE, entry: None, unanswered: 0 };
+        let call = self.calls.entry(shard.id()).or_insert(first);
+        if now > call.since + call.patience && call.entry.take().is_some() {
+            call.patience = PATIENCE_MAX.min(2 * call.patience);
         }
+        let Some(entry) = call.entry else {
+            call.since = now;
+            self.orders.push(order(primary, shard.id()));
+            return call.unanswered >= UNANSWERED_MAX || bugs::active(Bug::NoRollCall);
+        };
         // A replica applies only what its own disk has.
         let answered = view.live_voters(shard).filter(|(replica, status)| {
-            replica.raft_id() != leaver && status.applied_index > call.end
+            replica.raft_id() != leaver && status.applied_index >= entry
         });
         answered.count() >= needed
     }
 
     /// What came of an order.
-    pub fn note_order(&mut self, shard: ShardId, was_answered: bool) {
-        if let Some(call) = self.calls.get_mut(&shard) {
-            call.unanswered = if was_answered { 0 } else { call.unanswered + 1 };
-        }
+    pub fn hear(&mut self, shard: ShardId, reply: Option<&v1::OrderReply>) {
+        let Some(call) = self.calls.get_mut(&shard) else { return };
+        call.unanswered = if reply.is_some() { 0 } else { call.unanswered + 1 };
+        let written = reply.filter(|reply| reply.done).and_then(|reply| reply.status.as_ref());
+        call.entry = call.entry.max(written.map(|status| status.last_index));
     }
 
     /// To the primaries that have to write something.

@@ -114,6 +114,8 @@ pub struct ClusterView {
     pub backing_up: bool,
     /// See [`super::archive::Archivist::ended`].
     pub ended_logs: BTreeSet<ShardId>,
+    /// The last archived entry of each shard whose archiving works.
+    pub archived: BTreeMap<ShardId, u64>,
     /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.
     pub old_proxies: BTreeSet<ProxyId>,
     pub old_sentinels: BTreeSet<SentinelId>,
