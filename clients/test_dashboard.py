@@ -57,6 +57,17 @@ class Api(unittest.TestCase):
         for role in cls.tokens:
             cluster.operator("operators", "delete", f"api-{role}")
 
+    def test_long_names_of_keys_are_weighed_a_few_at_a_time(self):
+        client = cluster.client(db=7)
+        self.addCleanup(client.flushdb)
+        client.mset({f"{number}:{'x' * 60_000}": "v" for number in range(60)})
+        cursor, seen = None, 0
+        while cursor != "0":
+            status, _, answer = call("GET", f"bigkeys?database=7&cursor={cursor or 0}", self.tokens["dba-operator"])
+            self.assertEqual(status, 200, answer)
+            cursor, seen = answer["cursor"], seen + answer["keys"]
+        self.assertEqual(seen, 60)
+
     def test_each_role_may_do_what_it_is_for(self):
         least = {
             ("GET", "status"): "viewer", ("GET", "slowlog"): "viewer", ("GET", "parameters"): "viewer",

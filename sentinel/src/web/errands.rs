@@ -20,11 +20,16 @@ const PATIENCE: Duration = Duration::from_secs(4);
 
 /// The reply to one command, of the first proxy that gives one.
 pub(super) async fn run(desk: &Desk, command: &[&str]) -> Result<Value, Problem> {
-    Ok(run_all(desk, &[command.iter().map(|word| word.as_bytes()).collect()]).await?.remove(0))
+    let command = command.iter().map(|word| word.as_bytes()).collect();
+    Ok(run_all(desk, &[command], internal::REPLIES_BYTES_MAX).await?.remove(0))
 }
 
-/// A reply for each command; they run on one connection.
-pub(super) async fn run_all(desk: &Desk, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, Problem> {
+/// A reply for each command, of `bytes_max` together; they run on one connection.
+pub(super) async fn run_all(
+    desk: &Desk,
+    commands: &[Vec<&[u8]>],
+    bytes_max: usize,
+) -> Result<Vec<Value>, Problem> {
     let mut request = BytesMut::new();
     for command in commands {
         encode::command(&mut request, command.iter().copied());
@@ -32,7 +37,9 @@ pub(super) async fn run_all(desk: &Desk, commands: &[Vec<&[u8]>]) -> Result<Vec<
     let topology = desk.group.published().topology;
     let mut last = "no proxy is registered".to_owned();
     for proxy in topology.proxies.iter().filter(|proxy| !proxy.admin_addr.is_empty()) {
-        match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request, commands.len())).await {
+        match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request, commands.len(), bytes_max))
+            .await
+        {
             Ok(Ok(replies)) => return replies.into_iter().map(unless_error).collect(),
             Ok(Err(error)) => last = format!("proxy {}: {error}", proxy.client_addr),
             Err(_) => last = format!("proxy {} does not answer in time", proxy.client_addr),
@@ -53,6 +60,7 @@ async fn ask(
     addr: &str,
     command: &BytesMut,
     count: usize,
+    bytes_max: usize,
 ) -> std::io::Result<Vec<Value>> {
     let request = Request::post(internal::COMMANDS)
         .header(header::HOST, addr)
@@ -60,7 +68,7 @@ async fn ask(
         .body(Body::from(command.clone().freeze()))
         .map_err(std::io::Error::other)?;
     let stream = desk.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
-    let answer = http::ask(stream, request, internal::REPLIES_BYTES_MAX).await?;
+    let answer = http::ask(stream, request, bytes_max).await?;
     if !answer.status().is_success() {
         return Err(std::io::Error::other(answer.status().to_string()));
     }

@@ -10,8 +10,10 @@ use super::answer::{Answer, Problem, json};
 use super::reads::number;
 use super::{Desk, errands};
 
-/// Looked at in one step: few, so that clients are not kept waiting.
-const BATCH: &[u8] = b"500";
+/// Looked at in one step: few, so that clients are not kept waiting; fewer if their names are too long.
+const BATCHES: [&[u8]; 3] = [b"500", b"20", b"1"];
+/// Of the names of one step, which clients choose. A sentinel has little memory, and sends each name back twice.
+const NAMES_BYTES_MAX: usize = 400 << 10;
 /// Named in one answer.
 const SHOWN: usize = 20;
 
@@ -20,8 +22,14 @@ pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQ
     let asked = |name| number(query.as_deref(), name).map(|number| number.unwrap_or(0).to_string());
     let (database, cursor) = (asked("database")?, asked("cursor")?);
     let select = vec![b"SELECT", database.as_bytes()];
-    let scan = vec![b"SCAN", cursor.as_bytes(), b"COUNT", BATCH];
-    let scanned = errands::run_all(&desk, &[select.clone(), scan]).await?;
+    let scan = |batch| [select.clone(), vec![b"SCAN", cursor.as_bytes(), b"COUNT", batch]];
+    let mut scanned = errands::run_all(&desk, &scan(BATCHES[0]), NAMES_BYTES_MAX).await;
+    for batch in &BATCHES[1..] {
+        if scanned.is_err() {
+            scanned = errands::run_all(&desk, &scan(batch), NAMES_BYTES_MAX).await;
+        }
+    }
+    let scanned = scanned?;
     let Some([cursor, keys]) = scanned[1].as_array() else {
         return Err(Problem::unavailable("SCAN gave no cursor"));
     };
@@ -30,7 +38,7 @@ pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQ
     for key in keys.iter().map(|key| key.as_bytes().unwrap_or_default()) {
         commands.extend([vec![b"MEMORY", &b"USAGE"[..], key], vec![&b"TYPE"[..], key]]);
     }
-    let replies = errands::run_all(&desk, &commands).await?;
+    let replies = errands::run_all(&desk, &commands, NAMES_BYTES_MAX).await?;
     // A key may be gone by now.
     let weighed = keys.iter().zip(replies[1..].chunks(2));
     let mut found: Vec<_> =
