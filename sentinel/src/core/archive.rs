@@ -237,9 +237,9 @@ impl Archivist {
         self.shards.iter().filter(|(_, it)| has_ended(it)).map(|(shard, _)| *shard).collect()
     }
 
-    /// The last archived entry of each shard for which the last order has not failed.
+    /// The last archived entry of each shard whose archiving does not fail again and again.
     pub fn archived(&self) -> BTreeMap<ShardId, u64> {
-        let working = self.shards.iter().filter(|(_, it)| !it.has_failed);
+        let working = self.shards.iter().filter(|(_, it)| it.failures < FAILURES_TOLD);
         working.map(|(shard, it)| (*shard, it.archived.0)).collect()
     }
 

@@ -295,7 +295,7 @@ fn check_target(
     let primary = shard.replicas.iter().find(|r| r.node() == from);
     let primary = primary.and_then(|p| view.status(from, shard.id(), RaftId(p.raft_id)));
     let goal = primary.map_or(0, |p| p.last_index);
-    if status.last_index + MISSING_ENTRIES_MAX < goal {
+    if status.last_index + MISSING_ENTRIES_MAX < goal || status.needs_checkpoint {
         return Err("it has not caught up");
     }
     Ok(())

@@ -67,7 +67,8 @@ fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId, reply: &mu
     };
     let is_back = |r: &v1::ReplicaInfo| {
         let status = view.status(r.node(), shard.id(), r.raft_id());
-        view.has_caught_up(shard, r) && status.is_some_and(|status| !status.catches_up)
+        let lags = |it: &v1::ReplicaStatus| it.catches_up || it.applies_late && !it.serving;
+        view.has_caught_up(shard, r) && !status.is_none_or(lags)
     };
     let left = places(shard).filter(|r| stays(r.node()) && is_back(r));
     let copies = places(shard).count();
@@ -427,6 +428,21 @@ mod tests {
             reply.obstacles.iter().any(|it| it.contains("[backup]"))
         };
         assert_eq!([1000, 2000].map(is_refused), [true, false]);
+    }
+
+    #[test]
+    fn a_follower_that_lacks_few_entries_for_long_is_not_counted_on() {
+        let may_restart =
+            |view: &ClusterView| drain(view, NodeId(2), NodeDuty::Restarts).obstacles.is_empty();
+        let mut view = three_nodes();
+        status_mut(&mut view, 3).needs_checkpoint = true;
+        assert!(!may_restart(&view));
+        status_mut(&mut view, 1).commit_index += 100;
+        let verdicts = [2_000, 20_000].map(|at| {
+            view.heartbeat(ms(at), reply(3));
+            may_restart(&view)
+        });
+        assert_eq!(verdicts, [true, false]);
     }
 
     #[test]

@@ -33,6 +33,8 @@ use super::view::{ClusterView, is_left_out, quorum};
 pub const RESTART_MAX: Duration = Duration::from_secs(600);
 /// Copies move to a better zone when all nodes have been up for so long.
 const QUIET_BEFORE: Duration = Duration::from_secs(60);
+/// A move waits so long for a store that is slow.
+const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(120);
 /// A leader that looks later than this has slept: it does not know how long others were away.
 const SLEPT_AFTER: Duration = Duration::from_secs(3);
 
@@ -60,6 +62,8 @@ pub struct Copies {
     alarmed: bool,
     /// What is being done about each shard, or waited for.
     progress: BTreeMap<ShardId, String>,
+    /// For reserves: up to which entry the log is to be archived, and until when that is waited for.
+    archive_waits: BTreeMap<RaftId, (u64, Duration)>,
     pub(super) learning: sites::Learning,
     pub(super) roll_calls: RollCalls,
 }
@@ -105,6 +109,7 @@ struct Round<'a> {
     traffic: Traffic,
     learning: &'a sites::Learning,
     roll_calls: &'a mut RollCalls,
+    archive_waits: &'a mut BTreeMap<RaftId, (u64, Duration)>,
     /// Where copies are given up in this round.
     relieved: Vec<NodeId>,
 }
@@ -118,6 +123,10 @@ impl Copies {
         let mut changes: Vec<Command> = self.end_restarts(now, view).collect();
         let lasts = |since: Option<Duration>| since.is_some_and(|it| now >= it + QUIET_BEFORE);
         let may_relieve = lasts(self.calm_since) && self.outage_since.is_none();
+        let replicas = || view.topology.shards.iter().flat_map(|shard| &shard.replicas);
+        self.archive_waits.retain(|id, _| {
+            replicas().any(|it| it.raft_id() == *id && it.role() == ReplicaRole::Reserve)
+        });
         let mut round = Round {
             now,
             view,
@@ -131,6 +140,7 @@ impl Copies {
             traffic: self.learning.traffic(now, view),
             learning: &self.learning,
             roll_calls: &mut self.roll_calls,
+            archive_waits: &mut self.archive_waits,
             relieved: Vec::new(),
         };
         self.progress.clear();
@@ -653,7 +663,7 @@ impl Round<'_> {
         )
     }
 
-    fn go_on(&self, shard: &v1::ShardInfo, need: Need, reserve: &v1::ReplicaInfo) -> Next {
+    fn go_on(&mut self, shard: &v1::ShardInfo, need: Need, reserve: &v1::ReplicaInfo) -> Next {
         let node = reserve.node;
         let is_away = self.patience(NodeId(node)).is_some_and(|(copy_at, _)| self.now >= copy_at);
         if is_away || self.is_gone(NodeId(node)) || self.duty(NodeId(node)) == NodeDuty::Drained {
@@ -705,15 +715,7 @@ impl Round<'_> {
         if !goes_at_once && (is_changing(shard) || learns()) {
             return Next::Wait("a copy comes or goes".to_owned());
         }
-        // A new copy has no log from before its checkpoint.
-        let archived = self.view.archived.get(&shard.id());
-        if archived
-            .zip(status)
-            .is_some_and(|(archived, status)| *archived < status.checkpoint_index)
-            && sites::only_store(self.view, shard).is_some_and(|it| {
-                Some(it.raft_id()) == need.instead_of() && self.view.has_caught_up(shard, it)
-            })
-        {
+        if self.awaits_archive(shard, need, reserve) {
             return Next::Wait(format!("the copy on node {node:#} waits for the archive"));
         }
         let command = TakePlace {
@@ -727,6 +729,28 @@ impl Round<'_> {
             Box::new(Command::TakePlace(command)),
             format!("the copy on node {node:#} is to vote"),
         )
+    }
+
+    /// A new copy has no log from before its checkpoint, so the last one that can archive does that first.
+    fn awaits_archive(
+        &mut self,
+        shard: &v1::ShardInfo,
+        need: Need,
+        reserve: &v1::ReplicaInfo,
+    ) -> bool {
+        let view = self.view;
+        let goes = |it: &&v1::ReplicaInfo| {
+            Some(it.raft_id()) == need.instead_of() && view.has_caught_up(shard, it)
+        };
+        let status = view.status(reserve.node(), shard.id(), reserve.raft_id());
+        let (Some(archived), Some(status), Some(_)) =
+            (view.archived.get(&shard.id()), status, sites::only_store(view, shard).filter(goes))
+        else {
+            return false;
+        };
+        let first = (status.checkpoint_index, self.now + ARCHIVE_WAIT_MAX);
+        let (index, until) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
+        *archived < index && self.now < until
     }
 
     /// By its own word or the primary's, which the metadata may lack yet; or it is given its vote just now. It may even lead,

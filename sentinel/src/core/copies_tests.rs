@@ -895,5 +895,6 @@ fn the_last_copy_that_can_archive_keeps_its_place_until_it_has() {
     cluster.view.archived.insert(ShardId(SHARD), 39);
     assert_eq!(cluster.until(10), None);
     cluster.view.archived.insert(ShardId(SHARD), 40);
+    status_mut(&mut cluster.view, 4).checkpoint_index = 45;
     assert!(matches!(cluster.until(11), Some((_, Command::TakePlace(_)))));
 }

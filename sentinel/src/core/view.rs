@@ -198,15 +198,21 @@ impl NodeView {
         }
     }
 
-    /// Marks the replicas that apply their logs late; `former` is the node's last answer.
-    fn note_lag(&mut self, former: Option<&Self>) {
+    /// Marks the replicas that apply their logs late; `former` is the node's last answer. One that gets its entries late knows of no
+    /// more than it has, so it goes by what the primary of its shard and term has `committed`.
+    fn note_lag(&mut self, former: Option<&Self>, committed: &BTreeMap<(u32, u64), u64>) {
         let now = self.last_reply;
-        for status in self.replicas.iter_mut().filter(|s| s.applied_index < s.commit_index) {
+        for status in &mut self.replicas {
+            let of_primary = committed.get(&(status.shard, status.term)).copied();
+            let goal = status.commit_index.max(of_primary.unwrap_or(0));
+            if status.applied_index >= goal {
+                continue;
+            }
             let replica = (status.shard, status.raft_id);
             let watched = former.and_then(|node| node.backlogs.get(&replica).copied());
             let backlog =
                 watched.filter(|it| status.applied_index < it.index).unwrap_or_else(|| Backlog {
-                    index: status.commit_index,
+                    index: goal,
                     due: now + APPLIED_WITHIN,
                     was_late: watched.is_some_and(|it| it.due < now),
                 });
@@ -303,7 +309,10 @@ impl ClusterView {
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
         };
-        view.note_lag(former);
+        let others = self.nodes.iter().filter(|(id, _)| id.0 != reply.node);
+        let primaries = others.flat_map(|(_, node)| &node.replicas).filter(|it| it.serving);
+        let committed = primaries.map(|it| ((it.shard, it.term), it.commit_index)).collect();
+        view.note_lag(former, &committed);
         view.note_slots(former, &self.topology);
         if let Some(former) = former.filter(|_| restarted.is_none()) {
             view.keep_reports(former);
@@ -522,6 +531,7 @@ impl ClusterView {
                 // has said of itself may be from before.
                 !status.held
                     && !status.stands_still
+                    && !status.needs_checkpoint
                     && !self.stays_behind(shard, replica)
                     && !is_left_out(shard, replica.raft_id())
                     && status.recovery == leader.recovery
