@@ -95,6 +95,17 @@ pub fn base_for(bases: &[Base], at_ms: u64) -> Option<&Base> {
     bases.iter().rev().find(|base| base.span.has(at_ms))
 }
 
+/// Whether the way to a moment would lead through a move of slots, since the log behind a later backup is not archived so far yet.
+pub fn lags_behind_resharding(bases: &[Base], at_ms: u64) -> bool {
+    let slots = |base: &Base| {
+        let parts = base.backup.iter().flat_map(|backup| &backup.shards);
+        parts.map(|part| (part.shard, part.slots.clone())).collect::<Vec<_>>()
+    };
+    let latest = bases.iter().rfind(|base| base.span.from_ms <= at_ms);
+    let ways = base_for(bases, at_ms).filter(|way| way.backup.is_some()).zip(latest);
+    ways.is_some_and(|(way, latest)| slots(way) != slots(latest))
+}
+
 /// All moments that can be restored, without overlaps.
 pub fn spans(bases: &[Base]) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
@@ -205,6 +216,17 @@ mod tests {
         assert_eq!(base_for(&all, 300).unwrap().backup.as_ref().unwrap().id, "20");
         assert!(base_for(&all, 199).unwrap().backup.is_none());
         assert_eq!(spans(&all), [span(20, 480)]);
+    }
+
+    #[test]
+    fn the_log_of_a_new_shard_is_waited_for() {
+        let (mut after, logs) = (backup(60, 60), logs(&[(2, 90)], &[(2, 90)]));
+        after.shards.push(ShardPart { shard: 3, ..after.shards[0].clone() });
+        let all = bases(&[backup(40, 40), after], &logs);
+        assert_eq!(
+            [500, 600, 700].map(|at| lags_behind_resharding(&all, at)),
+            [false, false, true]
+        );
     }
 
     #[test]

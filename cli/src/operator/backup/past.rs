@@ -3,7 +3,7 @@
 use super::source::Source;
 use super::time::ZoneArgs;
 use anyhow::{anyhow, bail, ensure};
-use holdfast_backup::archive::window::{base_for, bases, nearest, spans};
+use holdfast_backup::archive::window::{base_for, bases, lags_behind_resharding, nearest, spans};
 use holdfast_backup::archive::{Base, Entry, Heading, Part, ShardLog, Span};
 use holdfast_backup::rebuild::ShardArchive;
 use std::collections::BTreeMap;
@@ -70,14 +70,18 @@ impl Past {
             let past = Self::of(source).await?;
             let logs = past.logs.iter().map(|(shard, log)| (*shard, log.as_of(at_ms))).collect();
             let backups: Vec<_> = past.bases.iter().filter_map(|it| it.backup.clone()).collect();
-            if let Some(base) = base_for(&bases(&backups, &logs), at_ms) {
+            let all = bases(&backups, &logs);
+            let is_fresh = now_ms().saturating_sub(at_ms) < ARCHIVED_WITHIN.as_millis() as u64
+                && begun.elapsed() <= ARCHIVED_WITHIN;
+            let waits = is_fresh && lags_behind_resharding(&all, at_ms);
+            if let Some(base) = base_for(&all, at_ms).filter(|_| !waits) {
                 past.tell_of_losses_before(at_ms, zone);
                 let base = base.clone();
                 return Ok((past, base));
             }
             let until_ms = past.spans().last().map_or(0, |span| span.until_ms);
             let recent = at_ms > until_ms && now_ms() - at_ms < ARCHIVED_WITHIN.as_millis() as u64;
-            if !recent || until_ms == 0 || begun.elapsed() > ARCHIVED_WITHIN {
+            if !waits && (!recent || until_ms == 0 || begun.elapsed() > ARCHIVED_WITHIN) {
                 return Err(past.no_way_to(at_ms, zone));
             }
             if !std::mem::replace(&mut told, true) {
