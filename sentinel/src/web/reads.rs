@@ -112,7 +112,9 @@ async fn slowlog(
     Extension(caller): Extension<Caller>,
     RawQuery(query): RawQuery,
 ) -> Answer {
-    let last = number(query.as_deref(), "last")?.unwrap_or(ENTRIES).to_string();
+    /// Each may take 24 KB as JSON, and a sentinel has little memory.
+    const ENTRIES_MAX: u64 = 1000;
+    let last = number(query.as_deref(), "last")?.unwrap_or(ENTRIES).min(ENTRIES_MAX).to_string();
     let value = errands::run(&desk, &["SLOWLOG", "GET", &last]).await?;
     let whole = caller.may(OperatorRole::DbaOperator);
     let entries = value.as_array().unwrap_or_default();
