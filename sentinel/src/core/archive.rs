@@ -135,7 +135,8 @@ impl Archivist {
             || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
         let ends = view.is_emptied(shard);
-        let is_overtaken = progress.archived.0 < start_of_new_copy(view, shard);
+        let is_overtaken =
+            applied_by_reserve(view, shard).is_some_and(|it| progress.archived.0 < it);
         let is_wanted = is_time
             || ends != progress.is_last
             || enough
@@ -158,16 +159,8 @@ impl Archivist {
         }
         // Followers first; after a failure another one.
         nodes.sort_by_key(|node| (*node == primary, *node));
-        let leaves = |node: &NodeId| {
-            shard
-                .replicas
-                .iter()
-                .any(|it| it.node() == *node && it.role() == v1::ReplicaRole::Leaving)
-        };
-        let leaver = nodes.iter().position(leaves).filter(|_| is_overtaken);
         let place = match nodes.iter().position(|node| *node == progress.node) {
             Some(last) if progress.has_failed => (last + 1) % nodes.len(),
-            _ if leaver.is_some() => leaver?,
             Some(last) if progress.node != primary || progress.failures > 0 => last,
             _ => 0,
         };
@@ -281,16 +274,12 @@ impl Archivist {
     }
 }
 
-/// While a copy comes or goes: behind which entry the logs of all begin at the latest. A new one has none from before its checkpoint,
-/// and the former one may be the only other.
-fn start_of_new_copy(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
-    let is_moving = shard.replicas.iter().any(|it| it.role() != v1::ReplicaRole::Voter);
-    let staying =
-        shard.replicas.iter().filter(|it| is_moving && it.role() != v1::ReplicaRole::Leaving);
-    let statuses = staying.filter_map(|it| view.status(it.node(), shard.id(), it.raft_id()));
-    // One that was left out of a recovery may be further than the log.
-    let end = view.leading(shard.id()).map_or(0, |(_, leader)| leader.commit_index);
-    statuses.map(|status| status.checkpoint_index).filter(|it| *it <= end).max().unwrap_or(0)
+/// What a reserve has applied, if one copy alone can archive: that may be about to go, and the new one has no log from before its
+/// checkpoint. Its place waits for this to be archived.
+fn applied_by_reserve(view: &ClusterView, shard: &v1::ShardInfo) -> Option<u64> {
+    let reserve = shard.replicas.iter().find(|it| it.role() == v1::ReplicaRole::Reserve)?;
+    super::sites::only_store(view, shard).filter(|_| view.has_caught_up(shard, reserve))?;
+    Some(view.status(reserve.node(), shard.id(), reserve.raft_id())?.applied_index)
 }
 
 fn event(kind: &str, order: &Order, text: String) -> Command {
@@ -359,23 +348,16 @@ mod tests {
 
     #[test]
     fn a_copy_that_moves_archives_what_its_heir_lacks() {
-        for roles in [
-            [v1::ReplicaRole::Voter, v1::ReplicaRole::Reserve],
-            [v1::ReplicaRole::Leaving, v1::ReplicaRole::Voter],
-        ] {
-            let (mut view, mut archivist) = (view(), Archivist::default());
-            let first = only(archivist.step(ms(0), MINUTE, &view));
-            archivist.answered(ms(1), 7, &first, Ok(reply(30)));
-            status_mut(&mut view, 2).checkpoint_index = 40;
-            assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "nothing moves");
-            let replicas = &mut topology_mut(&mut view).shards[0].replicas;
-            replicas.truncate(2);
-            replicas.iter_mut().zip(roles).for_each(|(it, role)| it.role = role.into());
-            let second = only(archivist.step(ms(3), MINUTE, &view));
-            assert_eq!(second.node, NodeId(1));
-            archivist.answered(ms(4), 7, &second, Ok(reply(40)));
-            assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
-        }
+        let (mut view, mut archivist) = (view(), Archivist::default());
+        let first = only(archivist.step(ms(0), MINUTE, &view));
+        archivist.answered(ms(1), 7, &first, Ok(reply(30)));
+        topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Reserve.into();
+        assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "another one can too");
+        topology_mut(&mut view).shards[0].replicas.truncate(2);
+        let second = only(archivist.step(ms(3), MINUTE, &view));
+        assert_eq!(second.node, NodeId(1));
+        archivist.answered(ms(4), 7, &second, Ok(reply(status_mut(&mut view, 2).applied_index)));
+        assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
     }
 
     #[test]

@@ -748,7 +748,7 @@ impl Round<'_> {
         else {
             return false;
         };
-        let first = (status.checkpoint_index, self.now + ARCHIVE_WAIT_MAX);
+        let first = (status.applied_index, self.now + ARCHIVE_WAIT_MAX);
         let (index, until) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
         *archived < index && self.now < until
     }

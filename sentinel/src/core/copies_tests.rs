@@ -768,7 +768,10 @@ fn a_crowded_node_that_is_killed_again_and_again_is_relieved() {
             cluster.down(killed);
             let begun = cluster.until(10 * round + 5);
             cluster.up(killed);
-            matches!(begun.or(cluster.until(10 * round + 10)), Some((_, Command::AddReserve(_))))
+            matches!(
+                begun.or_else(|| cluster.until(10 * round + 10)),
+                Some((_, Command::AddReserve(_)))
+            )
         })
     };
     assert_eq!([3, 2].map(is_relieved), [true, false]);
@@ -891,10 +894,10 @@ fn the_last_copy_that_can_archive_keeps_its_place_until_it_has() {
     let (_, begun) = cluster.until(1).unwrap();
     cluster.apply(begun).unwrap();
     cluster.catches_up(4);
-    status_mut(&mut cluster.view, 4).checkpoint_index = 40;
+    status_mut(&mut cluster.view, 4).applied_index = 40;
     cluster.view.archived.insert(ShardId(SHARD), 39);
     assert_eq!(cluster.until(10), None);
     cluster.view.archived.insert(ShardId(SHARD), 40);
-    status_mut(&mut cluster.view, 4).checkpoint_index = 45;
+    status_mut(&mut cluster.view, 4).applied_index = 45;
     assert!(matches!(cluster.until(11), Some((_, Command::TakePlace(_)))));
 }
