@@ -61,7 +61,7 @@ impl Cluster {
         let now = Duration::from_secs(self.seconds);
         let changes = self.copies.next(now, &self.view);
         let orders = self.copies.roll_calls.take_orders();
-        if orders.is_empty() {
+        if orders.is_empty() || !changes.is_empty() {
             return changes;
         }
         self.write_entry();
