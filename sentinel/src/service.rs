@@ -123,10 +123,10 @@ impl Service {
         })
     }
 
-    fn check_passwords(&self, command: &Command) -> Result<(), Status> {
+    fn check_users(&self, command: &Command) -> Result<(), Status> {
         self.check_leader()?;
         let metadata = self.sentinel.group.published().metadata;
-        metadata.check_passwords(command).map_err(|rejection| refusal(&rejection))
+        metadata.check_users(command).map_err(|rejection| refusal(&rejection))
     }
 
     fn topology(&self) -> v1::Topology {
@@ -716,7 +716,7 @@ impl Api for Service {
             }
         }
         let change = Command::SetSettings(SetSettings { settings });
-        self.check_passwords(&change)?;
+        self.check_users(&change)?;
         self.propose_for(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))
@@ -733,7 +733,7 @@ impl Api for Service {
             return Err(Status::invalid_argument(text));
         }
         let change = Command::ChangeUsers(ChangeUsers { changes: request.changes });
-        self.check_passwords(&change)?;
+        self.check_users(&change)?;
         self.propose_for(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::ChangeUsersReply { version }))

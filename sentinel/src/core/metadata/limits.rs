@@ -1,5 +1,7 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
+use std::collections::BTreeSet;
+
 pub(super) use holdfast_proto::acl::USER_LEN_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
@@ -22,6 +24,10 @@ pub(super) const USERS_MAX: usize = 10_000;
 /// Users and settings together, bytes: tens of thousands of usual users. With more, whoever starts could not
 /// get them over a slow network before it gives up.
 pub(super) const SPEC_LEN_MAX: usize = 8 << 20;
+/// Rules of all users together; a selector counts as [`RULES_PER_SELECTOR`]. Each worker of each proxy holds them parsed, which takes
+/// up to 35 times their text.
+const RULES_MAX: usize = 400_000;
+const RULES_PER_SELECTOR: usize = 16;
 /// Nodes, and proxies; far beyond the clusters that this is made for.
 pub(super) const MACHINES_MAX: usize = 1024;
 /// Operators, and named passwords; each takes less than 512 bytes.
@@ -56,6 +62,26 @@ pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len }) }
 }
 
+/// Before the log only: earlier builds have accepted more, and must be able to come down from there.
+pub(super) fn check_rules(
+    spec: &v1::ClusterSpec,
+    changes: &[v1::UserChange],
+) -> Result<(), Rejection> {
+    let count = |rules: &String| {
+        let weight = |word: &str| if word.starts_with('(') { RULES_PER_SELECTOR } else { 1 };
+        rules.split_ascii_whitespace().map(weight).sum::<usize>()
+    };
+    let changed: BTreeSet<&String> = changes.iter().map(|change| &change.name).collect();
+    let former: usize = changed.iter().filter_map(|name| spec.users.get(*name)).map(count).sum();
+    let new: usize = changes.iter().map(|change| count(&change.rules)).sum();
+    if new > former && spec.users.values().map(count).sum::<usize>() + new - former > RULES_MAX {
+        return Err(Rejection::Invalid(format!(
+            "all users together would have more than {RULES_MAX} rules (a selector counts as {RULES_PER_SELECTOR})"
+        )));
+    }
+    Ok(())
+}
+
 pub(super) fn check_names<'a>(
     names: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), Rejection> {
@@ -87,5 +113,24 @@ pub(super) fn check_node(node: &v1::NodeInfo) -> Result<(), Rejection> {
     match fields.iter().find(|(_, value)| value.is_empty()) {
         Some((name, _)) => Err(Rejection::Invalid(format!("the node has no {name}"))),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_may_have_only_so_many_rules_together() {
+        let rules = |selectors| "(+get|a) ".repeat(selectors);
+        let users = (0..100).map(|number| (format!("u{number}"), rules(300))).collect();
+        let mut spec = v1::ClusterSpec { users, ..Default::default() };
+        let is_taken = |spec: &v1::ClusterSpec, name: &str, selectors| {
+            let (name, rules) = (name.to_owned(), rules(selectors));
+            check_rules(spec, &[v1::UserChange { name, rules, ..Default::default() }]).is_ok()
+        };
+        assert!(!is_taken(&spec, "new", 1) && is_taken(&spec, "u1", 299));
+        spec.users.retain(|name, _| name.len() == 2);
+        assert!(is_taken(&spec, "new", 300));
     }
 }

@@ -225,8 +225,12 @@ impl Metadata {
         self.last_event_id
     }
 
-    /// As [`Access::check`], for the other ways to change passwords.
-    pub fn check_passwords(&self, command: &Command) -> Result<(), Rejection> {
+    /// As [`Access::check`], for the other ways to change users and passwords.
+    pub fn check_users(&self, command: &Command) -> Result<(), Rejection> {
+        let spec = self.topology().and_then(|topology| topology.spec.as_ref());
+        if let (Command::ChangeUsers(change), Some(spec)) = (command, spec) {
+            super::limits::check_rules(spec, &change.changes)?;
+        }
         if self.access.former().next().is_none() {
             return Ok(());
         }
