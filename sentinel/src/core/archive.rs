@@ -278,7 +278,9 @@ impl Archivist {
 /// checkpoint. Its place waits for this to be archived.
 fn applied_by_reserve(view: &ClusterView, shard: &v1::ShardInfo) -> Option<u64> {
     let reserve = shard.replicas.iter().find(|it| it.role() == v1::ReplicaRole::Reserve)?;
-    super::sites::only_store(view, shard).filter(|_| view.has_caught_up(shard, reserve))?;
+    // One that stands by for a copy that is away waits for minutes, and would cost a piece at each look.
+    let are_all_there = || shard.replicas.iter().all(|it| view.has_caught_up(shard, it));
+    super::sites::only_store(view, shard).filter(|_| are_all_there())?;
     Some(view.status(reserve.node(), shard.id(), reserve.raft_id())?.applied_index)
 }
 
@@ -353,6 +355,9 @@ mod tests {
         archivist.answered(ms(1), 7, &first, Ok(reply(30)));
         topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Reserve.into();
         assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "another one can too");
+        topology_mut(&mut view).nodes[2].stores_backups = false;
+        verdict(&mut view, 3, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
+        assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "it is for the one that is away");
         topology_mut(&mut view).shards[0].replicas.truncate(2);
         let second = only(archivist.step(ms(3), MINUTE, &view));
         assert_eq!(second.node, NodeId(1));
