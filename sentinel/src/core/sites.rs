@@ -317,7 +317,7 @@ pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<Raft
         .any(|it| view.topology.nodes.iter().any(|node| node.id == it.node && node.stores_backups))
 }
 
-/// The place without which no other one could.
+/// The shard's place on a node that can archive its log and make its backups, if it has just one.
 pub fn only_store<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v1::ReplicaInfo> {
     let needed = places(shard).find(|it| !has_store(view, shard, Some(it.raft_id())));
     needed.filter(|_| has_store(view, shard, None))
