@@ -110,6 +110,12 @@ fn full_disks_refuse_writes_serve_reads_and_go_on_when_there_is_room() {
     let mut client = Client::new(&topology, 1, 1);
     let stored = fill_up(&mut client);
     assert!(stored > 50, "{stored} values of {VALUE_BYTES} bytes");
+    // A follower that lags, as one that has started late, would have no room for the rest of the log, and be no part of a majority.
+    let applied = "holdfast_applied_log_index";
+    let end = cluster.metric(client.primary(), applied);
+    wait_until("all to have the log", Duration::from_secs(30), || {
+        (1..=3).all(|id| cluster.metric(id, applied) >= end)
+    });
     // Somebody else takes what the nodes left for what must be written.
     (0..3).for_each(|at| disks.fill(at));
     let last = format!("key:{}", stored - 1);
@@ -126,7 +132,6 @@ fn full_disks_refuse_writes_serve_reads_and_go_on_when_there_is_room() {
     assert_eq!(client.read(&[b"EXISTS", last.as_bytes()]), ":1\r\n");
     assert_ne!(client.primary(), old);
     cluster.start_node(old);
-    let applied = "holdfast_applied_log_index";
     wait_until("the restarted node to apply its log", Duration::from_secs(20), || {
         cluster.metric(old, applied) > stored as u64
     });
