@@ -118,6 +118,12 @@ pub fn spans(bases: &[Base]) -> Vec<Span> {
     spans
 }
 
+/// Whether a log that is still being archived may come to a moment: it ends before, and later ones are bare backups.
+pub fn may_come_to(spans: &[Span], at_ms: u64) -> bool {
+    let (earlier, later) = spans.split_at(spans.partition_point(|span| span.until_ms < at_ms));
+    !earlier.is_empty() && later.iter().all(|span| span.from_ms == span.until_ms)
+}
+
 /// The last moment before `at_ms` and the first one after it that can be restored.
 pub fn nearest(spans: &[Span], at_ms: u64) -> (Option<u64>, Option<u64>) {
     let before = spans.iter().map(|span| span.until_ms).filter(|ms| *ms < at_ms).max();
@@ -134,6 +140,14 @@ mod tests {
     fn piece(first: u64, last: u64) -> Piece {
         let (from_ms, until_ms) = (first * 10, last * 10 + 5);
         Piece { first, last, before: 1, term: 1, from_ms, until_ms, sets_aside: false }
+    }
+
+    #[test]
+    fn the_log_may_come_to_a_moment_before_the_latest_backup() {
+        let span = |from_ms, until_ms| Span { from_ms, until_ms };
+        assert!(may_come_to(&[span(1, 5)], 7) && may_come_to(&[span(1, 5), span(9, 9)], 7));
+        assert!(!may_come_to(&[span(1, 5), span(9, 12)], 7), "it has gone past it");
+        assert!(!may_come_to(&[span(9, 9)], 7) && !may_come_to(&[], 7));
     }
 
     /// Of two shards, stored at these entries; entry N is of the moment 10 * N.

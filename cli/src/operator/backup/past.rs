@@ -3,7 +3,9 @@
 use super::source::Source;
 use super::time::ZoneArgs;
 use anyhow::{anyhow, bail, ensure};
-use holdfast_backup::archive::window::{base_for, bases, lags_behind_resharding, nearest, spans};
+use holdfast_backup::archive::window::{
+    base_for, bases, lags_behind_resharding, may_come_to, nearest, spans,
+};
 use holdfast_backup::archive::{Base, Entry, Heading, Part, ShardLog, Span};
 use holdfast_backup::rebuild::ShardArchive;
 use std::collections::BTreeMap;
@@ -79,9 +81,7 @@ impl Past {
                 let base = base.clone();
                 return Ok((past, base));
             }
-            let until_ms = past.spans().last().map_or(0, |span| span.until_ms);
-            let recent = at_ms > until_ms && now_ms() - at_ms < ARCHIVED_WITHIN.as_millis() as u64;
-            if !waits && (!recent || until_ms == 0 || begun.elapsed() > ARCHIVED_WITHIN) {
+            if !(waits || is_fresh && may_come_to(&past.spans(), at_ms)) {
                 return Err(past.no_way_to(at_ms, zone));
             }
             if !std::mem::replace(&mut told, true) {
