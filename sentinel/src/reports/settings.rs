@@ -1,6 +1,6 @@
 //! Settings and users of a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::acl::User;
 use holdfast_proto::parameters::{self, Kind, Scope};
@@ -36,14 +36,13 @@ fn choices(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// All users by name.
-pub fn accounts(spec: &ClusterSpec) -> BTreeMap<&str, User> {
-    let mut users: BTreeMap<&str, User> = BTreeMap::new();
-    users.insert("default", User::with_password(&spec.password));
-    for (name, rules) in &spec.users {
-        users.insert(name, User::parse(rules).unwrap_or_default());
-    }
-    users
+/// All users by name. One after the other: parsed they take many times their text.
+pub fn accounts(spec: &ClusterSpec) -> impl Iterator<Item = (&str, User)> {
+    let names: BTreeSet<&str> = spec.users.keys().map(String::as_str).chain(["default"]).collect();
+    names.into_iter().map(|name| match spec.users.get(name) {
+        Some(rules) => (name, User::parse(rules).unwrap_or_default()),
+        None => (name, User::with_password(&spec.password)),
+    })
 }
 
 /// All users with what they may do; of passwords only how many there are.
@@ -57,5 +56,5 @@ pub fn users(spec: &ClusterSpec) -> Vec<Value> {
             "rules": user.permissions(),
         })
     };
-    accounts(spec).into_iter().map(user).collect()
+    accounts(spec).map(user).collect()
 }

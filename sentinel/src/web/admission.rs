@@ -78,11 +78,15 @@ fn caller(desk: &Desk, method: &Method, headers: &HeaderMap) -> Result<Caller, P
 }
 
 fn operator(desk: &Desk, token: &str) -> Result<Operator, Problem> {
-    let metadata = desk.group.published().metadata;
-    let known = metadata.access().operator(token.trim(), clock::wall_ms());
+    let own = desk.group.published();
+    let known = own.metadata.access().operator(token.trim(), clock::wall_ms());
     known.cloned().ok_or_else(|| {
         let text = match token {
             "" => "sign in first",
+            // After a start it applies its log only when it has heard one.
+            _ if own.leader.is_none() && own.metadata.access().operators().is_empty() => {
+                return Problem::unavailable("this sentinel knows neither operators nor a leader");
+            }
             _ => "nobody has this token, or not any more",
         };
         Problem(StatusCode::UNAUTHORIZED, text.to_owned())

@@ -7,6 +7,7 @@
 mod actions;
 mod admission;
 mod answer;
+mod budget;
 mod errands;
 mod figures;
 mod files;
@@ -133,8 +134,10 @@ pub(crate) fn start(
 }
 
 fn pages(desk: Arc<Desk>) -> Router {
+    let budget = Arc::new(budget::Budget::default());
     let of = |role: OperatorRole, routes: Router<Arc<Desk>>| {
         let state = (Arc::clone(&desk), role);
+        let routes = routes.route_layer(from_fn_with_state(Arc::clone(&budget), budget::keep));
         routes.route_layer(from_fn_with_state(state, admission::admit))
     };
     let api = Router::new()
