@@ -3,6 +3,7 @@
 //! While the sentinels keep their data, the version says it. Sentinels that have lost some (an old copy of their folders,
 //! empty ones, members that were given up and have come back) count the same versions again, with other content.
 
+use crate::ids::NodeId;
 use crate::v1;
 
 /// What a version leaps by when an operator founds the sentinels' group anew; so many changes are never made.
@@ -44,6 +45,16 @@ impl v1::Topology {
     /// Whether a process whose data belong to the founding of `former` goes on to this one.
     pub fn succeeds(&self, former: &Self) -> bool {
         self.rank() > former.rank() && !self.founding().differs_from(former.founding())
+    }
+
+    /// Whether this node can archive logs and make backups.
+    pub fn stores_backups(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|it| it.id() == node && it.stores_backups)
+    }
+
+    /// Whether any node can.
+    pub fn has_store(&self) -> bool {
+        self.nodes.iter().any(|node| node.stores_backups)
     }
 
     /// Bytes of memory that a node has to itself; 0: it has not said.

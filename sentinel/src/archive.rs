@@ -8,7 +8,7 @@ use holdfast_proto::v1;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::backups::{has_store, unix_ms};
+use crate::backups::unix_ms;
 use crate::core::archive::{Archivist, Order};
 use crate::core::group::Published;
 use crate::shared::Sentinel;
@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs as long as the sentinel.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let has_work = |group: &Published| group.leads && has_store(&group.topology);
+    let has_work = |group: &Published| group.leads && group.topology.has_store();
     let mut published = sentinel.group.watch();
     loop {
         sleep(clock::until_next(LOOK_EVERY)).await;

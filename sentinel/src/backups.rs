@@ -66,12 +66,8 @@ pub(crate) fn unix_ms(sentinel: &Sentinel) -> Option<u64> {
     Some(sentinel.sight.time_us() / 1000).filter(|ms| *ms > 0)
 }
 
-pub(crate) fn has_store(topology: &v1::Topology) -> bool {
-    topology.nodes.iter().any(|node| node.stores_backups)
-}
-
 fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
-    let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
+    let Some(now_ms) = unix_ms(sentinel).filter(|_| group.topology.has_store()) else { return };
     let settings = group.topology.settings();
     let backups = group.metadata.backups();
     let after_gap = sentinel.archivist().backup_after_gap(backups, now_ms);
@@ -95,7 +91,7 @@ fn begin_scheduled(sentinel: &Arc<Sentinel>, group: &Published) {
 
 /// Has a node drill the last backup, if it is time for that.
 fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying>) {
-    let Some(now_ms) = unix_ms(sentinel).filter(|_| has_store(&group.topology)) else { return };
+    let Some(now_ms) = unix_ms(sentinel).filter(|_| group.topology.has_store()) else { return };
     let Some(backup) = group.metadata.backups().unverified(now_ms) else { return };
     // A drill needs the log up to the backup.
     let (log_until_ms, log_trouble) = sentinel.archivist().status();
@@ -172,7 +168,7 @@ pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
         "there were so many gaps today that the backup behind the last one waits; `holdfast backup create` makes it now"
             .clone_into(&mut log_trouble);
     }
-    has_store(&group.topology).then(|| {
+    group.topology.has_store().then(|| {
         let backups = backups.status(now_ms, &settings.backup_schedule);
         v1::BackupStatus { log_until_ms, log_trouble, ..backups }
     })

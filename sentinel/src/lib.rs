@@ -31,6 +31,7 @@ mod service;
 mod shared;
 mod sight;
 mod snapshots;
+mod statuses;
 mod twin;
 mod web;
 

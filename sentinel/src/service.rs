@@ -14,7 +14,7 @@ use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::Sentinel as Api;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,7 +31,6 @@ use crate::core::metadata::{Command, Outcome, Rejection};
 use crate::core::observer::Input;
 use crate::core::plans::Wanted;
 use crate::core::proxies;
-use crate::core::quorum::Verdict;
 use crate::core::refounding;
 use crate::core::resharding::plan;
 use crate::core::view::Primary;
@@ -59,13 +58,15 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
     began: Instant,
+    /// Held from the check of a change of users to its outcome.
+    users_turn: Arc<Mutex<()>>,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
     pub(crate) fn new(sentinel: Arc<Sentinel>) -> Self {
-        Self { sentinel, began: Instant::now() }
+        Self { sentinel, began: Instant::now(), users_turn: Arc::default() }
     }
 
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
@@ -108,88 +109,47 @@ impl Service {
 
     /// By order of an operator.
     async fn propose_for(&self, author: String, command: Command) -> Result<Outcome, Status> {
-        if self.sentinel.awaits_operator(&command) {
-            let text = format!("the sentinels wait for {OPERATOR}");
-            return Err(match command {
-                // A node that is refused ends.
-                Command::RegisterNode(_) => Status::unavailable(text),
-                _ => Status::failed_precondition(text),
-            });
+        self.check_not_waiting(&command)?;
+        self.sentinel.group.propose_for(author, command).await.map_err(|error| self.failure(error))
+    }
+
+    /// The same for what may change users or passwords.
+    async fn propose_checked(&self, author: String, command: Command) -> Result<Outcome, Status> {
+        self.check_leader()?;
+        // One at a time, or all that are under way together would pass a bound.
+        let turn = match command.adds_rules() {
+            true => Some(Arc::clone(&self.users_turn).lock_owned().await),
+            false => None,
+        };
+        let group = self.sentinel.group.clone();
+        group.published().metadata.check_users(&command).map_err(|it| refusal(&it))?;
+        self.check_not_waiting(&command)?;
+        // The change goes on though its asker gives up, and so does its turn.
+        let outcome = tokio::spawn(async move {
+            let _turn = turn;
+            group.propose_for(author, command).await
+        });
+        outcome.await.unwrap_or(Err(ProposeError::Unknown)).map_err(|error| self.failure(error))
+    }
+
+    fn check_not_waiting(&self, command: &Command) -> Result<(), Status> {
+        if !self.sentinel.awaits_operator(command) {
+            return Ok(());
         }
-        self.sentinel.group.propose_for(author, command).await.map_err(|error| match error {
-            ProposeError::NotLeader => self.not_leader(),
-            ProposeError::Busy | ProposeError::Unknown => Status::unavailable(error.to_string()),
-            ProposeError::Rejected(rejection) => refusal(&rejection),
+        let text = format!("the sentinels wait for {OPERATOR}");
+        Err(match command {
+            // A node that is refused ends.
+            Command::RegisterNode(_) => Status::unavailable(text),
+            _ => Status::failed_precondition(text),
         })
     }
 
-    fn check_users(&self, command: &Command) -> Result<(), Status> {
-        self.check_leader()?;
-        let metadata = self.sentinel.group.published().metadata;
-        metadata.check_users(command).map_err(|rejection| refusal(&rejection))
-    }
-
-    fn topology(&self) -> v1::Topology {
-        let mut topology = (*self.sentinel.group.published().topology).clone();
-        let (observer, now) = (self.sentinel.observer(), self.sentinel.sight.now());
-        for proxy in &mut topology.proxies {
-            if let Some(at) = observer.proxy_heard(proxy.id()) {
-                let ago = now.monotonic.saturating_sub(at).as_millis() as u64;
-                proxy.last_seen_ms = now.unix_ms.saturating_sub(ago);
-            }
+    fn failure(&self, error: ProposeError) -> Status {
+        match error {
+            ProposeError::NotLeader => self.not_leader(),
+            ProposeError::Busy | ProposeError::Unknown => Status::unavailable(error.to_string()),
+            ProposeError::Rejected(rejection) => refusal(&rejection),
         }
-        topology
-    }
-
-    fn node_statuses(&self) -> Vec<v1::NodeStatus> {
-        let now = clock::monotonic();
-        let observer = self.sentinel.observer();
-        let view = observer.view();
-        let differences = view.topology.shards.iter().filter_map(|shard| view.difference(shard));
-        let outvoted: Vec<_> =
-            differences.filter(|it| it.by_majority).flat_map(|it| it.odd).collect();
-        let judged = |status: &v1::ReplicaStatus| v1::ReplicaStatus {
-            outvoted: outvoted.contains(&status.raft_id()),
-            ..status.clone()
-        };
-        let nodes = view.nodes.iter().map(|(id, node)| v1::NodeStatus {
-            node: id.0,
-            health: match node.verdict {
-                Verdict::Unknown => v1::NodeHealth::Unspecified,
-                Verdict::Up => v1::NodeHealth::Up,
-                Verdict::SubjectivelyDown => v1::NodeHealth::SubjectivelyDown,
-                Verdict::ObjectivelyDown { .. } => v1::NodeHealth::ObjectivelyDown,
-            }
-            .into(),
-            last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
-            replicas: node.replicas.iter().map(judged).collect(),
-            short_of_room: node.short_of_room,
-            follows_others: node.follows_others,
-            misses_topology: node.misses_topology,
-            takes_no_orders: observer.takes_no_orders(now, *id),
-            missed_by: observer.missed_by(now, *id).map(|sentinel| sentinel.0).collect(),
-            unreached: node.is_unlinked(),
-            persistence: node.persistence.into(),
-        });
-        nodes.collect()
-    }
-
-    /// Those that the leader has heard of, or waits for since it leads.
-    fn proxy_statuses(&self) -> Vec<v1::ProxyStatus> {
-        let (now, observer) = (clock::monotonic(), self.sentinel.observer());
-        let proxies = observer.view().topology.proxies.iter();
-        let status = |proxy: &v1::ProxyInfo| {
-            let silent = now.saturating_sub(observer.proxy_heard(proxy.id())?);
-            let last_seen_ms_ago = silent.as_millis() as u64;
-            Some(v1::ProxyStatus { proxy: proxy.id, last_seen_ms_ago })
-        };
-        proxies.filter_map(status).collect()
-    }
-
-    fn certificate_statuses(&self) -> Vec<v1::CertificateStatus> {
-        let Sentinel { sight, config, orders, group, .. } = &*self.sentinel;
-        sight.certificates.note(Role::Sentinel, config.id, certificates::own(&orders.mtls));
-        sight.certificates.statuses(&group.published().topology)
     }
 
     /// A node that starts again may be quicker than the notice that its former process has ended.
@@ -319,7 +279,7 @@ impl Api for Service {
         let Outcome::NodeRegistered { id } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };
-        let topology = Some(roles::for_node(self.topology()));
+        let topology = Some(roles::for_node(self.sentinel.topology_seen()));
         let (time_us, earliest_us) = self.sentinel.sight.times_us();
         Ok(Response::new(v1::RegisterNodeReply { id, topology, time_us, earliest_us }))
     }
@@ -347,7 +307,7 @@ impl Api for Service {
         let Outcome::ProxyRegistered { id, workers } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };
-        let topology = Some(self.topology());
+        let topology = Some(self.sentinel.topology_seen());
         Ok(Response::new(v1::RegisterProxyReply { proxy_id: id, workers, topology }))
     }
 
@@ -485,11 +445,11 @@ impl Api for Service {
         Ok(Response::new(v1::StatusReply {
             proxies_behind_rules,
             resharding,
-            topology: Some(self.topology()),
-            nodes: self.node_statuses(),
+            topology: Some(self.sentinel.topology_seen()),
+            nodes: self.sentinel.node_statuses(),
             sentinels,
-            proxies: self.proxy_statuses(),
-            certificates: self.certificate_statuses(),
+            proxies: self.sentinel.proxy_statuses(),
+            certificates: self.sentinel.certificate_statuses(),
             copies: self.sentinel.observer().copies(),
             sentinel_leader: self.sentinel.group.published().leader.unwrap_or(SentinelId(0)).0,
             backups: backups::status(&self.sentinel),
@@ -716,8 +676,7 @@ impl Api for Service {
             }
         }
         let change = Command::SetSettings(SetSettings { settings });
-        self.check_users(&change)?;
-        self.propose_for(request.author, change).await?;
+        self.propose_checked(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))
     }
@@ -733,8 +692,7 @@ impl Api for Service {
             return Err(Status::invalid_argument(text));
         }
         let change = Command::ChangeUsers(ChangeUsers { changes: request.changes });
-        self.check_users(&change)?;
-        self.propose_for(request.author, change).await?;
+        self.propose_checked(request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::ChangeUsersReply { version }))
     }
@@ -757,10 +715,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         let change = request.change.unwrap_or_default();
-        self.check_leader()?;
-        let metadata = self.sentinel.group.published().metadata;
-        metadata.access().check(&change).map_err(|rejection| refusal(&rejection))?;
-        self.propose_for(request.author, Command::ChangeAccess(change)).await?;
+        self.propose_checked(request.author, Command::ChangeAccess(change)).await?;
         Ok(Response::new(v1::ChangeAccessReply {}))
     }
 

@@ -429,6 +429,49 @@ async fn a_node_can_tell_of_megabytes_of_users() {
     assert!(known.encoded_len() > 5 << 20);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_changes_at_once_nor_groups_pass_the_bound_on_rules() {
+    let (sentinel, service) = start_sentinel();
+    let founded = || sentinel.group.published().metadata.is_founded();
+    until("the cluster is founded", Duration::from_secs(10), founded).await;
+    let (secret, rules) = (bytes::Bytes::from(vec![11; 32]), "(+get ~a) ".repeat(250));
+    let mut changes = JoinSet::new();
+    // Each is two fifths of what all may have.
+    for batch in 0..4 {
+        let user = |at| v1::UserChange {
+            name: format!("u{batch}-{at}"),
+            rules: rules.clone(),
+            ..Default::default()
+        };
+        let request = v1::ChangeUsersRequest {
+            secret: secret.clone(),
+            changes: (0..38).map(user).collect(),
+            ..Default::default()
+        };
+        let service = Arc::clone(&service);
+        changes.spawn(async move { service.change_users(Request::new(request)).await.is_ok() });
+    }
+    assert_eq!(changes.join_all().await.into_iter().filter(|is_taken| *is_taken).count(), 2);
+
+    let group = async |name: &str| {
+        let add = (0..12).map(|at| format!("{name}-{at}")).collect();
+        let change = v1::GroupChange {
+            name: name.to_owned(),
+            rules: Some(rules.clone()),
+            add,
+            ..Default::default()
+        };
+        let change =
+            Some(v1::AccessChange { step: Some(v1::access_change::Step::ChangeGroup(change)) });
+        let request =
+            v1::ChangeAccessRequest { secret: secret.clone(), change, ..Default::default() };
+        service.change_access(Request::new(request)).await
+    };
+    group("first").await.unwrap();
+    let refused = group("second").await.unwrap_err();
+    assert!(refused.message().contains("all users together"), "{refused}");
+}
+
 #[tokio::test]
 async fn sentinels_that_wait_for_an_operator_refuse_his_changes_and_drop_their_own() {
     let (sentinel, service) = start_sentinel();

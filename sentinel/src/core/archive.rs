@@ -135,21 +135,20 @@ impl Archivist {
             || bytes < progress.bytes;
         let is_time = progress.begun.is_none_or(|begun| now >= begun + interval);
         let ends = view.is_emptied(shard);
-        let is_overtaken =
-            applied_by_reserve(view, shard).is_some_and(|it| progress.archived.0 < it);
+        let awaited =
+            shard.replicas.iter().filter_map(|it| view.awaited_in_archive.get(&it.raft_id()));
+        let is_awaited = awaited.max().is_some_and(|index| progress.archived.0 < *index);
         let is_wanted = is_time
             || ends != progress.is_last
             || enough
-            || is_overtaken
+            || is_awaited
             || progress.more
             || progress.failures > 0;
         if progress.asked || now < progress.not_before || !is_wanted {
             return None;
         }
         let primary = view.serving(shard.id())?.node;
-        let stores = |node: NodeId| {
-            view.topology.nodes.iter().any(|info| info.id() == node && info.stores_backups)
-        };
+        let stores = |node: NodeId| view.topology.stores_backups(node);
         let live: Vec<NodeId> =
             view.live_voters(shard).map(|(replica, _)| replica.node()).collect();
         let mut nodes: Vec<NodeId> = live.iter().copied().filter(|node| stores(*node)).collect();
@@ -274,16 +273,6 @@ impl Archivist {
     }
 }
 
-/// What a reserve has applied, if one copy alone can archive: that may be about to go, and the new one has no log from before its
-/// checkpoint. Its place waits for this to be archived.
-fn applied_by_reserve(view: &ClusterView, shard: &v1::ShardInfo) -> Option<u64> {
-    let reserve = shard.replicas.iter().find(|it| it.role() == v1::ReplicaRole::Reserve)?;
-    // One that stands by for a copy that is away waits for minutes, and would cost a piece at each look.
-    let are_all_there = || shard.replicas.iter().all(|it| view.has_caught_up(shard, it));
-    super::sites::only_store(view, shard).filter(|_| are_all_there())?;
-    Some(view.status(reserve.node(), shard.id(), reserve.raft_id())?.applied_index)
-}
-
 fn event(kind: &str, order: &Order, text: String) -> Command {
     let (kind, shard, node) = (kind.to_owned(), order.shard, order.node);
     Command::RecordEvent(RecordEvent { kind, shard: shard.0, node: node.0, text })
@@ -354,14 +343,11 @@ mod tests {
         let first = only(archivist.step(ms(0), MINUTE, &view));
         archivist.answered(ms(1), 7, &first, Ok(reply(30)));
         topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Reserve.into();
-        assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "another one can too");
-        topology_mut(&mut view).nodes[2].stores_backups = false;
-        verdict(&mut view, 3, super::super::quorum::Verdict::ObjectivelyDown { hard: true });
-        assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "it is for the one that is away");
-        topology_mut(&mut view).shards[0].replicas.truncate(2);
+        assert_eq!(archivist.step(ms(2), MINUTE, &view), [], "it only stands by");
+        view.awaited_in_archive.insert(view.topology.shards[0].replicas[1].raft_id(), 40);
         let second = only(archivist.step(ms(3), MINUTE, &view));
-        assert_eq!(second.node, NodeId(1));
-        archivist.answered(ms(4), 7, &second, Ok(reply(status_mut(&mut view, 2).applied_index)));
+        assert_eq!(second.node, NodeId(3));
+        archivist.answered(ms(4), 7, &second, Ok(reply(40)));
         assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
     }
 

@@ -115,7 +115,7 @@ fn may_move(
         return reply.obstacles.push(text);
     }
     reply.steps.push(format!("shard {id}: its copy moves to node {target:#}"));
-    let stores = view.topology.nodes.iter().any(|it| it.id() == target && it.stores_backups);
+    let stores = view.topology.stores_backups(target);
     if only_store(view, shard) == Some(replica) && !stores {
         let text = format!(
             "shard {id} then has no node with `[backup]`: no backup can be made until one is started"
@@ -145,7 +145,7 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
         limit_databases(view, &spec, wanted.databases, &mut reply);
     }
     if let Some(named) = wanted.named {
-        let stores = view.topology.nodes.iter().any(|node| node.stores_backups);
+        let stores = view.topology.has_store();
         let none = || "no backups are made until the nodes have a store for them".to_owned();
         reply.steps.push(if stores { named.backups_text() } else { none() });
     }

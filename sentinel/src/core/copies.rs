@@ -115,6 +115,11 @@ struct Round<'a> {
 }
 
 impl Copies {
+    /// Up to which entry the log is to be archived before a reserve takes its place.
+    pub fn awaited_in_archive(&self) -> BTreeMap<RaftId, u64> {
+        self.archive_waits.iter().map(|(reserve, (index, _))| (*reserve, *index)).collect()
+    }
+
     /// The changes that are due.
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Vec<Command> {
         let settings = view.topology.settings();
@@ -378,24 +383,21 @@ impl Round<'_> {
         shard: &v1::ShardInfo,
         reserve: Option<&v1::ReplicaInfo>,
     ) -> Option<RaftId> {
-        let is_possible = self.view.topology.nodes.iter().any(|node| node.stores_backups);
+        let is_possible = self.view.topology.has_store();
         if !is_possible || sites::has_store(self.view, shard, None) {
             return None;
         }
         places(shard).map(v1::ReplicaInfo::raft_id).find(|&copy| match reserve {
             Some(reserve) => {
-                self.stores(reserve.node())
+                self.view.topology.stores_backups(reserve.node())
                     && !self.crowding.is_crowded(reserve.node())
                     && keeps_zones(self.view, shard, copy, reserve.node())
             }
             None => sites::choose(self.view, shard, Some(copy)).is_ok_and(|node| {
-                self.stores(node) && self.crowding.is_better(self.view, shard, copy, node)
+                self.view.topology.stores_backups(node)
+                    && self.crowding.is_better(self.view, shard, copy, node)
             }),
         })
-    }
-
-    fn stores(&self, id: NodeId) -> bool {
-        self.node(id).is_some_and(|node| node.stores_backups)
     }
 
     /// Nothing is to be done yet; a node may be waited for.
@@ -623,7 +625,8 @@ impl Round<'_> {
             }
             Need::Relieve { raft_id } => !self.crowding.is_better(self.view, shard, raft_id, node),
             Need::Store { raft_id } => {
-                !(self.stores(node) && self.crowding.is_better(self.view, shard, raft_id, node))
+                !(self.view.topology.stores_backups(node)
+                    && self.crowding.is_better(self.view, shard, raft_id, node))
             }
             _ => false,
         };
@@ -731,7 +734,8 @@ impl Round<'_> {
         )
     }
 
-    /// A new copy has no log from before its checkpoint, so the last one that can archive does that first.
+    /// A new copy has no log from before its checkpoint, so the others archive that first. While one of them is away, only
+    /// the last one that can archive waits.
     fn awaits_archive(
         &mut self,
         shard: &v1::ShardInfo,
@@ -739,15 +743,16 @@ impl Round<'_> {
         reserve: &v1::ReplicaInfo,
     ) -> bool {
         let view = self.view;
-        let goes = |it: &&v1::ReplicaInfo| {
-            Some(it.raft_id()) == need.instead_of() && view.has_caught_up(shard, it)
-        };
-        let status = view.status(reserve.node(), shard.id(), reserve.raft_id());
-        let (Some(archived), Some(status), Some(_)) =
-            (view.archived.get(&shard.id()), status, sites::only_store(view, shard).filter(goes))
-        else {
+        let is_there = |it: &v1::ReplicaInfo| view.is_live(it.node());
+        let Some(old) = places(shard).find(|it| Some(it.raft_id()) == need.instead_of()) else {
             return false;
         };
+        let may_wait = sites::has_store(view, shard, None)
+            && view.has_caught_up(shard, old)
+            && (places(shard).all(is_there) || sites::only_store(view, shard) == Some(old));
+        let archived = view.archived.get(&shard.id()).filter(|_| may_wait);
+        let status = view.status(reserve.node(), shard.id(), reserve.raft_id());
+        let (Some(archived), Some(status)) = (archived, status) else { return false };
         let first = (status.applied_index, self.now + ARCHIVE_WAIT_MAX);
         let (index, until) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
         *archived < index && self.now < until

@@ -178,9 +178,9 @@ fn neither_entries_of_clients_nor_old_answers_count_for_a_roll_call() {
 }
 
 #[test]
-fn the_last_copy_that_can_archive_keeps_its_place_until_it_has() {
+fn a_copy_keeps_its_place_until_what_its_heir_lacks_is_archived() {
     let mut cluster = cluster(1);
-    topology_mut(&mut cluster.view).nodes[2].stores_backups = true;
+    topology_mut(&mut cluster.view).nodes.iter_mut().for_each(|node| node.stores_backups = true);
     cluster.duty(3, NodeDuty::Drained);
     let (_, begun) = cluster.until(1).unwrap();
     cluster.apply(begun).unwrap();

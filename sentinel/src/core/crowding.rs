@@ -85,9 +85,8 @@ impl Crowding {
         copy: RaftId,
         target: NodeId,
     ) -> bool {
-        let keeps_store =
-            view.topology.nodes.iter().any(|it| it.id() == target && it.stores_backups)
-                || sites::has_store(view, shard, Some(copy)) == sites::has_store(view, shard, None);
+        let keeps_store = view.topology.stores_backups(target)
+            || sites::has_store(view, shard, Some(copy)) == sites::has_store(view, shard, None);
         !self.is_full(target) && keeps_zones(view, shard, copy, target) && keeps_store
     }
 

@@ -166,6 +166,11 @@ impl Leader {
         lost.map(|(id, closed)| (*id, closed.remains)).collect()
     }
 
+    /// See [`ClusterView::awaited_in_archive`].
+    pub fn awaited_in_archive(&self) -> BTreeMap<RaftId, u64> {
+        self.copies.awaited_in_archive()
+    }
+
     /// What is being done about the shards' copies.
     pub fn copies(&self, view: &ClusterView) -> Vec<v1::ShardCopies> {
         self.copies.report(view)

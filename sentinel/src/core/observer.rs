@@ -210,9 +210,11 @@ impl Observer {
         &self.view
     }
 
-    /// See [`ClusterView::ended_logs`] and [`ClusterView::archived`].
+    /// See [`ClusterView::ended_logs`], [`ClusterView::archived`] and [`ClusterView::awaited_in_archive`].
     pub fn hear_archivist(&mut self, archivist: &super::archive::Archivist) {
         (self.view.ended_logs, self.view.archived) = (archivist.ended(), archivist.archived());
+        self.view.awaited_in_archive =
+            self.leader.as_ref().map(|(_, it)| it.awaited_in_archive()).unwrap_or_default();
     }
 
     /// Whether it knows nodes, and has seen or missed each of them: one that has just started has not.

@@ -270,9 +270,10 @@ fn has_only_restored(view: &ClusterView, node: NodeId) -> bool {
 
 /// Whether a node has what it takes to found a shard anew. In a cluster without backups one that has no slots needs none.
 pub fn can_restore(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bool {
-    let has_no_store = || view.topology.nodes.iter().all(|node| !node.stores_backups);
     node.stores_backups
-        || shard.slots.is_empty() && has_no_store() && !bugs::active(Bug::EmptyShardNeedsStore)
+        || shard.slots.is_empty()
+            && !view.topology.has_store()
+            && !bugs::active(Bug::EmptyShardNeedsStore)
 }
 
 /// Bytes of data that a node can still take, shared with the restores that it has been given and that do not show yet.
@@ -313,8 +314,7 @@ pub fn better_zone<'a>(
 /// Whether one of the places of a shard but one is on a node that can archive its log and make its backups.
 pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<RaftId>) -> bool {
     let mut others = places(shard).filter(|replica| Some(replica.raft_id()) != besides);
-    others
-        .any(|it| view.topology.nodes.iter().any(|node| node.id == it.node && node.stores_backups))
+    others.any(|it| view.topology.stores_backups(it.node()))
 }
 
 /// The shard's place on a node that can archive its log and make its backups, if it has just one.

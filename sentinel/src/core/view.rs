@@ -114,6 +114,8 @@ pub struct ClusterView {
     pub backing_up: bool,
     /// See [`super::archive::Archivist::ended`].
     pub ended_logs: BTreeSet<ShardId>,
+    /// Reserves that take their places when the log is archived up to these entries.
+    pub awaited_in_archive: BTreeMap<RaftId, u64>,
     /// The last archived entry of each shard whose archiving works.
     pub archived: BTreeMap<ShardId, u64>,
     /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.

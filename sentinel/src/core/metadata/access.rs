@@ -53,8 +53,7 @@ impl Access {
     }
 
     /// Refuses a new password that is also a credential's, such as the one before a rotation: it would end with that.
-    /// For the leader to call before it proposes; entries that are in a log already must be applied as they were.
-    pub fn check(&self, change: &v1::AccessChange) -> Result<(), Rejection> {
+    pub(super) fn check(&self, change: &v1::AccessChange) -> Result<(), Rejection> {
         let Some(Step::Rotate(rotation)) = &change.step else { return Ok(()) };
         let hash = acl::hash(rotation.password.as_bytes());
         let same = self

@@ -447,3 +447,16 @@ pub struct GoOnAlone {
     #[prost(bool, tag = "4")]
     pub data_lost: bool,
 }
+
+impl Command {
+    /// Whether it can give users many more rules. A rotation adds one, and must always be possible.
+    pub fn adds_rules(&self) -> bool {
+        match self {
+            Self::ChangeUsers(change) => change.changes.iter().any(|user| !user.rules.is_empty()),
+            Self::ChangeAccess(change) => {
+                matches!(change.step, Some(v1::access_change::Step::ChangeGroup(_)))
+            }
+            _ => false,
+        }
+    }
+}

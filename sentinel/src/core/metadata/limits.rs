@@ -1,7 +1,5 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
-use std::collections::BTreeSet;
-
 pub(super) use holdfast_proto::acl::USER_LEN_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
@@ -64,17 +62,19 @@ pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
 
 /// Before the log only: earlier builds have accepted more, and must be able to come down from there.
 pub(super) fn check_rules(
-    spec: &v1::ClusterSpec,
-    changes: &[v1::UserChange],
+    before: &v1::ClusterSpec,
+    after: &v1::ClusterSpec,
 ) -> Result<(), Rejection> {
-    let count = |rules: &String| {
+    let count = |spec: &v1::ClusterSpec| {
         let weight = |word: &str| if word.starts_with('(') { RULES_PER_SELECTOR } else { 1 };
-        rules.split_ascii_whitespace().map(weight).sum::<usize>()
+        spec.users
+            .values()
+            .flat_map(|rules| rules.split_ascii_whitespace())
+            .map(weight)
+            .sum::<usize>()
     };
-    let changed: BTreeSet<&String> = changes.iter().map(|change| &change.name).collect();
-    let former: usize = changed.iter().filter_map(|name| spec.users.get(*name)).map(count).sum();
-    let new: usize = changes.iter().map(|change| count(&change.rules)).sum();
-    if new > former && spec.users.values().map(count).sum::<usize>() + new - former > RULES_MAX {
+    let rules = count(after);
+    if rules > RULES_MAX && rules > count(before) {
         return Err(Rejection::Invalid(format!(
             "all users together would have more than {RULES_MAX} rules (a selector counts as {RULES_PER_SELECTOR})"
         )));
@@ -126,8 +126,9 @@ mod tests {
         let users = (0..100).map(|number| (format!("u{number}"), rules(300))).collect();
         let mut spec = v1::ClusterSpec { users, ..Default::default() };
         let is_taken = |spec: &v1::ClusterSpec, name: &str, selectors| {
-            let (name, rules) = (name.to_owned(), rules(selectors));
-            check_rules(spec, &[v1::UserChange { name, rules, ..Default::default() }]).is_ok()
+            let mut after = spec.clone();
+            after.users.insert(name.to_owned(), rules(selectors));
+            check_rules(spec, &after).is_ok()
         };
         assert!(!is_taken(&spec, "new", 1) && is_taken(&spec, "u1", 299));
         spec.users.retain(|name, _| name.len() == 2);

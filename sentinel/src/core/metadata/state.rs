@@ -225,13 +225,16 @@ impl Metadata {
         self.last_event_id
     }
 
-    /// As [`Access::check`], for the other ways to change users and passwords.
+    /// What the leader refuses of a change of users or passwords before it proposes that. Entries that are in a log already must
+    /// be applied as they were.
     pub fn check_users(&self, command: &Command) -> Result<(), Rejection> {
-        let spec = self.topology().and_then(|topology| topology.spec.as_ref());
-        if let (Command::ChangeUsers(change), Some(spec)) = (command, spec) {
-            super::limits::check_rules(spec, &change.changes)?;
-        }
-        if self.access.former().next().is_none() {
+        let may_lock_out = if let Command::ChangeAccess(change) = command {
+            self.access.check(change)?;
+            false
+        } else {
+            self.access.former().next().is_some()
+        };
+        if !may_lock_out && !command.adds_rules() {
             return Ok(());
         }
         let mut after = self.clone();
@@ -239,7 +242,10 @@ impl Metadata {
         let _ = after.apply(&LogRecord { command: Some(command.clone()), ..LogRecord::default() });
         let specs = [self, &after].map(|it| it.topology()?.spec.as_ref());
         let [Some(before), Some(after)] = specs else { return Ok(()) };
-        self.access.check_users(before, after)
+        if command.adds_rules() {
+            super::limits::check_rules(before, after)?;
+        }
+        if may_lock_out { self.access.check_users(before, after) } else { Ok(()) }
     }
 
     /// Applies one entry of the log. A rejected command changes nothing but the clock.

@@ -17,7 +17,7 @@ pub(super) fn awaits_archive(view: &ClusterView) -> bool {
             && (!is_aborted || view.serving(shard.id()).is_some())
             && !view.ended_logs.contains(&shard.id())
     };
-    topology.nodes.iter().any(|node| node.stores_backups)
+    topology.has_store()
         && topology.settings().backup_log_interval > 0
         && topology.shards.iter().any(is_open)
 }

@@ -153,7 +153,7 @@ fn place(view: &ClusterView, count: u32) -> Result<Vec<PlacedShard>, String> {
     let placed = place_beside(&sites, &present, count, copies).ok_or_else(|| {
         format!("{copies} copies need {copies} nodes, and {} are up: start more", sites.len())
     })?;
-    let stores = |id: &NodeId| topology.nodes.iter().any(|it| it.id() == *id && it.stores_backups);
+    let stores = |id: &NodeId| topology.stores_backups(*id);
     let is_backed_up = |nodes: &Vec<NodeId>| nodes.iter().any(stores);
     if let Some(nodes) = placed.iter().find(|nodes| !is_backed_up(nodes))
         && present.iter().all(is_backed_up)
