@@ -35,6 +35,8 @@ pub const RESTART_MAX: Duration = Duration::from_secs(600);
 const QUIET_BEFORE: Duration = Duration::from_secs(60);
 /// A move waits so long for a store that is slow.
 const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(120);
+/// The same while the shard lacks a copy.
+const ARCHIVE_WAIT_SHORT: Duration = Duration::from_secs(5);
 /// A leader that looks later than this has slept: it does not know how long others were away.
 const SLEPT_AFTER: Duration = Duration::from_secs(3);
 
@@ -62,7 +64,7 @@ pub struct Copies {
     alarmed: bool,
     /// What is being done about each shard, or waited for.
     progress: BTreeMap<ShardId, String>,
-    /// For reserves: up to which entry the log is to be archived, and until when that is waited for.
+    /// For reserves: up to which entry the log is to be archived, and since when that is waited for.
     archive_waits: BTreeMap<RaftId, (u64, Duration)>,
     pub(super) learning: sites::Learning,
     pub(super) roll_calls: RollCalls,
@@ -734,8 +736,7 @@ impl Round<'_> {
         )
     }
 
-    /// A new copy has no log from before its checkpoint, so the others archive that first. While one of them is away, only
-    /// the last one that can archive waits.
+    /// A new copy has no log from before its checkpoint, so the others archive that first: any of them may go next.
     fn awaits_archive(
         &mut self,
         shard: &v1::ShardInfo,
@@ -743,19 +744,18 @@ impl Round<'_> {
         reserve: &v1::ReplicaInfo,
     ) -> bool {
         let view = self.view;
-        let is_there = |it: &v1::ReplicaInfo| view.is_live(it.node());
-        let Some(old) = places(shard).find(|it| Some(it.raft_id()) == need.instead_of()) else {
-            return false;
-        };
-        let may_wait = sites::has_store(view, shard, None)
-            && view.has_caught_up(shard, old)
-            && (places(shard).all(is_there) || sites::only_store(view, shard) == Some(old));
-        let archived = view.archived.get(&shard.id()).filter(|_| may_wait);
+        let archived =
+            view.archived.get(&shard.id()).filter(|_| sites::has_store(view, shard, None));
         let status = view.status(reserve.node(), shard.id(), reserve.raft_id());
         let (Some(archived), Some(status)) = (archived, status) else { return false };
-        let first = (status.applied_index, self.now + ARCHIVE_WAIT_MAX);
-        let (index, until) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
-        *archived < index && self.now < until
+        let old = places(shard).find(|it| Some(it.raft_id()) == need.instead_of());
+        let is_last_chance = old.is_some() && sites::only_store(view, shard) == old;
+        let may_be_long = old.is_none_or(|old| view.has_caught_up(shard, old))
+            && (is_last_chance || places(shard).all(|it| view.is_live(it.node())));
+        let first = (status.applied_index, self.now);
+        let (index, since) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
+        let patience = if may_be_long { ARCHIVE_WAIT_MAX } else { ARCHIVE_WAIT_SHORT };
+        *archived < index && self.now < since + patience
     }
 
     /// By its own word or the primary's, which the metadata may lack yet; or it is given its vote just now. It may even lead,

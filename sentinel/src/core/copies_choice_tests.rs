@@ -192,3 +192,35 @@ fn a_copy_keeps_its_place_until_what_its_heir_lacks_is_archived() {
     status_mut(&mut cluster.view, 4).applied_index = 45;
     assert!(matches!(cluster.until(11), Some((_, Command::TakePlace(_)))));
 }
+
+/// Node 4 has made its copy, and lacks entries that are not archived.
+fn with_unarchived_log(order: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = cluster(1);
+    topology_mut(&mut cluster.view).nodes.iter_mut().for_each(|node| node.stores_backups = true);
+    order(&mut cluster);
+    let (_, begun) = cluster.until(1).unwrap();
+    cluster.apply(begun).unwrap();
+    cluster.catches_up(4);
+    status_mut(&mut cluster.view, 4).applied_index = 40;
+    cluster.view.archived.insert(ShardId(SHARD), 39);
+    cluster
+}
+
+#[test]
+fn a_further_copy_votes_when_what_it_lacks_is_archived() {
+    let mut cluster = with_unarchived_log(|cluster| {
+        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 5;
+    });
+    assert_eq!(cluster.until(60), None);
+    cluster.view.archived.insert(ShardId(SHARD), 40);
+    assert!(matches!(cluster.until(61), Some((_, Command::TakePlace(_)))));
+}
+
+#[test]
+fn a_shard_that_lacks_a_copy_waits_for_the_archive_only_shortly() {
+    let mut cluster = with_unarchived_log(|cluster| cluster.duty(3, NodeDuty::Drained));
+    cluster.down(3);
+    assert_eq!(cluster.until(4), None);
+    assert_eq!(cluster.copies.awaited_in_archive().into_values().collect::<Vec<_>>(), [40]);
+    assert!(matches!(cluster.until(8), Some((_, Command::TakePlace(_)))));
+}
