@@ -135,6 +135,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         process_id: std::process::id(),
         latest_moment: Default::default(),
         excess: Default::default(),
+        parsed_users: Default::default(),
         registered: Default::default(),
     };
     let (outbox, inbox) = mpsc::unbounded_channel();

@@ -164,6 +164,7 @@ impl World {
                 process_id: 1,
                 latest_moment: Default::default(),
                 excess: Default::default(),
+                parsed_users: Default::default(),
                 registered: Default::default(),
             };
             let topology = Arc::clone(&topology);

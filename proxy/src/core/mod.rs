@@ -26,6 +26,7 @@ mod tests;
 mod upstream;
 
 pub use clients::Excess;
+pub use commands::ParsedUsers;
 pub use commands::Registered;
 pub use commands::{Change, ChangeError, Redirected};
 pub(crate) use commands::{SILENCE, only_reads};
@@ -125,6 +126,8 @@ pub struct CoreConfig {
     pub latest_moment: LatestMoment,
     /// Likewise.
     pub excess: Excess,
+    /// Likewise.
+    pub parsed_users: ParsedUsers,
     /// Likewise.
     pub registered: Registered,
 }
@@ -259,7 +262,7 @@ impl WorkerCore {
             local_work: 0,
             tracking: TrackingTable::default(),
             monitors: Monitors::default(),
-            users: Users::new(&config.secret),
+            users: Users::new(&config.secret, config.parsed_users.clone()),
             refusals: RefusalLog::default(),
             passwords_generated: 0,
             latency_monitor: LatencyMonitor::default(),

@@ -44,6 +44,7 @@ pub(crate) use slow::SlowRequests;
 pub(crate) use snapshot_read::SnapshotRead;
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
+pub use users::ParsedUsers;
 pub(crate) use users::{Account, RefusalLog, Users};
 pub(crate) use watch::Unguarded;
 

@@ -13,10 +13,10 @@ use holdfast_proto::frame::UnblockReason;
 use holdfast_proto::frame::push;
 use holdfast_proto::internal;
 use holdfast_proto::resp::{RawRequest, parse_array};
-use holdfast_proto::text;
+use holdfast_proto::{text, v1};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The user of a client that has not named one.
 pub(crate) const DEFAULT_USER: &str = "default";
@@ -59,25 +59,27 @@ impl Budget {
     }
 }
 
-/// A user by name.
+/// A user by name. Each worker has its own, whose count of references changes often; what is large in it they share.
+#[derive(Clone)]
 pub(crate) struct Account {
     pub(crate) name: String,
-    pub(crate) user: User,
+    pub(crate) user: Arc<User>,
     /// May do everything: nothing needs to be checked.
     pub(crate) unrestricted: bool,
     /// What goes with the user's scripts, for the shard to check their commands.
-    permissions: String,
+    permissions: Arc<str>,
     /// Of its patterns for keys and channels.
     pattern_bytes: usize,
 }
 
 impl Account {
-    fn new(name: &str, user: User) -> Arc<Self> {
+    fn new(name: &str, user: User) -> Self {
         let unrestricted = user.is_unrestricted();
         let permissions = user.permissions();
         let patterns = permissions.split(' ').filter(|rule| rule.contains(['~', '&']));
         let pattern_bytes = patterns.map(str::len).sum();
-        Arc::new(Self { name: name.to_owned(), user, unrestricted, permissions, pattern_bytes })
+        let (user, permissions) = (Arc::new(user), permissions.into());
+        Self { name: name.to_owned(), user, unrestricted, permissions, pattern_bytes }
     }
 
     /// By the worst case of matching, in which each byte of a name meets each of all patterns.
@@ -137,23 +139,60 @@ impl Account {
     }
 }
 
+/// Users as they were parsed from these rules, for all workers of a proxy: that takes up to 35 times their text.
+#[derive(Clone, Default)]
+pub struct ParsedUsers(Arc<Mutex<BTreeMap<String, Account>>>);
+
+impl std::fmt::Debug for ParsedUsers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The rules have hashes of passwords.
+        f.debug_struct("ParsedUsers").finish_non_exhaustive()
+    }
+}
+
+impl ParsedUsers {
+    /// Other workers wait meanwhile: they would be parsing the same.
+    fn account(&self, name: &str, rules: &str) -> Account {
+        let mut parsed = self.lock();
+        let known = parsed.entry(rules.to_owned()).or_insert_with(|| {
+            let user = User::parse(rules).unwrap_or_else(|error| {
+                // Rules of a newer version: rather nothing than too much.
+                tracing::error!(user = %name, %error, "the rules of a user make no sense");
+                User::default()
+            });
+            Account::new("", user)
+        });
+        Account { name: name.to_owned(), ..known.clone() }
+    }
+
+    fn forget_unused(&self) {
+        self.lock().retain(|_, account| Arc::strong_count(&account.user) > 1);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Account>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// All users, by name.
 pub(crate) struct Users {
     accounts: BTreeMap<String, Arc<Account>>,
     internal: Arc<Account>,
     /// What the accounts were made from.
-    source: (String, BTreeMap<String, String>),
+    source: Arc<v1::Topology>,
+    parsed: ParsedUsers,
 }
 
 impl Users {
     /// `secret`: the cluster's.
-    pub(crate) fn new(secret: &[u8]) -> Self {
-        let default = Account::new(DEFAULT_USER, User::with_password(""));
+    pub(crate) fn new(secret: &[u8], parsed: ParsedUsers) -> Self {
+        let default = Arc::new(Account::new(DEFAULT_USER, User::with_password("")));
         let internal = User::with_password(&internal::token(secret));
         Self {
             accounts: BTreeMap::from([(DEFAULT_USER.to_owned(), default)]),
-            internal: Account::new(internal::USER, internal),
-            source: Default::default(),
+            internal: Arc::new(Account::new(internal::USER, internal)),
+            source: Arc::default(),
+            parsed,
         }
     }
 
@@ -175,36 +214,27 @@ impl Users {
 
     /// The rules as the metadata has them; empty when it has none for this name.
     pub(crate) fn stored_rules(&self, name: &str) -> &str {
-        self.source.1.get(name).map_or("", String::as_str)
+        self.source.spec.as_ref().and_then(|spec| spec.users.get(name)).map_or("", String::as_str)
     }
 
     /// Takes over what the metadata says; false when it is nothing new.
-    fn update(&mut self, password: &str, rules: BTreeMap<String, String>) -> bool {
-        if self.source.0 == password && self.source.1 == rules {
+    fn update(&mut self, topology: &Arc<v1::Topology>) -> bool {
+        let former_source = std::mem::replace(&mut self.source, Arc::clone(topology));
+        let none = v1::ClusterSpec::default();
+        let [before, spec] = [&former_source, topology].map(|it| it.spec.as_ref().unwrap_or(&none));
+        if before.password == spec.password && before.users == spec.users {
             return false;
         }
         let mut former = std::mem::take(&mut self.accounts);
-        let default = Account::new(DEFAULT_USER, User::with_password(password));
-        self.accounts.insert(DEFAULT_USER.to_owned(), default);
-        for (name, rules) in &rules {
-            if let Some(account) =
-                former.remove(name).filter(|_| self.source.1.get(name) == Some(rules))
-            {
-                self.accounts.insert(name.clone(), account);
-                continue;
-            }
-            match User::parse(rules) {
-                Ok(user) => {
-                    self.accounts.insert(name.clone(), Account::new(name, user));
-                }
-                // Rules of a newer version: rather nothing than too much.
-                Err(error) => {
-                    tracing::error!(user = %name, %error, "the rules of a user make no sense");
-                    self.accounts.insert(name.clone(), Account::new(name, User::default()));
-                }
-            }
+        let default = Account::new(DEFAULT_USER, User::with_password(&spec.password));
+        self.accounts.insert(DEFAULT_USER.to_owned(), Arc::new(default));
+        for (name, rules) in &spec.users {
+            let same = former.remove(name).filter(|_| before.users.get(name) == Some(rules));
+            let account = same.unwrap_or_else(|| Arc::new(self.parsed.account(name, rules)));
+            self.accounts.insert(name.clone(), account);
         }
-        self.source = (password.to_owned(), rules);
+        drop(former);
+        self.parsed.forget_unused();
         true
     }
 }
@@ -288,12 +318,7 @@ impl WorkerCore {
     /// Takes over the users of newer metadata. Connections of deleted users are closed, and those that
     /// are subscribed to what they may not hear any more; the others go on under the new rules.
     pub(crate) fn take_users(&mut self) {
-        let spec = self.topology.spec.as_ref();
-        let rules = spec.map_or_else(BTreeMap::new, |spec| {
-            spec.users.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect()
-        });
-        let password = spec.map_or("", |spec| &spec.password).to_owned();
-        if !self.users.update(&password, rules) {
+        if !self.users.update(&self.topology) {
             return;
         }
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
@@ -539,5 +564,30 @@ impl WorkerCore {
         }
         password.truncate(digits);
         password
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_share_what_they_parse_for_as_long_as_one_needs_it() {
+        let with = |rules: &str| {
+            let users = [("joe".to_owned(), rules.to_owned())].into();
+            let spec = Some(v1::ClusterSpec { users, ..Default::default() });
+            Arc::new(v1::Topology { spec, ..Default::default() })
+        };
+        let parsed = ParsedUsers::default();
+        let mut workers = [(); 2].map(|()| Users::new(b"secret", parsed.clone()));
+        for (rules, kept) in [("on +get", [1, 1]), ("on +set", [2, 1])] {
+            for (users, kept) in workers.iter_mut().zip(kept) {
+                assert!(users.update(&with(rules)) && !users.update(&with(rules)));
+                assert_eq!(parsed.lock().len(), kept);
+            }
+            let [first, second] = workers.each_ref().map(|users| users.get("joe").unwrap());
+            assert!(Arc::ptr_eq(&first.user, &second.user));
+            assert_eq!((&*first.name, &*first.user), ("joe", &User::parse(rules).unwrap()));
+        }
     }
 }

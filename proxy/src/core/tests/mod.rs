@@ -148,6 +148,7 @@ impl World {
             process_id: 1,
             latest_moment: Default::default(),
             excess: Default::default(),
+            parsed_users: Default::default(),
             registered: Default::default(),
         };
         let now = Now { monotonic: Duration::from_secs(1), unix_us: 1 };

@@ -22,7 +22,7 @@ pub(super) const USERS_MAX: usize = 10_000;
 /// Users and settings together, bytes: tens of thousands of usual users. With more, whoever starts could not
 /// get them over a slow network before it gives up.
 pub(super) const SPEC_LEN_MAX: usize = 8 << 20;
-/// Rules of all users together; a selector counts as [`RULES_PER_SELECTOR`]. Each worker of each proxy holds them parsed, which takes
+/// Rules of all users together; a selector counts as [`RULES_PER_SELECTOR`]. Each proxy holds them parsed, which takes
 /// up to 35 times their text.
 const RULES_MAX: usize = 400_000;
 const RULES_PER_SELECTOR: usize = 16;

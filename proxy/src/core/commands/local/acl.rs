@@ -116,7 +116,7 @@ fn changed_user(core: &mut WorkerCore, request: &RawRequest) -> Result<Option<Us
     let rules = merge_selectors(&words).map_err(|first| {
         format!("ERR Unmatched parenthesis in acl selector starting at '{first}'.")
     })?;
-    let present = core.users.get(&name).map(|account| account.user.clone());
+    let present = core.users.get(&name).map(|account| acl::User::clone(&account.user));
     let known = present.is_some();
     let mut user = present.unwrap_or_default();
     if !known && core.settings.acl_pubsub_default == NewUsersChannels::All {
