@@ -53,8 +53,7 @@ pub(super) async fn admit(
     let changes = !request.method().is_safe();
     let answer = next.run(request).await;
     if changes && answer.status().is_success() {
-        // So that the caller's next request sees the change. It is made even if this fails.
-        let _ = desk.catch_up().await;
+        desk.settle().await;
     }
     answer
 }

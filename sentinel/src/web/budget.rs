@@ -1,4 +1,4 @@
-//! What reading may take of a sentinel's memory, which is small: answers are of megabytes if users, events or the slow log are.
+//! What requests may take of a sentinel's memory, which is small: answers are of megabytes if users, events or the slow log are.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::answer::{Answer, Problem};
 
 /// Of answers that are being made, for each kind: some wait for processes that hang.
-const READS_MAX: usize = 4;
+const AT_ONCE_MAX: usize = 4;
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 /// Of long answers that their askers have not taken yet.
 const UNSENT_BYTES_MAX: usize = 32 << 20;
@@ -23,14 +23,14 @@ const UNSENT_BYTES_MAX: usize = 32 << 20;
 const SHORT_BYTES: u64 = 64 << 10;
 
 pub(super) struct Budget {
-    /// By the first word of the path. Only requests that have found a route come here.
-    reads: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    /// By whether they only read, and the first word of the path. Only requests that have found a route come here.
+    turns: Mutex<BTreeMap<(bool, String), Arc<Semaphore>>>,
     unsent: Arc<Semaphore>,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { reads: Mutex::default(), unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)) }
+        Self { turns: Mutex::default(), unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)) }
     }
 }
 
@@ -46,25 +46,24 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-/// Changes pass: their answers are short, and no reader may hold them up.
+/// No reader may hold a change up, and the answer to one that is made is never refused.
 pub(super) async fn keep(
     State(budget): State<Arc<Budget>>,
     request: Request,
     next: Next,
 ) -> Answer {
-    if !request.method().is_safe() {
-        return Ok(next.run(request).await);
-    }
-    let _turn = budget.turn(request.uri().path()).await?;
-    budget.count(next.run(request).await).await
+    let only_reads = request.method().is_safe();
+    let _turn = budget.turn(only_reads, request.uri().path()).await?;
+    let answer = next.run(request).await;
+    if only_reads { budget.count(answer).await } else { Ok(answer) }
 }
 
 impl Budget {
-    async fn turn(&self, path: &str) -> Result<OwnedSemaphorePermit, Problem> {
-        let kind = path.split('/').nth(1).unwrap_or_default().to_owned();
+    async fn turn(&self, only_reads: bool, path: &str) -> Result<OwnedSemaphorePermit, Problem> {
+        let kind = (only_reads, path.split('/').nth(1).unwrap_or_default().to_owned());
         let turns = {
-            let mut reads = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(reads.entry(kind).or_insert_with(|| Arc::new(Semaphore::new(READS_MAX))))
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(turns.entry(kind).or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE_MAX))))
         };
         let turn = timeout(TURN_WITHIN, turns.acquire_owned()).await.ok().and_then(Result::ok);
         turn.ok_or_else(|| Problem::unavailable("too many ask for this at once: ask again"))
@@ -92,15 +91,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn reads_wait_only_for_their_own_kind() {
+    async fn requests_wait_only_for_their_own_kind() {
         let (budget, mut turns) = (Budget::default(), Vec::new());
-        for number in 0..READS_MAX {
-            turns.push(budget.turn(&format!("/jobs/{number}")).await.unwrap());
+        for number in 0..AT_ONCE_MAX {
+            turns.push(budget.turn(true, &format!("/jobs/{number}")).await.unwrap());
         }
-        assert!(timeout(Duration::from_millis(10), budget.turn("/jobs")).await.is_err());
-        assert!(budget.turn("/status").await.is_ok());
+        assert!(timeout(Duration::from_millis(10), budget.turn(true, "/jobs")).await.is_err());
+        assert!(budget.turn(true, "/status").await.is_ok());
+        assert!(budget.turn(false, "/jobs").await.is_ok());
         turns.pop();
-        assert!(budget.turn("/jobs").await.is_ok());
+        assert!(budget.turn(true, "/jobs").await.is_ok());
     }
 
     #[tokio::test]

@@ -49,6 +49,8 @@ pub(crate) struct Desk {
     /// For everything else.
     sentinels: SentinelClient,
     history: Mutex<History>,
+    /// Held while the status is fetched after a change: that has all users in it.
+    settling: tokio::sync::Mutex<()>,
     /// Opens the proxies' admin ports.
     token: String,
     mtls: Mtls,
@@ -65,6 +67,13 @@ impl Desk {
         let version = status.topology.as_ref().map_or(0, |topology| topology.version);
         self.applied(|topology| topology.version >= version).await?;
         Ok(status)
+    }
+
+    /// After a change, so that its caller's next request sees it. It is made even if this fails.
+    async fn settle(&self) {
+        if let Ok(_turn) = tokio::time::timeout(CATCH_UP_MAX, self.settling.lock()).await {
+            let _ = self.catch_up().await;
+        }
     }
 
     /// This sentinel's metadata, once they have a change that the leader has made.
@@ -111,6 +120,7 @@ pub(crate) fn start(
         mtls: mtls.clone(),
         group,
         history: Mutex::default(),
+        settling: tokio::sync::Mutex::default(),
         token: internal::token(secret),
         cookie: format!("holdfast-{}", &to_hex(&config.cluster_id.0)[..8]),
         tls: tls.is_some(),

@@ -52,8 +52,12 @@ impl Access {
         over.then_some(v1::AccessChange { step: Some(Step::ExpireMs(now_ms)) })
     }
 
-    /// Refuses a new password that is also a credential's, such as the one before a rotation: it would end with that.
+    /// Refuses a group that is too much, and a new password that is also a credential's, such as the one before a rotation: it
+    /// would end with that.
     pub(super) fn check(&self, change: &v1::AccessChange) -> Result<(), Rejection> {
+        if let Some(Step::ChangeGroup(change)) = &change.step {
+            return groups::check(&self.groups, change).map_err(invalid);
+        }
         let Some(Step::Rotate(rotation)) = &change.step else { return Ok(()) };
         let hash = acl::hash(rotation.password.as_bytes());
         let same = self

@@ -7,7 +7,7 @@ use holdfast_proto::acl::{User, count_rules};
 use holdfast_proto::v1::{ClusterSpec, GroupChange, UserGroup};
 
 use super::access::permit;
-use super::limits::{USER_LEN_MAX, USERS_MAX};
+use super::limits::{SPEC_LEN_MAX, USER_LEN_MAX, USERS_MAX};
 
 /// With the longest rules that is 4 MiB of metadata.
 const GROUPS_MAX: usize = 256;
@@ -15,6 +15,23 @@ const RULES_LEN_MAX: usize = 16 * 1024;
 const _: () = assert!(RULES_LEN_MAX <= USER_LEN_MAX);
 /// Of all members together: a change writes each anew, and meanwhile the sentinels do nothing else.
 const MEMBERS_RULES_MAX: usize = 16 * 1024;
+
+/// Refuses what would take seconds or much memory before [`change`] finds it too long. Before the log only: what is in
+/// one must be applied as it was.
+pub(super) fn check(groups: &[UserGroup], change: &GroupChange) -> Result<(), String> {
+    let mut members: BTreeSet<&String> = change.add.iter().collect();
+    if let Some(user) = change.remove.iter().find(|user| members.contains(user)) {
+        return Err(format!("'{user}' cannot be both added and removed"));
+    }
+    let group = groups.iter().find(|group| group.name == change.name);
+    members.extend(group.iter().flat_map(|group| &group.users));
+    let rules = change.rules.as_ref().or_else(|| group.map(|group| &group.rules));
+    let bytes = members.len().saturating_sub(change.remove.len()) * rules.map_or(0, String::len);
+    if bytes > SPEC_LEN_MAX {
+        return Err(format!("the members' rules would take more than {SPEC_LEN_MAX} bytes"));
+    }
+    Ok(())
+}
 
 /// Says what was done, or why not. An error may leave a part of the change: the caller works on copies.
 pub(super) fn change(
@@ -110,5 +127,18 @@ mod tests {
         assert!(outcome(2000, 1).unwrap_err().contains("at most 1024 rules"));
         assert!(outcome(500, 9000).unwrap_err().contains("rules together"));
         assert!(outcome(5, 1000).is_ok());
+    }
+
+    #[test]
+    fn members_count_by_their_bytes_and_cannot_hide_as_removed() {
+        let users: Vec<String> = (0..5000).map(|number| format!("u{number}")).collect();
+        let groups = [UserGroup { name: "g".to_owned(), users: users.clone(), rules: "~a".into() }];
+        let is_taken = |rule_bytes: usize, add: usize, remove: usize| {
+            let rules = Some("~".repeat(rule_bytes));
+            let (add, remove) = (users[..add].to_vec(), users[..remove].to_vec());
+            check(&groups, &GroupChange { name: "g".to_owned(), rules, add, remove }).is_ok()
+        };
+        assert!(is_taken(10, 5000, 0) && !is_taken(10, 5000, 5000));
+        assert!(!is_taken(16_000, 0, 0) && is_taken(16_000, 0, 4900));
     }
 }
