@@ -6,7 +6,7 @@
 use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
 use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_proto::migration::SlotSet;
 use holdfast_proto::placement::{self, Placement};
@@ -220,6 +220,14 @@ async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
     Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
 }
 
+/// A client may have made anything of the key.
+async fn read_mark_if_string(target: &Target) -> anyhow::Result<Option<String>> {
+    match read_mark(target).await {
+        Err(error) if format!("{error:#}").contains(": WRONGTYPE ") => Ok(None),
+        mark => mark,
+    }
+}
+
 fn mark_text(what: &str, setbacks: &Setbacks) -> String {
     format!("{what}{BY}{}{AFTER}{}", claim::new_owner(), setbacks.0)
 }
@@ -251,6 +259,17 @@ fn refuse_if_ended(mark: Option<&str>, present: &Setbacks) -> anyhow::Result<()>
          clients have deleted. If not: FLUSHALL, and begin anew",
         what_fills(mark)
     )
+}
+
+/// Fails for a mark other than the `known` one: nothing has stopped the process that set it. Spaces are what fences add.
+fn refuse_if_begun(known: Option<&str>, present: Option<&str>) -> anyhow::Result<()> {
+    let [known, present] = [known, present].map(|mark| mark.unwrap_or_default().trim_end());
+    ensure!(
+        present.is_empty() || present == known,
+        "another command has begun to fill the cluster meanwhile ({}), and is left to it",
+        what_fills(present)
+    );
+    Ok(())
 }
 
 /// False if it has a part of the same thing; an error if it has anything else.
@@ -288,8 +307,7 @@ impl<'a> Mark<'a> {
         // Now: nothing is to fail between the emptying and the mark.
         let present = setbacks(cluster).await?;
         let text = mark_text(what, &present);
-        // A client may have made anything of the key.
-        let found = read_mark(target).await.unwrap_or_default();
+        let found = read_mark_if_string(target).await?;
         refuse_if_ended(found.as_deref(), &present)?;
         let earlier =
             found.as_ref().and_then(|mark| Some(mark.rsplit_once(IN_PLACE_OF)?.1.trim_end()));
@@ -311,6 +329,7 @@ impl<'a> Mark<'a> {
             prepare.await
         })
         .await?;
+        refuse_if_begun(found.as_deref(), read_mark_if_string(target).await?.as_deref())?;
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
             // The last attempt has left no room to change its mark, so the cluster is emptied twice.
             target.call(&["FLUSHALL"]).await?;
@@ -325,15 +344,25 @@ impl<'a> Mark<'a> {
         }
         let backup = earlier.map_or(backup, str::to_owned);
         target.call(&["FLUSHALL"]).await?;
-        Ok((Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false).await?, backup))
+        let mark = Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false).await;
+        let emptied = || format!("the cluster was emptied; what it had is in backup {backup}");
+        Ok((mark.with_context(emptied)?, backup))
     }
 
     async fn set(target: &'a Target, text: String, takes_over: bool) -> anyhow::Result<Self> {
         let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
-        match target.call(&["SET", MARK, &text]).await {
+        let set = ["SET", MARK, &text, "NX", "GET"];
+        let former = match target.call(if takes_over { &set[..3] } else { &set }).await {
             Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
-            set => set?,
+            former => former?,
         };
+        if !takes_over {
+            // It is our own if the call was repeated.
+            refuse_if_begun(
+                Some(&text),
+                former.as_bytes().map(String::from_utf8_lossy).as_deref(),
+            )?;
+        }
         Ok(Self { target, claim, taken: takes_over.then(Instant::now) })
     }
 
@@ -351,6 +380,21 @@ impl<'a> Mark<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mark_that_has_come_meanwhile_is_respected() {
+        let [one, other] = [(); 2].map(|()| mark_text("backup", &Setbacks::default()));
+        let fenced = format!("{one}  ");
+        for (known, present, goes_on) in [
+            (None, None, true),
+            (Some(&*one), None, true),
+            (Some(&one), Some(&*fenced), true),
+            (Some(&one), Some(&other), false),
+            (None, Some(&other), false),
+        ] {
+            assert_eq!(refuse_if_begun(known, present).is_ok(), goes_on, "{known:?} {present:?}");
+        }
+    }
 
     #[test]
     fn a_mark_is_not_trusted_after_a_setback_or_the_removal_of_a_shard() {
