@@ -55,6 +55,8 @@ struct Progress {
     more: bool,
     /// It was asked when the shard was about to be removed.
     is_last: bool,
+    /// The highest Raft id among its voters when it was asked.
+    newest_voter: u64,
     archived: (u64, u64),
     /// Unix time in ms up to which the archive is complete; 0: not known.
     until_ms: u64,
@@ -138,7 +140,12 @@ impl Archivist {
         let awaited =
             shard.replicas.iter().filter_map(|it| view.awaited_in_archive.get(&it.raft_id()));
         let is_awaited = awaited.max().is_some_and(|index| progress.archived.0 < *index);
+        // It has no log from before its checkpoint, and the machines of the others may be the next to be replaced.
+        let voters = shard.replicas.iter().filter(|it| it.role() == v1::ReplicaRole::Voter);
+        let newest_voter = voters.map(|it| it.raft_id).max().unwrap_or_default();
+        let has_new_voter = progress.begun.is_some() && newest_voter > progress.newest_voter;
         let is_wanted = is_time
+            || has_new_voter
             || ends != progress.is_last
             || enough
             || is_awaited
@@ -163,7 +170,10 @@ impl Archivist {
             Some(last) if progress.node != primary || progress.failures > 0 => last,
             _ => 0,
         };
-        progress.node = *nodes.get(place)?;
+        let oldest = shard.replicas.iter().filter(|it| nodes.contains(&it.node()));
+        let oldest = oldest.min_by_key(|it| it.raft_id).filter(|_| has_new_voter);
+        progress.node = oldest.map_or(*nodes.get(place)?, v1::ReplicaInfo::node);
+        progress.newest_voter = newest_voter;
         (progress.asked, progress.is_last) = (true, ends);
         progress.begun = Some(now);
         progress.bytes = log_bytes(view, progress.node, shard.id());
@@ -347,6 +357,22 @@ mod tests {
         view.awaited_in_archive.insert(view.topology.shards[0].replicas[1].raft_id(), 40);
         let second = only(archivist.step(ms(3), MINUTE, &view));
         assert_eq!(second.node, NodeId(3));
+        archivist.answered(ms(4), 7, &second, Ok(reply(40)));
+        assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
+    }
+
+    #[test]
+    fn the_oldest_copy_archives_at_once_when_a_new_one_votes() {
+        let (mut view, mut archivist) = (view(), Archivist::default());
+        let first = only(archivist.step(ms(0), MINUTE, &view));
+        archivist.answered(ms(1), 7, &first, Ok(reply(30)));
+        let emptied = &mut topology_mut(&mut view).shards[0].replicas[1];
+        (emptied.raft_id, emptied.role) = (99, v1::ReplicaRole::Learner.into());
+        status_mut(&mut view, 2).raft_id = 99;
+        assert_eq!(archivist.step(ms(2), MINUTE, &view), []);
+        topology_mut(&mut view).shards[0].replicas[1].role = v1::ReplicaRole::Voter.into();
+        let second = only(archivist.step(ms(3), MINUTE, &view));
+        assert_eq!((first.node, second.node), (NodeId(2), NodeId(1)));
         archivist.answered(ms(4), 7, &second, Ok(reply(40)));
         assert_eq!(archivist.step(ms(5), MINUTE, &view), []);
     }

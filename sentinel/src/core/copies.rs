@@ -749,9 +749,9 @@ impl Round<'_> {
         let status = view.status(reserve.node(), shard.id(), reserve.raft_id());
         let (Some(archived), Some(status)) = (archived, status) else { return false };
         let old = places(shard).find(|it| Some(it.raft_id()) == need.instead_of());
-        let is_last_chance = old.is_some() && sites::only_store(view, shard) == old;
-        let may_be_long = old.is_none_or(|old| view.has_caught_up(shard, old))
-            && (is_last_chance || places(shard).all(|it| view.is_live(it.node())));
+        let is_there = |it: &v1::ReplicaInfo| view.has_caught_up(shard, it);
+        let is_last_chance = old.is_some_and(is_there) && sites::only_store(view, shard) == old;
+        let may_be_long = is_last_chance || places(shard).all(is_there);
         let first = (status.applied_index, self.now);
         let (index, since) = *self.archive_waits.entry(reserve.raft_id()).or_insert(first);
         let patience = if may_be_long { ARCHIVE_WAIT_MAX } else { ARCHIVE_WAIT_SHORT };
