@@ -20,12 +20,25 @@ const ATTEMPTS_MAX: u32 = 10;
 
 /// Changes under way for one worker. They go on when their clients have left, and others wait behind them.
 const UNDER_WAY_MAX: usize = 256;
+/// Of those together, unless it is only one. A short ACL DELUSER carries all rules of its users.
+const UNDER_WAY_BYTES_MAX: usize = 8 << 20;
 
 /// What is to be changed, all of it or nothing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     Settings(BTreeMap<String, String>),
     Users(Vec<v1::UserChange>),
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Settings(all) => all.iter().map(|(name, value)| name.len() + value.len()).sum(),
+            Self::Users(all) => {
+                all.iter().map(|it| it.name.len() + it.expected.len() + it.rules.len()).sum()
+            }
+        }
+    }
 }
 
 /// Why the sentinels did not make a change.
@@ -58,6 +71,8 @@ pub(crate) struct Proposal {
     /// The command, to be run again when its change was based on old metadata.
     request: RawRequest,
     attempts: u32,
+    /// Of its change.
+    bytes: usize,
     /// Answered from this version of the metadata on, or after this time.
     arrived: Option<(u64, u64)>,
     /// The reply in RESP once it is made.
@@ -81,7 +96,10 @@ impl WorkerCore {
         answer: Vec<u8>,
         out: &mut BytesMut,
     ) {
-        if self.proposals.len() >= UNDER_WAY_MAX {
+        let bytes = change.bytes();
+        let others: usize = self.proposals.iter().map(|(_, proposal)| proposal.bytes).sum();
+        let is_too_long = others > 0 && others + bytes > UNDER_WAY_BYTES_MAX;
+        if self.proposals.len() >= UNDER_WAY_MAX || is_too_long {
             return encode::error(out, "ERR too many changes are under way; try again");
         }
         let Some(client) = self.clients.get_mut(index) else { return };
@@ -98,6 +116,7 @@ impl WorkerCore {
             place,
             request: request.clone(),
             attempts: 1,
+            bytes,
             arrived: None,
             answer,
         };

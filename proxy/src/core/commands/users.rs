@@ -233,8 +233,6 @@ impl Users {
             let account = same.unwrap_or_else(|| Arc::new(self.parsed.account(name, rules)));
             self.accounts.insert(name.clone(), account);
         }
-        drop(former);
-        self.parsed.forget_unused();
         true
     }
 }
@@ -318,9 +316,14 @@ impl WorkerCore {
     /// Takes over the users of newer metadata. Connections of deleted users are closed, and those that
     /// are subscribed to what they may not hear any more; the others go on under the new rules.
     pub(crate) fn take_users(&mut self) {
-        if !self.users.update(&self.topology) {
-            return;
+        if self.users.update(&self.topology) {
+            self.recheck_clients();
         }
+        // Also if nothing is new: dismissed clients hold theirs until they are closed.
+        self.users.parsed.forget_unused();
+    }
+
+    fn recheck_clients(&mut self) {
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
         let mut budget =
@@ -583,6 +586,7 @@ mod tests {
         for (rules, kept) in [("on +get", [1, 1]), ("on +set", [2, 1])] {
             for (users, kept) in workers.iter_mut().zip(kept) {
                 assert!(users.update(&with(rules)) && !users.update(&with(rules)));
+                parsed.forget_unused();
                 assert_eq!(parsed.lock().len(), kept);
             }
             let [first, second] = workers.each_ref().map(|users| users.get("joe").unwrap());

@@ -443,3 +443,17 @@ fn the_log_is_bounded_in_bytes_however_many_entries_it_may_have() {
     }
     assert!((800..1100).contains(&world.core.refusals.entries.len()));
 }
+
+#[test]
+fn changes_under_way_count_by_the_rules_that_they_carry() {
+    let rules = format!("on ~{}", "k".repeat(60_000));
+    let names: Vec<String> = (0..50).map(|number| format!("u{number}")).collect();
+    let users: Vec<_> = names.iter().map(|name| (name.as_str(), rules.as_str())).collect();
+    let mut world = World::with(with_users(&users));
+    let delete = format!("ACL DELUSER {}", names.join(" "));
+    let refused = [&*delete, &delete, &delete, "ACL SETUSER joe on"].map(|command| {
+        let client = world.client();
+        ask(&mut world, client, command).contains("too many changes")
+    });
+    assert_eq!(refused, [false, false, true, false]);
+}
