@@ -77,13 +77,21 @@ impl<T: DeserializeOwned + Send, S: Sync, const BYTES_MAX: usize> FromRequest<S>
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let body: body::Body = request.into_body();
-        let body = timeout(BODY_TIMEOUT, to_bytes(body, BYTES_MAX)).await;
-        let body = body.map_err(|_| Problem::bad("the body does not come"))?;
-        let body =
-            body.map_err(|_| Problem::bad(format!("the body is longer than {BYTES_MAX} bytes")))?;
+        let body = read(request.into_body(), BYTES_MAX).await?;
         serde_json::from_slice(&body).map(Self).map_err(|error| Problem::bad(error.to_string()))
     }
+}
+
+/// The request, once all of its body is here.
+pub(super) async fn arrived(request: Request) -> Result<Request, Problem> {
+    let (head, body) = request.into_parts();
+    Ok(Request::from_parts(head, read(body, BODY_BYTES_MAX).await?.into()))
+}
+
+async fn read(body: body::Body, bytes_max: usize) -> Result<body::Bytes, Problem> {
+    let body = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
+    let body = body.map_err(|_| Problem::bad("the body does not come"))?;
+    body.map_err(|_| Problem::bad(format!("the body is longer than {bytes_max} bytes")))
 }
 
 pub(super) async fn unknown() -> Problem {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::answer::{Answer, Problem};
+use super::answer::{Answer, Problem, arrived};
 
 /// Of answers that are being made, for each kind: some wait for processes that hang.
 const AT_ONCE_MAX: usize = 4;
@@ -53,6 +53,8 @@ pub(super) async fn keep(
     next: Next,
 ) -> Answer {
     let only_reads = request.method().is_safe();
+    // A slow sender is not to hold a turn.
+    let request = if only_reads { request } else { arrived(request).await? };
     let _turn = budget.turn(only_reads, request.uri().path()).await?;
     let answer = next.run(request).await;
     if only_reads { budget.count(answer).await } else { Ok(answer) }

@@ -8,7 +8,7 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
-use super::limits::{CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX};
+use super::limits::{CREDENTIAL_USER_LEN_MAX, CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX};
 use super::state::date_and_time;
 use super::{Rejection, groups};
 
@@ -52,13 +52,21 @@ impl Access {
         over.then_some(v1::AccessChange { step: Some(Step::ExpireMs(now_ms)) })
     }
 
-    /// Refuses a group that is too much, and a new password that is also a credential's, such as the one before a rotation: it
-    /// would end with that.
+    /// What is refused before the log only.
     pub(super) fn check(&self, change: &v1::AccessChange) -> Result<(), Rejection> {
-        if let Some(Step::ChangeGroup(change)) = &change.step {
-            return groups::check(&self.groups, change).map_err(invalid);
+        match &change.step {
+            Some(Step::ChangeGroup(change)) => groups::check(&self.groups, change).map_err(invalid),
+            Some(Step::CreateCredential(credential)) => check_holder(&credential.user),
+            Some(Step::Rotate(rotation)) => self.check_rotation(rotation),
+            _ => Ok(()),
         }
-        let Some(Step::Rotate(rotation)) = &change.step else { return Ok(()) };
+    }
+
+    /// Refuses a new password that is also a credential's, such as the one before a rotation: it would end with that.
+    fn check_rotation(&self, rotation: &v1::PasswordRotation) -> Result<(), Rejection> {
+        if rotation.keep_until_ms != 0 {
+            check_holder(&rotation.user)?;
+        }
         let hash = acl::hash(rotation.password.as_bytes());
         let same = self
             .credentials
@@ -290,6 +298,15 @@ impl Access {
             }
         }
     }
+}
+
+fn check_holder(user: &str) -> Result<(), Rejection> {
+    if user.len() > CREDENTIAL_USER_LEN_MAX {
+        return Err(invalid(format!(
+            "only a user whose name has at most {CREDENTIAL_USER_LEN_MAX} bytes can have credentials, or keep an old password"
+        )));
+    }
+    Ok(())
 }
 
 /// Does the user still have the password of this name?
@@ -607,6 +624,22 @@ mod tests {
             let mut after = spec.clone();
             after.users.insert(DEFAULT_USER.to_owned(), User::with_password(password).describe());
             assert_eq!(access.check_users(&spec, &after).is_err(), is_refused, "{password}");
+        }
+    }
+
+    #[test]
+    fn credentials_do_not_repeat_long_names() {
+        let is_taken =
+            |step| Access::default().check(&v1::AccessChange { step: Some(step) }).is_ok();
+        for (bytes, is_short) in [(256, true), (257, false)] {
+            let user = "u".repeat(bytes);
+            let rotation = |keep_until_ms| {
+                let (user, password) = (user.clone(), "new".to_owned());
+                Step::Rotate(v1::PasswordRotation { user, password, keep_until_ms })
+            };
+            assert_eq!([0, 9].map(|until| is_taken(rotation(until))), [true, is_short]);
+            let credential = v1::Credential { user, ..Default::default() };
+            assert_eq!(is_taken(Step::CreateCredential(credential)), is_short);
         }
     }
 }

@@ -31,6 +31,8 @@ pub(super) const MACHINES_MAX: usize = 1024;
 /// Operators, and named passwords; each takes less than 512 bytes.
 pub(super) const OPERATORS_MAX: usize = 256;
 pub(super) const CREDENTIALS_MAX: usize = 2048;
+/// Of the name of a user with credentials: each of them repeats it.
+pub(super) const CREDENTIAL_USER_LEN_MAX: usize = 256;
 /// Of an operator's or a credential's name.
 pub(super) const LABEL_LEN_MAX: usize = 64;
 /// Of each address or name that a node or a proxy registers with. A host name has at most 253 bytes.

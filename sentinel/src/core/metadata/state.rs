@@ -523,12 +523,13 @@ impl Metadata {
             if present != change.expected {
                 return Err(Rejection::StaleUser(change.name.clone()));
             }
-            if let Err(error) = acl::User::parse(&change.rules) {
-                let text = format!("the rules of user '{}' are wrong: {error}", change.name);
-                return Err(Rejection::Invalid(text));
-            }
+            // First: the work of parsing grows with the square of the length.
             if change.name.is_empty() || change.name.len() + change.rules.len() > USER_LEN_MAX {
                 let text = "a user needs a name, and rules of a bearable length".to_owned();
+                return Err(Rejection::Invalid(text));
+            }
+            if let Err(error) = acl::User::parse(&change.rules) {
+                let text = format!("the rules of user '{}' are wrong: {error}", change.name);
                 return Err(Rejection::Invalid(text));
             }
         }
