@@ -190,7 +190,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     if !key_file.exists() && layout::was_used(&data_dir) {
         let key_file = key_file.display();
         status_line::show(format_args!(
-            "{key_file} is missing; the new one cannot read earlier backups: run `holdfast backup create`\n"
+            "{key_file} is missing; the new one cannot read earlier backups: run `holdfast backup create`. \
+             If the old one turns up, append it to this file: both are needed from now on\n"
         ));
     }
     files::make_backup_key(&key_file)?;
