@@ -8,7 +8,7 @@ use crate::cluster::ClusterArgs;
 use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
-use holdfast_proto::migration::SlotSet;
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, SlotSet};
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
@@ -223,9 +223,28 @@ async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
 /// A client may have made anything of the key.
 async fn read_mark_if_string(target: &Target) -> anyhow::Result<Option<String>> {
     match read_mark(target).await {
-        Err(error) if format!("{error:#}").contains(": WRONGTYPE ") => Ok(None),
+        Err(error) if is_of_wrong_type(&error) => Ok(None),
         mark => mark,
     }
+}
+
+/// A live import would go on writing for a moment after the cluster is emptied.
+async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
+    let (field, finished) = IMPORT_FINISHED;
+    let phase = match target.call(&["HGET", IMPORT_MARK, field]).await {
+        Err(error) if is_of_wrong_type(&error) => return Ok(()),
+        phase => phase?,
+    };
+    ensure!(
+        phase.as_bytes().is_none_or(|phase| phase == finished.as_bytes()),
+        "an import from a running server has not finished (`holdfast import status`), and nothing was removed. To give it up, stop \
+         its process, and then `DEL {IMPORT_MARK}`"
+    );
+    Ok(())
+}
+
+fn is_of_wrong_type(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains(": WRONGTYPE ")
 }
 
 fn mark_text(what: &str, setbacks: &Setbacks) -> String {
@@ -309,6 +328,7 @@ impl<'a> Mark<'a> {
         let text = mark_text(what, &present);
         let found = read_mark_if_string(target).await?;
         refuse_if_ended(found.as_deref(), &present)?;
+        refuse_if_importing(target).await?;
         let earlier =
             found.as_ref().and_then(|mark| Some(mark.rsplit_once(IN_PLACE_OF)?.1.trim_end()));
         if let Some(earlier) = earlier {
@@ -330,6 +350,7 @@ impl<'a> Mark<'a> {
         })
         .await?;
         refuse_if_begun(found.as_deref(), read_mark_if_string(target).await?.as_deref())?;
+        refuse_if_importing(target).await?;
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
             // The last attempt has left no room to change its mark, so the cluster is emptied twice.
             target.call(&["FLUSHALL"]).await?;

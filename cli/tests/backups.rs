@@ -716,6 +716,23 @@ async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_r
 }
 
 #[tokio::test]
+async fn a_cluster_is_not_replaced_under_a_live_import() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
+    let mut client = cluster.connect().await.unwrap();
+    let backup = json(&cluster.folder, &["backup", "create"]).await;
+    let status = json(&cluster.folder, &["status"]).await;
+    let [backup, id] = [&backup["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
+    call(&mut client, &["HSET", "holdfast:import", "phase", "following"]).await;
+    let error = refused(&cluster.folder, &["restore", "--replace", id, backup]).await;
+    assert!(error.contains("has not finished"), "{error}");
+    assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["1"]);
+    call(&mut client, &["HSET", "holdfast:import", "phase", "finished"]).await;
+    json(&cluster.folder, &["restore", "--replace", id, backup]).await;
+    assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["0"]);
+}
+
+#[tokio::test]
 async fn no_setting_makes_a_restore_stop_halfway() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
