@@ -27,7 +27,6 @@ impl SharedLimits {
     /// `user` is empty for the limit of all together.
     fn limit(&self, user: &str, per_second: u64) -> Arc<Limit> {
         let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        limits.retain(|_, limit| limit.strong_count() > 0);
         let known = limits.entry(format!("{user}={per_second}")).or_default();
         known.upgrade().unwrap_or_else(|| {
             let limit = Arc::new(Limit {
@@ -37,6 +36,11 @@ impl SharedLimits {
             *known = Arc::downgrade(&limit);
             limit
         })
+    }
+
+    fn forget_unused(&self) {
+        let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        limits.retain(|_, limit| limit.strong_count() > 0);
     }
 }
 
@@ -92,6 +96,7 @@ impl WorkerCore {
         let by_user = self.settings.user_rate_limits.iter();
         rates.by_user =
             by_user.map(|(user, rate)| (user.to_owned(), rates.shared.limit(user, rate))).collect();
+        rates.shared.forget_unused();
         self.release_throttled(u64::MAX);
     }
 
