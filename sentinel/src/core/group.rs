@@ -35,7 +35,7 @@ const ELECTION_TICKS: usize = 7;
 /// Reads are not served from leases here; the rounds that renew them would cost as much as all the
 /// rest.
 const LEASE_RENEWAL: Duration = Duration::from_secs(3600);
-/// The log is cut after so many bytes too: clients can make changes as long as they like.
+/// The log is cut after so many bytes too: clients can make changes as long as they like, and each start applies them again.
 const SNAPSHOT_EVERY_BYTES: usize = 4 << 20;
 /// A longer change that would be rejected now does not go into the log to be rejected there.
 const LONG_ENTRY_BYTES: usize = 256 << 10;
@@ -503,6 +503,7 @@ impl<T> Group<T> {
             EntryKind::Normal => {
                 faults::strike(&entry.data, || true);
                 let record = self.cipher.read(&entry.data)?;
+                self.log_bytes += self.state.metadata.bytes_reread_by(&record);
                 let applied = Arc::make_mut(&mut self.state.metadata).apply(&record);
                 tracing::debug!(index = %entry.index, ?applied, "applied");
                 Some(applied)

@@ -207,6 +207,25 @@ fn event(text: &str) -> Command {
 }
 
 #[test]
+fn short_changes_that_rewrite_long_users_do_not_pile_up_in_the_log() {
+    let mut cluster = Cluster::start();
+    cluster.propose_to_leader(found());
+    let user = |number| v1::UserChange {
+        name: format!("u{number}"),
+        rules: format!("~{}", "a".repeat(60_000)),
+        ..Default::default()
+    };
+    let changes = (0..30).map(user).collect();
+    cluster.propose_to_leader(Command::ChangeUsers(ChangeUsers { changes }));
+    for is_cut in [false, true] {
+        let step = Some(v1::access_change::Step::ExpireMs(1));
+        cluster.propose_to_leader(Command::ChangeAccess(v1::AccessChange { step }));
+        (0..20).for_each(|_| cluster.tick());
+        assert!(cluster.disks.values().all(|disk| disk.snapshots.is_empty() != is_cut));
+    }
+}
+
+#[test]
 fn long_changes_do_not_fill_the_log() {
     let mut cluster = Cluster::start();
     cluster.propose_to_leader(found());

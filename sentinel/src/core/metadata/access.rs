@@ -8,7 +8,9 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
-use super::limits::{CREDENTIAL_USER_LEN_MAX, CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX};
+use super::limits::{
+    CREDENTIAL_USER_LEN_MAX, CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX, USER_LEN_MAX,
+};
 use super::state::date_and_time;
 use super::{Rejection, groups};
 
@@ -300,6 +302,24 @@ impl Access {
     }
 }
 
+/// Refuses a further password for a user who could not be changed any more then, nor be switched off.
+pub(super) fn check_room(
+    spec: &v1::ClusterSpec,
+    change: &v1::AccessChange,
+) -> Result<(), Rejection> {
+    /// A hash, and a little for flags.
+    const ROOM_BYTES: usize = 128;
+    let user = match &change.step {
+        Some(Step::CreateCredential(credential)) => &credential.user,
+        Some(Step::Rotate(rotation)) if rotation.keep_until_ms != 0 => &rotation.user,
+        _ => return Ok(()),
+    };
+    if user.len() + spec.users.get(user).map_or(0, String::len) + ROOM_BYTES > USER_LEN_MAX {
+        return Err(invalid(format!("user '{user}' has no room for another password")));
+    }
+    Ok(())
+}
+
 fn check_holder(user: &str) -> Result<(), Rejection> {
     if user.len() > CREDENTIAL_USER_LEN_MAX {
         return Err(invalid(format!(
@@ -311,8 +331,12 @@ fn check_holder(user: &str) -> Result<(), Rejection> {
 
 /// Does the user still have the password of this name?
 pub fn is_valid(spec: &v1::ClusterSpec, credential: &v1::Credential) -> bool {
-    let rules = user_of(spec, &credential.user);
-    rules.is_ok_and(|rules| rules.passwords().contains(&credential.password_sha256))
+    let v1::Credential { user, password_sha256, .. } = credential;
+    match spec.users.get(user) {
+        // Not parsed: that would take milliseconds for each of a thousand.
+        Some(rules) => rules.split(' ').any(|it| it.strip_prefix('#') == Some(password_sha256)),
+        None => user_of(spec, user).is_ok_and(|it| it.passwords().contains(password_sha256)),
+    }
 }
 
 /// As the command line and the API call it.
@@ -625,6 +649,17 @@ mod tests {
             after.users.insert(DEFAULT_USER.to_owned(), User::with_password(password).describe());
             assert_eq!(access.check_users(&spec, &after).is_err(), is_refused, "{password}");
         }
+    }
+
+    #[test]
+    fn credentials_do_not_make_a_user_too_long_to_be_changed() {
+        let credential = v1::Credential { user: "app".to_owned(), ..Default::default() };
+        let change = v1::AccessChange { step: Some(Step::CreateCredential(credential)) };
+        let is_taken = |bytes| {
+            let users = [("app".to_owned(), "~".repeat(bytes))].into();
+            check_room(&v1::ClusterSpec { users, ..Default::default() }, &change).is_ok()
+        };
+        assert_eq!([USER_LEN_MAX - 200, USER_LEN_MAX - 60].map(is_taken), [true, false]);
     }
 
     #[test]

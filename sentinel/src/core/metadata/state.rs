@@ -230,6 +230,8 @@ impl Metadata {
     pub fn check_users(&self, command: &Command) -> Result<(), Rejection> {
         let may_lock_out = if let Command::ChangeAccess(change) = command {
             self.access.check(change)?;
+            let spec = self.topology().and_then(|topology| topology.spec.as_ref());
+            spec.map_or(Ok(()), |spec| super::access::check_room(spec, change))?;
             false
         } else {
             self.access.former().next().is_some()
@@ -246,6 +248,17 @@ impl Metadata {
             super::limits::check_rules(before, after)?;
         }
         if may_lock_out { self.access.check_users(before, after) } else { Ok(()) }
+    }
+
+    /// What applying it may have to parse besides itself: a short change of a group or credential writes whole users anew.
+    pub fn bytes_reread_by(&self, record: &LogRecord) -> usize {
+        let spec = self.topology().and_then(|topology| topology.spec.as_ref());
+        match (&record.command, spec) {
+            (Some(Command::ChangeAccess(_)), Some(spec)) => {
+                spec.users.values().map(String::len).sum()
+            }
+            _ => 0,
+        }
     }
 
     /// Applies one entry of the log. A rejected command changes nothing but the clock.
