@@ -47,7 +47,8 @@ pub(crate) async fn run<T>(
 ) -> anyhow::Result<T> {
     let before = setbacks(cluster).await?;
     let was_empty = is_empty(target, what, &before).await?;
-    let mark = Mark::set(target, mark_text(what, &before), !was_empty).await?;
+    let text = mark_text(what, &before);
+    let mark = Mark::set(target, text.clone(), !was_empty).await?;
     let (loaded, suspended) = claim::noting_suspension(without_losses(cluster, target, load)).await;
     let error = match loaded {
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
@@ -68,7 +69,7 @@ pub(crate) async fn run<T>(
     }
     Err(error.context(if !is_own {
         "the cluster is left as it is"
-    } else if was_empty && target.call(&["FLUSHALL"]).await.is_ok() {
+    } else if was_empty && target.empty(MARK, &text).await.is_ok() {
         "the cluster was emptied again"
     } else {
         "the cluster is filled in part only"
@@ -306,6 +307,25 @@ async fn is_empty(target: &Target, what: &str, present: &Setbacks) -> anyhow::Re
     }
 }
 
+/// If only some shards are emptied, a mark stays that names the `backup` of all. No plain restore takes it for its own.
+async fn empty(
+    target: &Target,
+    what: &str,
+    present: &Setbacks,
+    backup: &str,
+) -> anyhow::Result<()> {
+    let text =
+        format!("{}{IN_PLACE_OF}{backup}", mark_text(&format!("emptying for {what}"), present));
+    // Before too: afterwards its shard may be the one that refuses.
+    match target.call(&["SET", MARK, &text]).await {
+        Err(error) if !is_out_of_memory(&error) => return Err(error),
+        _ => {}
+    }
+    target.empty(MARK, &text).await.with_context(|| {
+        format!("the cluster may be emptied in part; backup {backup} has what it had")
+    })
+}
+
 /// This process fills the cluster.
 pub(crate) struct Mark<'a> {
     target: &'a Target,
@@ -351,9 +371,10 @@ impl<'a> Mark<'a> {
         .await?;
         refuse_if_begun(found.as_deref(), read_mark_if_string(target).await?.as_deref())?;
         refuse_if_importing(target).await?;
+        let former = earlier.unwrap_or(&backup);
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
             // The last attempt has left no room to change its mark, so the cluster is emptied twice.
-            target.call(&["FLUSHALL"]).await?;
+            empty(target, what, &present, former).await?;
             let named =
                 if earlier.is_some() { String::new() } else { format!("{IN_PLACE_OF}{backup}") };
             target.call(&["SET", MARK, &format!("{found}{named} ")]).await?;
@@ -363,8 +384,8 @@ impl<'a> Mark<'a> {
                 "this command was suspended after it had emptied the cluster: give it again if it is still wanted"
             );
         }
-        let backup = earlier.map_or(backup, str::to_owned);
-        target.call(&["FLUSHALL"]).await?;
+        empty(target, what, &present, former).await?;
+        let backup = former.to_owned();
         let mark = Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false).await;
         let emptied = || format!("the cluster was emptied; what it had is in backup {backup}");
         Ok((mark.with_context(emptied)?, backup))

@@ -102,7 +102,19 @@ impl Target {
         self.insist(&name, |mut connection| async move { connection.call(words).await }).await
     }
 
-    /// The same for whatever `ask` does with a connection.
+    /// FLUSHALL, which some shards may refuse. The key `mark` may be among what the others have removed: it is set again then.
+    pub(crate) async fn empty(&self, mark: &str, text: &str) -> anyhow::Result<()> {
+        let flush = |mut connection: Connection| async move {
+            let answer = connection.call(&["FLUSHALL"]).await?;
+            if matches!(answer, Value::Error(_)) {
+                connection.call(&["SET", mark, text, "NX"]).await?;
+            }
+            Ok(answer)
+        };
+        self.insist("FLUSHALL", flush).await.map(drop)
+    }
+
+    /// As [`Target::call`], for whatever `ask` does with a connection.
     async fn insist<F: Future<Output = Result<Value, CallError>>>(
         &self,
         name: &str,

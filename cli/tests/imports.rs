@@ -410,6 +410,29 @@ async fn a_load_that_was_suspended_leaves_a_cluster_in_use_alone() {
 }
 
 #[tokio::test]
+async fn an_interrupted_finish_does_not_cut_over_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    reach(&cluster, &mut import, 0).await;
+    kill_process(Pid::from_child(&import.0), Signal::STOP).unwrap();
+    let mut finish = Import(command(&cluster.folder, &["import", "finish"]).spawn().unwrap());
+    let is_wanted = ["HEXISTS", "holdfast:import", "finish"];
+    until(&mut target, &is_wanted, "1").await;
+    kill_process(Pid::from_child(&finish.0), Signal::INT).unwrap();
+    assert!(!finish.0.wait().unwrap().success());
+    assert_eq!(texts(&call(&mut target, &is_wanted).await), ["0"]);
+
+    kill_process(Pid::from_child(&import.0), Signal::CONT).unwrap();
+    calls(&mut source, "SET later 1").await;
+    until(&mut target, &["EXISTS", "later"], "1").await;
+    import.finish(&cluster).await;
+}
+
+#[tokio::test]
 async fn a_server_without_psync_is_copied_key_by_key() {
     let folder = tempfile::tempdir().unwrap();
     let without = ["--rename-command", "PSYNC", ""];

@@ -167,6 +167,9 @@ async fn attempt(
     if there != here && !args.scan && !args.options.skip_unsupported {
         return Ok(Verdict::GoOn(format!("{counts}; `holdfast compare` names the difference")));
     }
+    if !state::is_to_finish(caller).await? {
+        return Ok(Verdict::GoOn("`import finish` was interrupted".to_owned()));
+    }
     let Some(left) = PAUSE.checked_sub(begun.elapsed() + SYNCED_AFTER) else {
         return Ok(Verdict::too_late());
     };

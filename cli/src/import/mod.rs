@@ -29,6 +29,7 @@ use crate::fill;
 use crate::load::Target;
 use crate::operator::present_spec;
 use crate::output::say;
+use crate::up::StopSignal;
 use anyhow::{Context, bail, ensure};
 use caller::Caller;
 use file::Options;
@@ -196,7 +197,32 @@ async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
 }
 
 async fn finish(cluster: &ClusterArgs, without_source: bool) -> anyhow::Result<()> {
-    let mut caller = Caller::new(Arc::new(Target::of(cluster).await?));
+    let target = Arc::new(Target::of(cluster).await?);
+    let caller = Caller::new(Arc::clone(&target));
+    if without_source {
+        return ask_to_finish(caller, cluster, true).await;
+    }
+    let mut stop = StopSignal::new()?;
+    tokio::select! {
+        ended = ask_to_finish(caller, cluster, false) => return ended,
+        () = stop.wait() => {}
+    }
+    // Or an import that is held up would pause its source, and end, when nobody expects that any more.
+    let mut caller = Caller::new(target);
+    tokio::select! {
+        forgotten = state::forget_finish(&mut caller) => forgotten?,
+        () = stop.wait() => bail!("interrupted twice: the import may still finish"),
+    }
+    bail!(
+        "interrupted: the import goes on following, unless it has cut over (`holdfast import status`)"
+    )
+}
+
+async fn ask_to_finish(
+    mut caller: Caller,
+    cluster: &ClusterArgs,
+    without_source: bool,
+) -> anyhow::Result<()> {
     if without_source && State::read_all(&mut caller).await?.is_empty() {
         let count = finish::without_state(&mut caller, cluster).await?;
         let note = format!(
