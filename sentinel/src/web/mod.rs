@@ -30,7 +30,7 @@ use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
-use holdfast_proto::v1::{OperatorRole, StatusReply, Topology};
+use holdfast_proto::v1::{AccessReply, OperatorRole, StatusReply, Topology};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, Dashboard};
@@ -51,6 +51,7 @@ pub(crate) struct Desk {
     history: Mutex<History>,
     /// Held while the status is fetched after a change: that has all users in it.
     settling: tokio::sync::Mutex<()>,
+    asking_access: tokio::sync::Mutex<()>,
     /// Opens the proxies' admin ports.
     token: String,
     mtls: Mtls,
@@ -67,6 +68,14 @@ impl Desk {
         let version = status.topology.as_ref().map_or(0, |topology| topology.version);
         self.applied(|topology| topology.version >= version).await?;
         Ok(status)
+    }
+
+    /// Operators, credentials and groups, which can be of megabytes. One at a time: the leader makes the answers for all sentinels.
+    async fn access(&self) -> Result<AccessReply, Problem> {
+        let turn = tokio::time::timeout(CATCH_UP_MAX, self.asking_access.lock()).await;
+        let _turn =
+            turn.map_err(|_| Problem::unavailable("too many ask for this at once: ask again"))?;
+        Ok(self.sentinels.access().await?)
     }
 
     /// After a change, so that its caller's next request sees it. It is made even if this fails.
@@ -121,6 +130,7 @@ pub(crate) fn start(
         group,
         history: Mutex::default(),
         settling: tokio::sync::Mutex::default(),
+        asking_access: tokio::sync::Mutex::default(),
         token: internal::token(secret),
         cookie: format!("holdfast-{}", &to_hex(&config.cluster_id.0)[..8]),
         tls: tls.is_some(),

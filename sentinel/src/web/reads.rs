@@ -134,15 +134,15 @@ async fn users(State(desk): State<Arc<Desk>>) -> Answer {
 }
 
 async fn groups(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::groups(&desk.sentinels.access().await?)))
+    Ok(json(&reports::groups(&desk.access().await?)))
 }
 
 async fn operators(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::operators(&desk.sentinels.access().await?, clock::wall_ms())))
+    Ok(json(&reports::operators(&desk.access().await?, clock::wall_ms())))
 }
 
 async fn credentials(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::credentials(&desk.sentinels.access().await?, &spec(&desk))))
+    Ok(json(&reports::credentials(&desk.access().await?, &spec(&desk))))
 }
 
 /// How clients connect. The password is there as long as it is known: of one that a client set, only the hash is.

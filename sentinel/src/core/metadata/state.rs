@@ -252,12 +252,13 @@ impl Metadata {
 
     /// What applying it may have to parse besides itself: a short change of a group or credential writes whole users anew.
     pub fn bytes_reread_by(&self, record: &LogRecord) -> usize {
-        let spec = self.topology().and_then(|topology| topology.spec.as_ref());
-        match (&record.command, spec) {
-            (Some(Command::ChangeAccess(_)), Some(spec)) => {
-                spec.users.values().map(String::len).sum()
-            }
-            _ => 0,
+        use v1::access_change::Step;
+        let Some(Command::ChangeAccess(change)) = &record.command else { return 0 };
+        let Some(spec) = self.topology().and_then(|it| it.spec.as_ref()) else { return 0 };
+        let users = spec.users.values().map(String::len);
+        match change.step {
+            Some(Step::ChangeGroup(_) | Step::ExpireMs(_)) => users.sum(),
+            _ => users.max().unwrap_or_default(),
         }
     }
 
