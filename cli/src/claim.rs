@@ -29,9 +29,14 @@ impl Claim {
         Self { question, answer, confirmed: Mutex::new(clock::monotonic()) }
     }
 
-    /// Since it was last known to hold.
+    /// When it was last known to hold.
+    pub(crate) async fn confirmed(&self) -> Duration {
+        *self.confirmed.lock().await
+    }
+
+    /// Since then.
     pub(crate) async fn age(&self) -> Duration {
-        let confirmed = *self.confirmed.lock().await;
+        let confirmed = self.confirmed().await;
         clock::monotonic().saturating_sub(confirmed)
     }
 

@@ -8,13 +8,14 @@ use crate::cluster::ClusterArgs;
 use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
+use holdfast_platform::clock;
 use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, SlotSet};
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::io::Read;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(crate) const MARK: &str = holdfast_proto::migration::RESTORE_MARK;
 /// In the mark, between what fills the cluster and who does it.
@@ -48,7 +49,7 @@ pub(crate) async fn run<T>(
     let before = setbacks(cluster).await?;
     let was_empty = is_empty(target, what, &before).await?;
     let text = mark_text(what, &before);
-    let mark = Mark::set(target, text.clone(), !was_empty).await?;
+    let mark = Mark::set(target, text.clone(), !was_empty, clock::monotonic() + FENCE).await?;
     let (loaded, suspended) = claim::noting_suspension(without_losses(cluster, target, load)).await;
     let error = match loaded {
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
@@ -67,9 +68,11 @@ pub(crate) async fn run<T>(
                 .context("the cluster is filled in part only, unless another run has finished"));
         }
     }
+    // Whoever takes over waits for as long.
+    let until = mark.claim.confirmed().await + FENCE;
     Err(error.context(if !is_own {
         "the cluster is left as it is"
-    } else if was_empty && target.empty(MARK, &text).await.is_ok() {
+    } else if was_empty && target.empty(until, MARK, &text).await.is_ok() {
         "the cluster was emptied again"
     } else {
         "the cluster is filled in part only"
@@ -313,15 +316,11 @@ async fn empty(
     what: &str,
     present: &Setbacks,
     backup: &str,
+    until: Duration,
 ) -> anyhow::Result<()> {
     let text =
         format!("{}{IN_PLACE_OF}{backup}", mark_text(&format!("emptying for {what}"), present));
-    // Before too: afterwards its shard may be the one that refuses.
-    match target.call(&["SET", MARK, &text]).await {
-        Err(error) if !is_out_of_memory(&error) => return Err(error),
-        _ => {}
-    }
-    target.empty(MARK, &text).await.with_context(|| {
+    target.empty(until, MARK, &text).await.with_context(|| {
         format!("the cluster may be emptied in part; backup {backup} has what it had")
     })
 }
@@ -369,35 +368,45 @@ impl<'a> Mark<'a> {
             prepare.await
         })
         .await?;
+        // What clients write from now on is not in that backup.
+        let mut until = clock::monotonic() + FENCE;
         refuse_if_begun(found.as_deref(), read_mark_if_string(target).await?.as_deref())?;
         refuse_if_importing(target).await?;
         let former = earlier.unwrap_or(&backup);
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
             // The last attempt has left no room to change its mark, so the cluster is emptied twice.
-            empty(target, what, &present, former).await?;
+            empty(target, what, &present, former, until).await?;
             let named =
                 if earlier.is_some() { String::new() } else { format!("{IN_PLACE_OF}{backup}") };
-            target.call(&["SET", MARK, &format!("{found}{named} ")]).await?;
+            until += FENCE;
+            target.call_before(until, &["SET", MARK, &format!("{found}{named} ")]).await?;
             let ((), suspended) = claim::noting_suspension(tokio::time::sleep(FENCE)).await;
             ensure!(
                 !suspended,
                 "this command was suspended after it had emptied the cluster: give it again if it is still wanted"
             );
         }
-        empty(target, what, &present, former).await?;
+        empty(target, what, &present, former, until).await?;
         let backup = former.to_owned();
-        let mark = Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false).await;
+        let mark =
+            Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false, until + FENCE).await;
         let emptied = || format!("the cluster was emptied; what it had is in backup {backup}");
         Ok((mark.with_context(emptied)?, backup))
     }
 
-    async fn set(target: &'a Target, text: String, takes_over: bool) -> anyhow::Result<Self> {
+    async fn set(
+        target: &'a Target,
+        text: String,
+        takes_over: bool,
+        until: Duration,
+    ) -> anyhow::Result<Self> {
         let claim = target.claim(Claim::new(&["GET", MARK], text.clone()));
         let set = ["SET", MARK, &text, "NX", "GET"];
-        let former = match target.call(if takes_over { &set[..3] } else { &set }).await {
-            Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
-            former => former?,
-        };
+        let former =
+            match target.call_before(until, if takes_over { &set[..3] } else { &set }).await {
+                Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
+                former => former?,
+            };
         if !takes_over {
             // It is our own if the call was repeated.
             refuse_if_begun(

@@ -8,6 +8,7 @@ use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::{FileKey, kind};
+use holdfast_platform::clock;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use std::sync::{Arc, OnceLock};
@@ -102,12 +103,31 @@ impl Target {
         self.insist(&name, |mut connection| async move { connection.call(words).await }).await
     }
 
-    /// FLUSHALL, which some shards may refuse. The key `mark` may be among what the others have removed: it is set again then.
-    pub(crate) async fn empty(&self, mark: &str, text: &str) -> anyhow::Result<()> {
+    /// The same for a write that must not come late: it is not sent after `until`, by [`clock::monotonic`].
+    pub(crate) async fn call_before(
+        &self,
+        until: Duration,
+        words: &[&str],
+    ) -> anyhow::Result<Value> {
+        let ask = |mut connection| async move { in_time(&mut connection, until, words).await };
+        self.insist(words[0], ask).await
+    }
+
+    /// FLUSHALL, likewise. Some shards may refuse it, so the key `mark` is set before, and again if it may be among what the others have removed.
+    pub(crate) async fn empty(
+        &self,
+        until: Duration,
+        mark: &str,
+        text: &str,
+    ) -> anyhow::Result<()> {
         let flush = |mut connection: Connection| async move {
-            let answer = connection.call(&["FLUSHALL"]).await?;
-            if matches!(answer, Value::Error(_)) {
-                connection.call(&["SET", mark, text, "NX"]).await?;
+            let marked = in_time(&mut connection, until, &["SET", mark, text]).await?;
+            if matches!(&marked, Value::Error(error) if !error.starts_with(b"OOM")) {
+                return Ok(marked);
+            }
+            let answer = in_time(&mut connection, until, &["FLUSHALL"]).await?;
+            if answer.is_error() {
+                in_time(&mut connection, until + FENCE, &["SET", mark, text, "NX"]).await?;
             }
             Ok(answer)
         };
@@ -189,6 +209,19 @@ pub(crate) async fn call<A: AsRef<[u8]>>(
         Value::Error(text) => bail!("{name}: {}", lossy(&text)),
         reply => Ok(reply),
     }
+}
+
+/// A process that was suspended or cut off may come back when another one has done its work.
+async fn in_time(
+    connection: &mut Connection,
+    until: Duration,
+    words: &[&str],
+) -> Result<Value, CallError> {
+    const LATE: &str = "the cluster has not taken it in time, or this command was held up: give the command again if it is still wanted";
+    if clock::monotonic() >= until {
+        return Ok(Value::Error(LATE.into()));
+    }
+    connection.call(words).await
 }
 
 /// Whether an error is about the moment only.
@@ -515,15 +548,11 @@ async fn ask_at_once(
 fn name_of_pieces(key: &[u8], attempt: usize) -> Vec<u8> {
     let slot = Slot::of_key(key);
     let mut name = [key, format!(" holdfast-pieces:{attempt}:").as_bytes()].concat();
-    let stem = name.len();
+    let slot_with = Slot::of_endings(&name);
     // One in 16,384 fits.
-    for number in 0u64.. {
-        name.truncate(stem);
-        name.extend_from_slice(number.to_string().as_bytes());
-        if Slot::of_key(&name) == slot {
-            break;
-        }
-    }
+    let ending =
+        (0u64..).map(|number| number.to_string()).find(|it| slot_with(it.as_bytes()) == slot);
+    name.extend_from_slice(ending.unwrap_or_default().as_bytes());
     name
 }
 
@@ -544,7 +573,8 @@ mod tests {
 
     #[test]
     fn pieces_gather_under_another_name_in_the_same_slot() {
-        for key in [&b""[..], b"plain", b"a{tag}b", b"open{", b"{}empty", b"\xff}{"] {
+        let long = vec![b'n'; 1 << 20];
+        for key in [&long[..], b"", b"plain", b"a{tag}b", b"open{", b"{}empty", b"\xff}{"] {
             let name = name_of_pieces(key, 0);
             assert!(name.len() > key.len() && name.starts_with(key));
             assert_eq!(Slot::of_key(&name), Slot::of_key(key));

@@ -20,6 +20,13 @@ impl Slot {
         Self(crc16(hash_tag(key)) % SLOT_COUNT)
     }
 
+    /// The slots of keys that are `stem` and an ending without braces. The stem is read once.
+    pub fn of_endings(stem: &[u8]) -> impl Fn(&[u8]) -> Self + use<> {
+        let tag = hash_tag(stem);
+        let (crc, is_tagged) = (crc16(tag), tag.len() < stem.len());
+        move |ending| Self(if is_tagged { crc } else { crc16_after(crc, ending) } % SLOT_COUNT)
+    }
+
     /// The slot of all keys that `*` in a pattern may stand for; `None` if they have no tag in common.
     pub fn of_pattern(pattern: &[u8]) -> Option<Self> {
         let fixed = &pattern[..memchr::memchr(b'*', pattern)?];
@@ -58,8 +65,13 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// XMODEM, four bytes at a time: byte by byte, each look-up waits for the last, and every key pays that in a proxy and in a node.
 fn crc16(bytes: &[u8]) -> u16 {
+    crc16_after(0, bytes)
+}
+
+/// XMODEM, four bytes at a time: byte by byte, each look-up waits for the last, and every key pays that in a proxy and in a node.
+#[inline]
+fn crc16_after(crc: u16, bytes: &[u8]) -> u16 {
     /// At `[n][byte]`: the CRC of that byte with `n` zeros behind it.
     static TABLES: [[u16; 256]; 4] = {
         let (mut tables, mut at) = ([[0; 256]; 4], 0);
@@ -75,7 +87,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     };
     let of = |zeros: usize, byte: u8| TABLES[zeros][usize::from(byte)];
     let (words, rest) = bytes.as_chunks::<4>();
-    let crc = words.iter().fold(0, |crc: u16, &[a, b, c, d]| {
+    let crc = words.iter().fold(crc, |crc: u16, &[a, b, c, d]| {
         let [high, low] = crc.to_be_bytes();
         of(3, a ^ high) ^ of(2, b ^ low) ^ of(1, c) ^ of(0, d)
     });

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A cluster that does not answer is waited for so long.
-const OUTAGE_MAX: Duration = Duration::from_secs(600);
+pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection that is made again when it breaks.
@@ -66,7 +66,28 @@ impl Caller {
         }
     }
 
-    /// The same for commands of which only success matters.
+    /// One attempt at a write that rests on something which was read. False if that is to be read again before the next one.
+    pub(super) async fn execute_once<A: AsRef<[u8]>>(
+        &mut self,
+        database: u32,
+        words: &[A],
+    ) -> anyhow::Result<bool> {
+        let answers = self.try_all(database, &[words], &mut false).await;
+        let pause = match answers.as_deref() {
+            Ok([answer]) if passes(answer) && !is_unclear(answer) => RETRY_PAUSE,
+            Ok([answer @ Value::Error(text)]) if !passes(answer) => {
+                let name = String::from_utf8_lossy(words[0].as_ref());
+                bail!("{name}: {}", String::from_utf8_lossy(text))
+            }
+            Ok([answer]) if !passes(answer) => return Ok(true),
+            _ => FENCE,
+        };
+        (self.connection, self.number) = (None, self.number + 1);
+        tokio::time::sleep(pause).await;
+        Ok(false)
+    }
+
+    /// As [`Caller::call_all`], for commands of which only success matters.
     pub(super) async fn execute_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
         &mut self,
         database: u32,

@@ -1,12 +1,15 @@
 //! What an import keeps in the cluster that it fills: whose it is, how far it is, and what others want of it.
 
-use super::caller::Caller;
+use super::caller::{Caller, OUTAGE_MAX};
 use super::marks::{OWN, StreamId};
 use super::queues::Place;
 use super::source::Known;
 use crate::fill::Setbacks;
+use crate::load::FENCE;
 use anyhow::{Context, ensure};
+use holdfast_platform::clock;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Where an import is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,20 +150,53 @@ impl State {
 
     /// The same without a sign of life.
     pub(super) async fn write_own(&self, caller: &mut Caller) -> anyhow::Result<()> {
-        let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
-        ensure!(
-            owner.as_bytes() == Some(self.owner.as_bytes()),
-            "another process has taken the import over, or its key `{OWN}` was flushed or evicted"
-        );
-        self.write(caller).await
+        self.as_owner(caller, 0, &self.command()).await.map(drop)
+    }
+
+    /// FLUSHALL or FLUSHDB, which may take the state too.
+    pub(super) async fn flush(&self, caller: &mut Caller, only: Option<u32>) -> anyhow::Result<()> {
+        let command = if only.is_some() { "FLUSHDB" } else { "FLUSHALL" };
+        let owned = self.as_owner(caller, only.unwrap_or(0), &[command]).await?;
+        if clock::monotonic() < owned + FENCE && caller.execute_once(0, &self.command()).await? {
+            return Ok(());
+        }
+        self.write_own(caller).await
+    }
+
+    /// Each attempt follows a fresh look at the owner: this process may have been suspended or cut off while another one has
+    /// finished the import. Says when the last look was.
+    async fn as_owner<A: AsRef<[u8]>>(
+        &self,
+        caller: &mut Caller,
+        database: u32,
+        words: &[A],
+    ) -> anyhow::Result<Duration> {
+        let begun = clock::monotonic();
+        loop {
+            let asked = clock::monotonic();
+            let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
+            ensure!(
+                owner.as_bytes() == Some(self.owner.as_bytes()),
+                "another process has taken the import over, or its key `{OWN}` was flushed or evicted"
+            );
+            let is_fresh = clock::monotonic() < asked + FENCE / 3;
+            if is_fresh && caller.execute_once(database, words).await? {
+                return Ok(asked);
+            }
+            ensure!(asked < begun + OUTAGE_MAX, "the cluster does not take the import's writes");
+        }
     }
 
     pub(super) async fn write(&self, caller: &mut Caller) -> anyhow::Result<()> {
+        caller.call(0, &self.command()).await.map(drop)
+    }
+
+    fn command(&self) -> Vec<String> {
         let mut words = vec!["HSET".to_owned(), self.stream.state()];
         for (name, value) in self.fields() {
             words.extend([name.to_owned(), value]);
         }
-        caller.call(0, &words).await.map(drop)
+        words
     }
 }
 

@@ -28,7 +28,7 @@ impl Live {
             if count > 1 {
                 // A flush takes marks and journal of the parts before it: whoever finds this half done needs a snapshot.
                 self.state.history.clear();
-                self.state.write(&mut self.caller).await?;
+                self.state.write_own(&mut self.caller).await?;
             }
             // Marks must tell the parts apart. Each command has more than a byte, so this lies within the unit.
             let part_end = Place { offset: end.offset - (count - at) as u64, ..end };

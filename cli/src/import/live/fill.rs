@@ -16,7 +16,7 @@ impl Live {
     pub(super) async fn fill(&mut self, snapshot: &Path, place: Place) -> anyhow::Result<()> {
         self.bar.suspend(|| eprintln!("holdfast: loading the snapshot of {}", self.state.source));
         (self.state.phase, self.state.place) = (Phase::Filling, place);
-        self.state.write(&mut self.caller).await?;
+        self.state.write_own(&mut self.caller).await?;
         let files = [snapshot.to_owned()];
         let (options, target) = (self.plan.options.clone(), Arc::clone(&self.plan.target));
         let found = self.showing_life(file::check(&files, &options)).await?;
@@ -26,16 +26,13 @@ impl Live {
         self.queues = Queues::new(place);
         (self.resumed, self.level) = (false, Instant::now());
         (self.state.phase, self.state.note) = (Phase::Following, found.describe());
-        self.state.write(&mut self.caller).await
+        self.state.write_own(&mut self.caller).await
     }
 
     /// Removes this stream's keys, marks included, from one database or from all.
     pub(super) async fn flush(&mut self, only: Option<u32>) -> anyhow::Result<()> {
         if self.plan.source.slots.is_empty() {
-            let command = if only.is_some() { "FLUSHDB" } else { "FLUSHALL" };
-            self.caller.call(only.unwrap_or(0), &[command]).await?;
-            // It may have taken the state too.
-            return self.state.write(&mut self.caller).await;
+            return self.state.flush(&mut self.caller, only).await;
         }
         let (source, stream) = (self.plan.source.clone(), self.state.stream);
         let (mark, journal) = (format!("{}:{{", stream.state()), stream.journal());
