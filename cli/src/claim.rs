@@ -102,3 +102,59 @@ pub(crate) async fn noting_suspension<T>(work: impl Future<Output = T>) -> (T, b
 pub(crate) fn new_owner() -> String {
     hex::encode(holdfast_platform::random::bytes::<8>())
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::client::Uri;
+    use bytes::BytesMut;
+    use holdfast_proto::resp::reply::decode;
+    use std::sync::Arc;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    /// A server that answers everything with another owner's name, and a target whose claim is from before that.
+    pub(crate) struct TakenOver {
+        pub(crate) target: Arc<Target>,
+        names: Arc<std::sync::Mutex<Vec<String>>>,
+    }
+
+    impl TakenOver {
+        pub(crate) async fn start() -> Self {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+            let cluster = Self { target: Arc::new(Target::one(uri, None)), names: Arc::default() };
+            let claim = cluster.target.claim(Claim::new(&["GET", "owner"], "me".to_owned()));
+            *claim.confirmed.lock().await = clock::monotonic().saturating_sub(BELIEVED_FOR);
+            let names = Arc::clone(&cluster.names);
+            tokio::spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    tokio::spawn(serve(stream, Arc::clone(&names)));
+                }
+            });
+            cluster
+        }
+
+        pub(crate) fn assert_only_asked(&self) {
+            assert_eq!(*self.names.lock().unwrap(), ["GET"]);
+        }
+    }
+
+    async fn serve(mut stream: TcpStream, names: Arc<std::sync::Mutex<Vec<String>>>) {
+        let mut input = BytesMut::new();
+        while stream.read_buf(&mut input).await.is_ok_and(|read| read > 0) {
+            while let Some(command) = decode(&mut input).unwrap() {
+                let name = command.as_array().unwrap()[0].as_bytes().unwrap();
+                names.lock().unwrap().push(String::from_utf8_lossy(name).into_owned());
+                stream.write_all(b"+other\r\n").await.unwrap();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_written_once_another_process_has_taken_over() {
+        let cluster = TakenOver::start().await;
+        assert!(cluster.target.write(&["FUNCTION", "FLUSH"]).await.is_err());
+        cluster.assert_only_asked();
+    }
+}

@@ -424,7 +424,11 @@ impl<'a> Mark<'a> {
             tokio::time::sleep(FENCE.saturating_sub(taken.elapsed())).await;
         }
         self.claim.check_now(self.target).await?;
-        self.target.call(&["DEL", MARK]).await.map(drop)
+        match self.target.write(&["DEL", MARK]).await {
+            // An attempt whose answer was lost has ended the claim.
+            Err(_) if !may_be_unfinished(self.target).await => Ok(()),
+            removed => removed.map(drop),
+        }
     }
 }
 

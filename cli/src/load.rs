@@ -103,6 +103,17 @@ impl Target {
         self.insist(&name, |mut connection| async move { connection.call(words).await }).await
     }
 
+    /// The same for a write: it is not sent once another process has taken over.
+    pub(crate) async fn write<A: AsRef<[u8]>>(&self, words: &[A]) -> anyhow::Result<Value> {
+        let ask = |mut connection: Connection| async move {
+            match self.check_claim().await {
+                Ok(()) => connection.call(words).await,
+                Err(error) => Ok(Value::Error(format!("{error:#}").into())),
+            }
+        };
+        self.insist(&lossy(words[0].as_ref()), ask).await
+    }
+
     /// The same for a write that must not come late: it is not sent after `until`, by [`clock::monotonic`].
     pub(crate) async fn call_before(
         &self,

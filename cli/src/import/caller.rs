@@ -2,6 +2,7 @@
 
 use super::primaries::Info;
 use super::sender::FENCE;
+use crate::claim::Lost;
 use crate::client::Connection;
 use crate::load::{PASSING, Target};
 use anyhow::{Context, bail};
@@ -13,6 +14,13 @@ use std::time::{Duration, Instant};
 /// A cluster that does not answer is waited for so long.
 pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Whether commands are sent only while the target's claim holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Guard {
+    None,
+    Claim,
+}
 
 /// A connection that is made again when it breaks.
 pub(super) struct Caller {
@@ -49,12 +57,32 @@ impl Caller {
         database: u32,
         commands: &[C],
     ) -> anyhow::Result<Vec<Value>> {
+        self.insist(Guard::None, database, commands).await
+    }
+
+    /// The same for writes: they are not sent once another process has taken over.
+    pub(super) async fn write_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
+        &mut self,
+        database: u32,
+        commands: &[C],
+    ) -> anyhow::Result<Vec<Value>> {
+        self.insist(Guard::Claim, database, commands).await
+    }
+
+    async fn insist<A: AsRef<[u8]>, C: AsRef<[A]>>(
+        &mut self,
+        guard: Guard,
+        database: u32,
+        commands: &[C],
+    ) -> anyhow::Result<Vec<Value>> {
         let begun = Instant::now();
         loop {
             let mut sent = false;
-            let pause = match self.try_all(database, commands, &mut sent).await {
+            let pause = match self.try_all(guard, database, commands, &mut sent).await {
                 Ok(answers) if !answers.iter().any(passes) => return Ok(answers),
-                Err(error) if begun.elapsed() >= OUTAGE_MAX => return Err(error),
+                Err(error) if error.is::<Lost>() || begun.elapsed() >= OUTAGE_MAX => {
+                    return Err(error);
+                }
                 Ok(answers) if begun.elapsed() >= OUTAGE_MAX => return Ok(answers),
                 // A proxy may still hold it: an old flush must not come after what is done next.
                 Err(_) if sent => FENCE,
@@ -72,7 +100,7 @@ impl Caller {
         database: u32,
         words: &[A],
     ) -> anyhow::Result<bool> {
-        let answers = self.try_all(database, &[words], &mut false).await;
+        let answers = self.try_all(Guard::None, database, &[words], &mut false).await;
         let pause = match answers.as_deref() {
             Ok([answer]) if passes(answer) && !is_unclear(answer) => RETRY_PAUSE,
             Ok([answer @ Value::Error(text)]) if !passes(answer) => {
@@ -87,13 +115,13 @@ impl Caller {
         Ok(false)
     }
 
-    /// As [`Caller::call_all`], for commands of which only success matters.
+    /// As [`Caller::write_all`], for commands of which only success matters.
     pub(super) async fn execute_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
         &mut self,
         database: u32,
         commands: &[C],
     ) -> anyhow::Result<()> {
-        for (command, answer) in commands.iter().zip(self.call_all(database, commands).await?) {
+        for (command, answer) in commands.iter().zip(self.write_all(database, commands).await?) {
             if let Value::Error(text) = answer {
                 let words = command.as_ref().iter().take(2);
                 let words: Vec<_> =
@@ -140,6 +168,7 @@ impl Caller {
 
     async fn try_all<A: AsRef<[u8]>, C: AsRef<[A]>>(
         &mut self,
+        guard: Guard,
         database: u32,
         commands: &[C],
         sent: &mut bool,
@@ -156,7 +185,12 @@ impl Caller {
             self.connection = None;
             return Ok(vec![Value::Error(text); commands.len()]);
         }
-        (*selected, *sent) = (database, true);
+        *selected = database;
+        // Last of all: connecting may have taken as long as the cluster was out of reach.
+        if guard == Guard::Claim {
+            self.target.check_claim().await?;
+        }
+        *sent = true;
         commands.iter().for_each(|words| connection.push(words.as_ref()));
         connection.flush().await?;
         let mut answers = Vec::with_capacity(commands.len());
@@ -174,4 +208,19 @@ fn is_unclear(answer: &Value) -> bool {
 /// An error that passes.
 fn passes(answer: &Value) -> bool {
     matches!(answer, Value::Error(text) if PASSING.iter().any(|word| text.starts_with(word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::claim::tests::TakenOver;
+
+    #[tokio::test]
+    async fn nothing_is_written_for_an_import_that_was_taken_over() {
+        let cluster = TakenOver::start().await;
+        let written =
+            Caller::new(Arc::clone(&cluster.target)).execute_all(0, &[["DEL", "a"]]).await;
+        assert!(written.is_err_and(|error| error.is::<Lost>()));
+        cluster.assert_only_asked();
+    }
 }

@@ -118,7 +118,7 @@ pub(super) async fn load(
     });
     for code in workers.finish(reading.await?).await? {
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", &code];
-        target.call(&words).await?;
+        target.write(&words).await?;
     }
     Ok(())
 }

@@ -56,6 +56,6 @@ impl Journal {
         }
         let key = stream.journal();
         let words: [&[u8]; 3] = [b"SET", key.as_bytes(), &text];
-        caller.call(0, &words).await.map(drop)
+        caller.execute_all(0, &[words]).await
     }
 }

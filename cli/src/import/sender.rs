@@ -43,7 +43,7 @@ impl Sender {
         transactions: Vec<Transaction>,
     ) -> anyhow::Result<(Self, Vec<Slot>)> {
         let slots = transactions.iter().map(|transaction| transaction.slot).collect();
-        let (mut left, mut check, mut again) = (transactions, false, false);
+        let (mut left, mut check) = (transactions, false);
         loop {
             if check {
                 match self.drop_executed(&mut left).await {
@@ -56,17 +56,6 @@ impl Sender {
             }
             if left.is_empty() {
                 return Ok((self, slots));
-            }
-            // While the cluster was out of reach, another process may have done all of it.
-            if std::mem::replace(&mut again, true) {
-                match self.target.check_claim().await {
-                    Ok(()) => {}
-                    Err(error) if error.is::<Lost>() => return Err(error),
-                    Err(_) => {
-                        self.reconnect().await;
-                        continue;
-                    }
-                }
             }
             let outcomes = self.attempt(&left).await?;
             let unclear = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unclear));
@@ -123,6 +112,12 @@ impl Sender {
     async fn attempt(&mut self, transactions: &[Transaction]) -> anyhow::Result<Vec<Outcome>> {
         let nothing = || transactions.iter().map(|_| Outcome::NotExecuted).collect();
         let Ok(_) = self.select(transactions[0].database).await else { return Ok(nothing()) };
+        // While this process was suspended, or the cluster out of reach, another one may have done all of it.
+        match self.target.check_claim().await {
+            Ok(()) => {}
+            Err(error) if error.is::<Lost>() => return Err(error),
+            Err(_) => return Ok(nothing()),
+        }
         let Some((connection, selected)) = &mut self.connection else { return Ok(nothing()) };
         let mut answers = Vec::new();
         for transaction in transactions {
@@ -202,4 +197,20 @@ fn describe(transaction: &Transaction, answer: &Value) -> String {
     let words = command.into_iter().flatten().take(2);
     let words: Vec<_> = words.map(|word| String::from_utf8_lossy(word)).collect();
     format!("the source did what this cluster does not do: {}", words.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::claim::tests::TakenOver;
+
+    #[tokio::test]
+    async fn nothing_is_sent_for_an_import_that_was_taken_over() {
+        let cluster = TakenOver::start().await;
+        let parts = vec![Part { commands: vec![vec!["DEL".into(), "a".into()]], end: 1 }];
+        let transaction = Transaction { slot: Slot::of_key(b"a"), database: 0, parts };
+        let sender = Sender::new(Arc::clone(&cluster.target), 0, StreamId(0));
+        assert!(sender.send(vec![transaction]).await.is_err_and(|error| error.is::<Lost>()));
+        cluster.assert_only_asked();
+    }
 }

@@ -207,7 +207,7 @@ impl Filling<'_> {
         let (mark, former) =
             fill::Mark::replace(self.cluster, &self.target, &state.identity(), back_up).await?;
         if self.scripting {
-            self.target.call(&["FUNCTION", "FLUSH"]).await?;
+            self.target.write(&["FUNCTION", "FLUSH"]).await?;
         }
         let loaded =
             fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
@@ -269,7 +269,7 @@ impl Filling<'_> {
             let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
             // The proxies would take it from the cluster's own user.
             let loaded = match self.scripting {
-                true => self.target.call(&words).await,
+                true => self.target.write(&words).await,
                 false => Err(anyhow!("scripting is switched off")),
             };
             if let Err(error) = loaded {

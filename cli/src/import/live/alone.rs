@@ -130,11 +130,11 @@ impl Live {
             }
             // Perhaps it is gone already.
             b"DELETE" => {
-                self.caller.call_all(database, &[command]).await?;
+                self.caller.write_all(database, &[command]).await?;
                 return Ok(());
             }
             _ => {}
         }
-        self.caller.call(database, &command).await.map(drop)
+        self.caller.execute_all(database, &[command]).await
     }
 }
