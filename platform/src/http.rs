@@ -37,9 +37,11 @@ pub fn pages<M>(
 where
     M: Future<Output = String> + Send + 'static,
 {
-    let metrics = move || {
-        let page = metrics();
-        async { ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], page.await) }
+    // Anybody may ask, and a proxy needs megabytes to make its page.
+    let turn = Arc::new(tokio::sync::Mutex::new(()));
+    let metrics = async move || {
+        let _turn = turn.lock().await;
+        ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], metrics().await)
     };
     let ready = async move || match waits_for() {
         None => (StatusCode::OK, "ready\n".to_owned()),
@@ -151,7 +153,7 @@ async fn secure(
         stream.write_all(text.as_bytes()).await?;
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    TlsAcceptor::from(tls).accept(intake.pace(stream)).await
+    crate::turns::take(TlsAcceptor::from(tls).accept(intake.pace(stream))).await
 }
 
 /// Asks `addr` for a page of at most `len_max` bytes; the caller sets a time limit.
@@ -195,6 +197,25 @@ mod tests {
         let waits_for = move || (!ready.load(Ordering::Relaxed)).then(|| "a test".to_owned());
         tokio::spawn(serve(listener, pages(async || "up 1\n".to_owned(), waits_for)));
         addr
+    }
+
+    #[tokio::test]
+    async fn metrics_are_made_for_one_after_the_other() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (addr, is_busy) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+        let metrics = move || {
+            let is_busy = Arc::clone(&is_busy);
+            async move {
+                let was_busy = is_busy.swap(true, Ordering::Relaxed);
+                // Room for another one to begin.
+                sleep(Duration::from_millis(20)).await;
+                is_busy.store(false, Ordering::Relaxed);
+                was_busy.to_string()
+            }
+        };
+        tokio::spawn(serve(listener, pages(metrics, || None)));
+        let scrape = async || read(&addr.to_string(), "/metrics", 100).await.unwrap().into_body();
+        assert_eq!(tokio::join!(scrape(), scrape()), ("false".into(), "false".into()));
     }
 
     #[tokio::test]

@@ -38,4 +38,5 @@ pub mod systemd;
 pub mod tcp;
 pub mod ticks;
 pub mod tls;
+pub mod turns;
 pub mod usage;

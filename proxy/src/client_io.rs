@@ -196,6 +196,8 @@ async fn secure(
         return done.map(Box::new);
     }
     let stranger = handshakes.silent.enter();
+    // The costly step may be still to come, if the hello was not whole.
+    let accept = holdfast_platform::turns::take(accept);
     let stream = stranger.during(accept).await.ok_or_else(displaced)??;
     Ok(Box::new(stream))
 }

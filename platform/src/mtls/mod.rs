@@ -121,7 +121,7 @@ impl Mtls {
         }
         let (addr, credentials) = (tcp.peer_addr()?, keyring.current());
         let acceptor = TlsAcceptor::from(Arc::clone(&credentials.server));
-        match timeout(HANDSHAKE_MAX, acceptor.accept(tcp)).await? {
+        match timeout(HANDSHAKE_MAX, crate::turns::take(acceptor.accept(tcp))).await? {
             Ok(tls) => {
                 let (tcp, state) = tls.into_inner();
                 keyring.enrol(tcp, state.into(), &credentials)
