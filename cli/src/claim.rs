@@ -154,7 +154,8 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn nothing_is_written_once_another_process_has_taken_over() {
         let cluster = TakenOver::start().await;
-        assert!(cluster.target.write(&["FUNCTION", "FLUSH"]).await.is_err());
+        let written = cluster.target.write(&["FUNCTION", "FLUSH"]).await;
+        assert!(written.is_err_and(|error| error.is::<Lost>()));
         cluster.assert_only_asked();
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
+use crate::evictions::{self, Evicted, Reading};
 use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
@@ -86,20 +87,20 @@ pub(crate) async fn without_losses<T>(
     target: &Target,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let before = target.figure("evicted_keys").await?;
-    let loaded = without_setbacks(cluster, target, load).await;
-    let evicted = match &loaded {
-        Ok((_, evicted)) => *evicted,
-        Err(error) if error.is::<Lost>() => {
-            target.figure("evicted_keys").await?.saturating_sub(before)
+    let (loaded, evicted) = watched(cluster, target, load).await?;
+    match evicted {
+        Evicted::Keys(keys) => ensure!(keys == 0, NoRoom(keys)),
+        // Without its claim nobody knows whose keys they are.
+        Evicted::Unknown if loaded.is_err() => {}
+        Evicted::Unknown => {
+            let keys = evictions::missing(target).await?;
+            ensure!(
+                keys == 0,
+                "{keys} keys are missing: they were evicted for want of room within maxmemory, or clients have deleted them"
+            );
         }
-        Err(_) => 0,
-    };
-    ensure!(evicted == 0, NoRoom(evicted));
-    match loaded {
-        Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
-        loaded => Ok(loaded?.0),
     }
+    Ok(loaded?)
 }
 
 /// The same for a cluster that is in use, where evictions may be as usual: they are only counted.
@@ -107,23 +108,40 @@ pub(crate) async fn without_setbacks<T>(
     cluster: &ClusterArgs,
     target: &Target,
     load: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<(T, u64)> {
-    let before = target.figure("evicted_keys").await?;
-    let former = setbacks(cluster).await?;
+) -> anyhow::Result<(T, Evicted)> {
+    let (loaded, evicted) = watched(cluster, target, load).await?;
+    Ok((loaded?, evicted))
+}
+
+/// A setback or an eviction would explain a claim that is gone, so that error is the caller's to tell.
+async fn watched<T>(
+    cluster: &ClusterArgs,
+    target: &Target,
+    load: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<(Result<T, Lost>, Evicted)> {
+    let former = topology(cluster).await?;
+    let before = Reading::new(evicted_keys(target).await?, &former);
     let loaded = match load.await {
-        Err(error) if !error.is::<Lost>() => return Err(error),
-        // A setback would explain a claim that is gone.
-        loaded => loaded,
+        Ok(loaded) => Ok(loaded),
+        Err(error) if error.is::<Lost>() => Err(Lost),
+        Err(error) if is_out_of_memory(&error) => bail!("{error:#} {MAKE_ROOM}"),
+        Err(error) => return Err(error),
     };
-    // A shard that has just lost power answers only after its recovery.
-    target.call(&["DBSIZE"]).await?;
-    let present = setbacks(cluster).await.unwrap_or_else(|error| {
-        // That is no reason to remove what was loaded.
+    let count = evicted_keys(target).await?;
+    // That is no reason to remove what was loaded.
+    let present = topology(cluster).await.inspect_err(|error| {
         eprintln!("holdfast: whether a shard has lost writes meanwhile is not known: {error:#}");
-        Setbacks::default()
     });
-    present.check_against(&former)?;
-    Ok((loaded?, target.figure("evicted_keys").await?.saturating_sub(before)))
+    if let Ok(present) = &present {
+        Setbacks::of(present).check_against(&Setbacks::of(&former))?;
+    }
+    Ok((loaded, before.until(present.ok().map(|it| Reading::new(count, &it)).as_ref())))
+}
+
+async fn evicted_keys(target: &Target) -> anyhow::Result<u64> {
+    // This waits for all shards, also for one that has just lost power. INFO leaves those out.
+    target.call(&["DBSIZE"]).await?;
+    target.figure("evicted_keys").await
 }
 
 /// Names the last time that each shard went on without all that it had, in a word each: its id, the number of its last recovery,
@@ -132,6 +150,18 @@ pub(crate) async fn without_setbacks<T>(
 pub(crate) struct Setbacks(pub(crate) String);
 
 impl Setbacks {
+    fn of(topology: &v1::Topology) -> Self {
+        let mut found = Vec::new();
+        for shard in &topology.shards {
+            let id = shard.id;
+            found.push(id.to_string());
+            found.extend(shard.recovery.iter().map(|recovery| format!("{id}:{}", recovery.number)));
+            let refounded = shard.replicas.iter().filter(|replica| replica.origin.is_some());
+            found.extend(refounded.map(|replica| format!("{id}:r{}", replica.raft_id)));
+        }
+        Self(found.join(" "))
+    }
+
     /// Fails if there is a new one.
     pub(crate) fn check_against(&self, former: &Self) -> anyhow::Result<()> {
         let former: BTreeSet<&str> = former.0.split_whitespace().collect();
@@ -152,24 +182,19 @@ impl Setbacks {
 
 /// As the sentinels have them now.
 pub(crate) async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<Setbacks> {
+    Ok(Setbacks::of(&topology(cluster).await?))
+}
+
+async fn topology(cluster: &ClusterArgs) -> anyhow::Result<v1::Topology> {
     let (access, begun) = (cluster.access()?, Instant::now());
-    let topology = loop {
+    loop {
         match access.topology().await {
-            Ok(topology) => break topology,
+            Ok(topology) => return Ok(topology),
             Err(error) if begun.elapsed() >= OUTAGE_MAX => return Err(error),
             // Nothing tells when the sentinels are back.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
-    };
-    let mut found = Vec::new();
-    for shard in &topology.shards {
-        let id = shard.id;
-        found.push(id.to_string());
-        found.extend(shard.recovery.iter().map(|recovery| format!("{id}:{}", recovery.number)));
-        let refounded = shard.replicas.iter().filter(|replica| replica.origin.is_some());
-        found.extend(refounded.map(|replica| format!("{id}:r{}", replica.raft_id)));
     }
-    Ok(Setbacks(found.join(" ")))
 }
 
 /// Refuses what is surely too large: data take more in memory than these bytes in a file.

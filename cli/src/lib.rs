@@ -11,6 +11,7 @@ pub mod client;
 pub mod cluster;
 mod daemon;
 mod deployment;
+mod evictions;
 mod examples;
 mod fill;
 mod health;

@@ -1,9 +1,10 @@
 //! Brings keys into a running cluster over client connections, many at a time. A batch that was cut off is sent
 //! again whole: RESTORE … REPLACE may be repeated.
 
-use crate::claim::Claim;
+use crate::claim::{Claim, Lost};
 use crate::client::{CallError, ClientTls, Connection, Uri};
 use crate::cluster::{ClusterArgs, as_internal_user, redirect};
+use crate::evictions::Tally;
 use crate::fill::MARK;
 use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -11,7 +12,7 @@ use holdfast_engine::rdb::{FileKey, kind};
 use holdfast_platform::clock;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -44,6 +45,7 @@ pub(crate) struct Target {
     uris: Vec<Uri>,
     tls: Option<ClientTls>,
     claim: OnceLock<Claim>,
+    tally: Mutex<Tally>,
 }
 
 impl Target {
@@ -64,17 +66,26 @@ impl Target {
         ensure!(!uris.is_empty(), "the cluster file names no proxy");
         let mut tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
         if cluster.via.is_empty() {
-            return Ok(Self { uris, tls, claim: OnceLock::new() });
+            return Ok(Self::new(uris, tls));
         }
         // The proxies share a certificate, so the first one's name does for all.
         let redirected = cluster.via.iter().map(|via| redirect(&uris[0], via, tls.as_mut()));
         let uris = redirected.collect::<anyhow::Result<Vec<Uri>>>()?;
-        Ok(Self { uris, tls, claim: OnceLock::new() })
+        Ok(Self::new(uris, tls))
     }
 
     /// Another server.
     pub(crate) fn one(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self { uris: vec![uri], tls, claim: OnceLock::new() }
+        Self::new(vec![uri], tls)
+    }
+
+    fn new(uris: Vec<Uri>, tls: Option<ClientTls>) -> Self {
+        Self { uris, tls, claim: OnceLock::new(), tally: Mutex::default() }
+    }
+
+    /// The keys that this process has loaded.
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// From now on keys are loaded only while this holds.
@@ -106,10 +117,8 @@ impl Target {
     /// The same for a write: it is not sent once another process has taken over.
     pub(crate) async fn write<A: AsRef<[u8]>>(&self, words: &[A]) -> anyhow::Result<Value> {
         let ask = |mut connection: Connection| async move {
-            match self.check_claim().await {
-                Ok(()) => connection.call(words).await,
-                Err(error) => Ok(Value::Error(format!("{error:#}").into())),
-            }
+            self.check_claim().await?;
+            anyhow::Ok(connection.call(words).await?)
         };
         self.insist(&lossy(words[0].as_ref()), ask).await
     }
@@ -140,24 +149,25 @@ impl Target {
             if answer.is_error() {
                 in_time(&mut connection, until + FENCE, &["SET", mark, text, "NX"]).await?;
             }
-            Ok(answer)
+            anyhow::Ok(answer)
         };
         self.insist("FLUSHALL", flush).await.map(drop)
     }
 
     /// As [`Target::call`], for whatever `ask` does with a connection.
-    async fn insist<F: Future<Output = Result<Value, CallError>>>(
+    async fn insist<F: Future<Output = Result<Value, impl Into<anyhow::Error>>>>(
         &self,
         name: &str,
         ask: impl Fn(Connection) -> F,
     ) -> anyhow::Result<Value> {
         let (begun, mut number) = (Instant::now(), 0);
         loop {
-            let answer = async { Ok(ask(self.connect(number).await?).await?) };
+            let answer = async { ask(self.connect(number).await?).await.map_err(Into::into) };
             let passing = match answer.await {
                 Ok(Value::Error(text)) if passes(&text) => anyhow!("{}", lossy(&text)),
                 Ok(Value::Error(text)) => bail!("{name}: {}", lossy(&text)),
                 Ok(answer) => return Ok(answer),
+                Err(error) if error.is::<Lost>() => return Err(error),
                 Err(error) => error,
             };
             if begun.elapsed() >= OUTAGE_MAX {
@@ -193,7 +203,7 @@ impl Target {
                     other => return Ok(other),
                 }
             }
-            Ok(Value::Integer(keys))
+            anyhow::Ok(Value::Integer(keys))
         };
         let Value::Integer(keys) = self.insist("DBSIZE", count).await? else {
             bail!("DBSIZE answers no number");
@@ -236,7 +246,7 @@ async fn in_time(
 }
 
 /// Whether an error is about the moment only.
-fn passes(error: &[u8]) -> bool {
+pub(crate) fn passes(error: &[u8]) -> bool {
     PASSING.iter().any(|word| error.starts_with(word))
 }
 
@@ -399,6 +409,7 @@ async fn work(
                 }
             }
         }
+        target.tally().add(batch.keys.iter().map(|key| key.expires_ms));
     }
     Ok(cut)
 }
@@ -418,17 +429,18 @@ async fn store(
             kept.insert((connection, u32::MAX))
         }
     };
+    // Not sent together with the keys: after a refusal they would be stored in another database.
+    if *database != batch.database {
+        let answer = connection.call(&["SELECT", &batch.database.to_string()]).await;
+        if let Value::Error(text) = answer.map_err(|error| Trouble::Passing(error.into()))? {
+            let error = anyhow!("database {}: {}", batch.database, lossy(&text));
+            return Err(Trouble::of(&text, error));
+        }
+        *database = batch.database;
+    }
     target.check_claim().await.map_err(Trouble::Lasting)?;
     if batch.keys[0].value.len() > VALUE_BYTES_MAX {
-        *database = batch.database;
-        let key = &batch.keys[0];
-        ask(connection, &key.name, &[b"SELECT", database.to_string().as_bytes()]).await?;
-        return store_in_pieces(target, connection, existing, key, attempts).await;
-    }
-    let select = *database != batch.database;
-    if select {
-        connection.push(&["SELECT", &batch.database.to_string()]);
-        *database = batch.database;
+        return store_in_pieces(target, connection, existing, &batch.keys[0], attempts).await;
     }
     for key in &batch.keys {
         let expires = key.expires_ms.to_string();
@@ -439,16 +451,10 @@ async fn store(
     connection.flush().await.map_err(|error| Trouble::Passing(error.into()))?;
     let mut stored = Ok(());
     let is_there = |error: &[u8]| existing == Existing::Stay && error.starts_with(b"BUSYKEY");
-    for key in select.then_some(None).into_iter().chain(batch.keys.iter().map(Some)) {
+    for key in &batch.keys {
         match connection.reply().await.map_err(|error| Trouble::Passing(error.into()))? {
             Value::Error(text) if is_there(&text) => {}
-            Value::Error(text) => {
-                let error = match key {
-                    Some(key) => anyhow!("key {:?}: {}", lossy(&key.name), lossy(&text)),
-                    None => anyhow!("database {}: {}", batch.database, lossy(&text)),
-                };
-                stored = stored.and(Err(Trouble::of(&text, error)));
-            }
+            Value::Error(text) => stored = stored.and(Err(Trouble::about(&key.name, &text))),
             _ => continue,
         }
     }

@@ -410,6 +410,59 @@ async fn a_load_that_was_suspended_leaves_a_cluster_in_use_alone() {
 }
 
 #[tokio::test]
+async fn evictions_are_noticed_although_a_restart_has_reset_their_count() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let fill = "for i = 1, 60000 do redis.call('SET', i, i, 'EX', 99999) end";
+    call(&mut source, &["EVAL", fill, "0"]).await;
+    calls(&mut source, "SAVE").await;
+    let file = folder.path().join("dump.rdb").display().to_string();
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "CONFIG SET maxmemory-policy volatile-random maxmemory 4mb").await;
+    // More than the next attempt adds.
+    for _ in 0..2 {
+        let error = refused(&cluster.folder, &["import", &file]).await;
+        assert!(error.contains("keys were evicted"), "{error}");
+    }
+    // Else the replay of the log would count them again.
+    json(&cluster.folder, &["backup", "create"]).await;
+
+    let mut import = Import::start(&cluster, &[&file]);
+    let pid = Pid::from_child(&import.0);
+    until(&mut target, &["EXISTS", "holdfast:restoring"], "1").await;
+    while call(&mut target, &["DBSIZE"]).await.as_integer() == Some(1) {}
+    kill_process(pid, Signal::STOP).unwrap();
+    let node = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    let former = cluster.pid(&node);
+    cluster.signal(&node, Signal::KILL).unwrap();
+    while cluster.pid(&node) == former {
+        // Nothing tells when it has ended.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    kill_process(pid, Signal::CONT).unwrap();
+    assert!(!import.0.wait().unwrap().success());
+    let errors = std::fs::read_to_string(cluster.folder.join("work/errors")).unwrap();
+    assert!(errors.contains("keys are missing"), "{errors}");
+}
+
+#[tokio::test]
+async fn what_a_database_refuses_does_not_go_into_another_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    calls(&mut target, "ACL SETUSER default -select").await;
+    calls(&mut source, "MULTI; SET a 1; SELECT 7; SET b 1; EXEC").await;
+    assert!(!import.0.wait().unwrap().success());
+    assert_eq!(texts(&call(&mut target, &["EXISTS", "b"]).await), ["0"]);
+}
+
+#[tokio::test]
 async fn an_interrupted_finish_does_not_cut_over_later() {
     let folder = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };

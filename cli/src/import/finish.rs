@@ -261,15 +261,18 @@ pub(super) async fn without_source(
     }
     for state in &mut states {
         // A process that was only suspended ends when it wakes.
-        state.owner.clear();
-        state.write(caller).await?;
+        let former = std::mem::take(&mut state.owner);
+        state.write_over(caller, Some(&former)).await?;
     }
     // From the cut-over on clients may have changed those keys.
     for state in states.iter().filter(|state| is_exact(state) && is_exact(&states[0])) {
         let journal = Journal::read(caller, state.stream).await?;
         let is_open = |journal: &Journal| state.known().is_some_and(|at| at.offset < journal.end);
         for (database, command) in journal.filter(is_open).into_iter().flat_map(|it| it.effects) {
-            caller.call(database, &command).await.context("complete the source's last command")?;
+            state
+                .as_owner(caller, database, &command)
+                .await
+                .context("complete the source's last command")?;
         }
     }
     let state = &mut states[0];

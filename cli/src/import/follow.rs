@@ -198,10 +198,6 @@ async fn take_over(
     setbacks: Setbacks,
     rules: &str,
 ) -> anyhow::Result<Vec<State>> {
-    ensure!(
-        !states.is_empty() || caller.key_count().await? == 0,
-        "the cluster has keys already; it must be empty"
-    );
     let mut states = left_behind(caller, states).await?;
     let is_cut_over = |state: &State| [Phase::Finishing, Phase::Finished].contains(&state.phase);
     ensure!(!states.iter().any(is_cut_over), "another process has come to the cut-over meanwhile");
@@ -215,6 +211,7 @@ async fn take_over(
     }
     // Whoever asked an earlier process for it does not expect a pause of the source now.
     state::forget_finish(caller).await?;
+    let former: Vec<_> = states.iter().map(|state| state.owner.clone()).collect();
     states.resize_with(sources.len(), State::default);
     let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
@@ -225,7 +222,7 @@ async fn take_over(
         (state.stream, state.source, state.slots) =
             (StreamId(number), source.name(), slots(source));
         (state.owner, state.heard_ms) = (owner.clone(), caller.time_ms().await?);
-        state.write(caller).await?;
+        state.write_over(caller, former.get(number).map(String::as_str)).await?;
     }
     Ok(states)
 }

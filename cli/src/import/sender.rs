@@ -4,7 +4,7 @@ use super::marks::StreamId;
 use super::queues::{Part, Transaction};
 use crate::claim::Lost;
 use crate::client::Connection;
-use crate::load::{PASSING, Target};
+use crate::load::{Target, passes};
 use anyhow::{Context, anyhow};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
@@ -32,6 +32,11 @@ enum Outcome {
     Unclear,
 }
 
+/// The cluster does not let this connection have a database.
+#[derive(Debug, thiserror::Error)]
+#[error("the source uses database {0}, and this cluster answers: {1}")]
+struct NoDatabase(u32, String);
+
 impl Sender {
     pub(super) fn new(target: Arc<Target>, number: usize, stream: StreamId) -> Self {
         Self { target, number, stream, connection: None }
@@ -40,14 +45,27 @@ impl Sender {
     /// Has everything executed, and returns the slots.
     pub(super) async fn send(
         mut self,
-        transactions: Vec<Transaction>,
+        mut transactions: Vec<Transaction>,
     ) -> anyhow::Result<(Self, Vec<Slot>)> {
         let slots = transactions.iter().map(|transaction| transaction.slot).collect();
-        let (mut left, mut check) = (transactions, false);
+        // They are of different slots, so their order does not matter.
+        transactions.sort_by_key(|transaction| transaction.database);
+        for same in transactions.chunk_by_mut(|one, other| one.database == other.database) {
+            let take =
+                |it: &mut Transaction| Transaction { parts: std::mem::take(&mut it.parts), ..*it };
+            self.send_in_one_database(same.iter_mut().map(take).collect()).await?;
+        }
+        Ok((self, slots))
+    }
+
+    /// A SELECT is not sent together with them: after its refusal they would be executed in another database.
+    async fn send_in_one_database(&mut self, mut left: Vec<Transaction>) -> anyhow::Result<()> {
+        let mut check = false;
         loop {
             if check {
                 match self.drop_executed(&mut left).await {
                     Ok(()) => check = false,
+                    Err(error) if error.is::<NoDatabase>() => return Err(error),
                     Err(_) => {
                         self.reconnect().await;
                         continue;
@@ -55,7 +73,7 @@ impl Sender {
                 }
             }
             if left.is_empty() {
-                return Ok((self, slots));
+                return Ok(());
             }
             let outcomes = self.attempt(&left).await?;
             let unclear = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unclear));
@@ -101,7 +119,8 @@ impl Sender {
         if *selected != database {
             let answer = connection.call(&["SELECT", &database.to_string()]).await?;
             if let Value::Error(text) = answer {
-                return Err(anyhow!("{}", String::from_utf8_lossy(&text)));
+                let error = NoDatabase(database, String::from_utf8_lossy(&text).into_owned());
+                return Err(if passes(&text) { anyhow!("{error}") } else { error.into() });
             }
             *selected = database;
         }
@@ -111,21 +130,20 @@ impl Sender {
     /// Sends all at once and reads the answers. An error is one that does not pass.
     async fn attempt(&mut self, transactions: &[Transaction]) -> anyhow::Result<Vec<Outcome>> {
         let nothing = || transactions.iter().map(|_| Outcome::NotExecuted).collect();
-        let Ok(_) = self.select(transactions[0].database).await else { return Ok(nothing()) };
-        // While this process was suspended, or the cluster out of reach, another one may have done all of it.
-        match self.target.check_claim().await {
+        let target = Arc::clone(&self.target);
+        let ready = async {
+            self.select(transactions[0].database).await?;
+            // While this process was suspended, or the cluster out of reach, another one may have done all of it.
+            target.check_claim().await
+        };
+        match ready.await {
             Ok(()) => {}
-            Err(error) if error.is::<Lost>() => return Err(error),
+            Err(error) if error.is::<Lost>() || error.is::<NoDatabase>() => return Err(error),
             Err(_) => return Ok(nothing()),
         }
-        let Some((connection, selected)) = &mut self.connection else { return Ok(nothing()) };
+        let Some((connection, _)) = &mut self.connection else { return Ok(nothing()) };
         let mut answers = Vec::new();
         for transaction in transactions {
-            let select = *selected != transaction.database;
-            if select {
-                connection.push(&["SELECT", &transaction.database.to_string()]);
-                *selected = transaction.database;
-            }
             connection.push(&["MULTI"]);
             let commands = transaction.parts.iter().flat_map(|part| &part.commands);
             commands.for_each(|command| connection.push(command));
@@ -133,7 +151,7 @@ impl Sender {
             connection.push(&["SET", &self.stream.mark(transaction.slot), &end]);
             connection.push(&["EXEC"]);
             let commands: usize = transaction.parts.iter().map(|part| part.commands.len()).sum();
-            answers.push(usize::from(select) + 1 + commands + 1);
+            answers.push(1 + commands + 1);
         }
         let sent = connection.flush().await;
         let mut outcomes = Vec::with_capacity(transactions.len());
@@ -170,7 +188,7 @@ async fn read_outcome(
             if text.starts_with(b"OUTCOMEUNKNOWN") {
                 return Ok(Outcome::Unclear);
             }
-            if PASSING.iter().any(|word| text.starts_with(word)) {
+            if passes(text) {
                 return Ok(Outcome::NotExecuted);
             }
             text

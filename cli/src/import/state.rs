@@ -163,11 +163,31 @@ impl State {
         self.write_own(caller).await
     }
 
-    /// Each attempt follows a fresh look at the owner: this process may have been suspended or cut off while another one has
-    /// finished the import. Says when the last look was.
-    async fn as_owner<A: AsRef<[u8]>>(
+    /// Writes it in place of one that was read with the `former` owner. `None`: there was none, nor any other key.
+    pub(super) async fn write_over(
         &self,
         caller: &mut Caller,
+        former: Option<&str>,
+    ) -> anyhow::Result<()> {
+        self.as_heir(caller, former, 0, &self.command()).await.map(drop)
+    }
+
+    /// A write that may be executed twice, unless another process has taken the import over.
+    pub(super) async fn as_owner<A: AsRef<[u8]>>(
+        &self,
+        caller: &mut Caller,
+        database: u32,
+        words: &[A],
+    ) -> anyhow::Result<Duration> {
+        self.as_heir(caller, Some(&self.owner), database, words).await
+    }
+
+    /// Each attempt follows a fresh look at the owner: this process may have been suspended or cut off while another one has
+    /// finished the import. Says when the last look was.
+    async fn as_heir<A: AsRef<[u8]>>(
+        &self,
+        caller: &mut Caller,
+        former: Option<&str>,
         database: u32,
         words: &[A],
     ) -> anyhow::Result<Duration> {
@@ -176,19 +196,24 @@ impl State {
             let asked = clock::monotonic();
             let owner = caller.call(0, &["HGET", &self.stream.state(), "owner"]).await?;
             ensure!(
-                owner.as_bytes() == Some(self.owner.as_bytes()),
+                [former, Some(&self.owner)]
+                    .map(|it| it.map(str::as_bytes))
+                    .contains(&owner.as_bytes()),
                 "another process has taken the import over, or its key `{OWN}` was flushed or evicted"
             );
+            // An import that is finished leaves no state either.
+            if owner.as_bytes().is_none() && self.stream == StreamId(0) {
+                ensure!(
+                    caller.key_count().await? == 0,
+                    "the cluster has keys already; it must be empty"
+                );
+            }
             let is_fresh = clock::monotonic() < asked + FENCE / 3;
             if is_fresh && caller.execute_once(database, words).await? {
                 return Ok(asked);
             }
             ensure!(asked < begun + OUTAGE_MAX, "the cluster does not take the import's writes");
         }
-    }
-
-    pub(super) async fn write(&self, caller: &mut Caller) -> anyhow::Result<()> {
-        caller.call(0, &self.command()).await.map(drop)
     }
 
     fn command(&self) -> Vec<String> {
@@ -217,6 +242,16 @@ pub(super) async fn forget_finish(caller: &mut Caller) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_state_that_another_process_has_taken_meanwhile_is_not_written_over() {
+        let cluster = crate::claim::tests::TakenOver::start().await;
+        let mut caller = Caller::new(std::sync::Arc::clone(&cluster.target));
+        let state = State { owner: "me".to_owned(), ..State::default() };
+        assert!(state.write_over(&mut caller, None).await.is_err());
+        assert!(state.write_over(&mut caller, Some("former")).await.is_err());
+        state.write_over(&mut caller, Some("other")).await.unwrap();
+    }
 
     #[test]
     fn a_state_survives_its_key() {

@@ -6,6 +6,7 @@ use super::backup::source::{Source, StoreArgs};
 use super::backup::state::{MomentArgs, State};
 use crate::claim;
 use crate::cluster::ClusterArgs;
+use crate::evictions::Evicted;
 use crate::fill;
 use crate::import;
 use crate::load::{self, Existing, Target};
@@ -167,10 +168,14 @@ impl Filling<'_> {
             let load = self.load(source, state, None);
             let (loaded, evicted) =
                 fill::without_setbacks(self.cluster, &self.target, load).await?;
-            if evicted > 0 {
-                eprintln!(
-                    "holdfast: {evicted} keys were evicted meanwhile; restored ones may be among them"
-                );
+            match evicted {
+                Evicted::Keys(0) => {}
+                Evicted::Keys(keys) => eprintln!(
+                    "holdfast: {keys} keys were evicted meanwhile; restored ones may be among them"
+                ),
+                Evicted::Unknown => eprintln!(
+                    "holdfast: a primary has changed, so it is not known whether keys were evicted meanwhile"
+                ),
             }
             return Ok(loaded);
         }
@@ -273,6 +278,9 @@ impl Filling<'_> {
                 false => Err(anyhow!("scripting is switched off")),
             };
             if let Err(error) = loaded {
+                if error.is::<claim::Lost>() {
+                    return Err(error);
+                }
                 let text = String::from_utf8_lossy(code);
                 refusals.push(format!("{}: {error:#}", text.lines().next().unwrap_or_default()));
             }
