@@ -212,7 +212,7 @@ impl Target {
     }
 
     /// It leaves out shards that have no primary, but not databases that this user cannot select.
-    async fn keys_in_info(&self) -> anyhow::Result<u64> {
+    pub(crate) async fn keys_in_info(&self) -> anyhow::Result<u64> {
         let info = self.call(&["INFO", "keyspace"]).await?;
         let text = lossy(info.as_bytes().unwrap_or_default());
         let keys = text.lines().filter_map(|line| line.split_once("keys=")?.1.split(',').next());

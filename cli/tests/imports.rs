@@ -267,7 +267,7 @@ async fn without_its_source_an_import_leaves_no_half_command_half_snapshot_or_la
     for (offset, keys) in [(20, "0"), (10, "1")] {
         calls(
             &mut target,
-            &format!("HSET holdfast:import phase following history h offset {offset}"),
+            &format!("HSET holdfast:import phase following owner gone history h offset {offset}"),
         )
         .await;
         call(&mut target, &["SET", "holdfast:import:journal", journal]).await;

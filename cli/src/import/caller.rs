@@ -153,9 +153,9 @@ impl Caller {
         Ok(used.into_iter().collect())
     }
 
-    /// Keys of all databases, once every shard has answered.
+    /// Keys of the shards that have a primary: one request, however many databases there are.
     pub(super) async fn key_count(&self) -> anyhow::Result<u64> {
-        self.target.key_count().await
+        self.target.keys_in_info().await
     }
 
     /// What the server's clock shows.
