@@ -96,7 +96,7 @@ pub(crate) async fn without_losses<T>(
             let keys = evictions::missing(target).await?;
             ensure!(
                 keys == 0,
-                "{keys} keys are missing: they were evicted for want of room within maxmemory, or clients have deleted them"
+                "{keys} keys are missing: they were evicted for want of room within maxmemory, clients have deleted them, or several files have the same keys"
             );
         }
     }

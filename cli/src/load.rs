@@ -265,6 +265,13 @@ pub(crate) struct Key {
     pub(crate) value: Vec<u8>,
 }
 
+impl Key {
+    /// When it expires, unless it may go earlier, with the last of its fields.
+    fn lasts_until(&self) -> Option<u64> {
+        (self.value[0] != kind::HASH_METADATA).then_some(self.expires_ms)
+    }
+}
+
 #[derive(Default)]
 struct Batch {
     database: u32,
@@ -409,7 +416,7 @@ async fn work(
                 }
             }
         }
-        target.tally().add(batch.keys.iter().map(|key| key.expires_ms));
+        target.tally().add(batch.keys.iter().filter_map(Key::lasts_until));
     }
     Ok(cut)
 }
@@ -587,6 +594,13 @@ fn lossy(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hash_whose_fields_expire_is_not_counted_on() {
+        let of = |kind| Key { name: Vec::new(), expires_ms: 0, value: vec![kind] };
+        assert_eq!(of(kind::SET).lasts_until(), Some(0));
+        assert_eq!(of(kind::HASH_METADATA).lasts_until(), None);
+    }
 
     #[test]
     fn pieces_gather_under_another_name_in_the_same_slot() {

@@ -198,6 +198,10 @@ async fn take_over(
     setbacks: Setbacks,
     rules: &str,
 ) -> anyhow::Result<Vec<State>> {
+    ensure!(
+        !states.is_empty() || caller.key_count().await? == 0,
+        "the cluster has keys already; it must be empty"
+    );
     let mut states = left_behind(caller, states).await?;
     let is_cut_over = |state: &State| [Phase::Finishing, Phase::Finished].contains(&state.phase);
     ensure!(!states.iter().any(is_cut_over), "another process has come to the cut-over meanwhile");

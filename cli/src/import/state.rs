@@ -204,7 +204,7 @@ impl State {
             // An import that is finished leaves no state either.
             if owner.as_bytes().is_none() && self.stream == StreamId(0) {
                 ensure!(
-                    caller.key_count().await? == 0,
+                    caller.keys_in_info().await? == 0,
                     "the cluster has keys already; it must be empty"
                 );
             }
