@@ -26,7 +26,7 @@ pub(crate) struct Reading {
     count: u64,
     /// Each shard with the term of its primary.
     terms: Vec<(u32, u64)>,
-    may_evict: bool,
+    pub(crate) may_evict: bool,
 }
 
 impl Reading {

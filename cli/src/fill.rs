@@ -39,6 +39,11 @@ struct NoRoom(u64);
 )]
 struct SetBack(String);
 
+/// The count of evictions says nothing, and something that was stored is gone.
+#[derive(Debug, thiserror::Error)]
+#[error("keys may have been evicted for want of room within maxmemory")]
+struct PerhapsEvicted;
+
 /// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
 /// begun it, since clients may have written to it for days.
 pub(crate) async fn run<T>(
@@ -59,9 +64,9 @@ pub(crate) async fn run<T>(
     // The mark may be among what was evicted.
     let is_own = (error.is::<NoRoom>() && mark.claim.age().await < FENCE)
         || mark.claim.check_now(target).await.is_ok();
-    // The mark may be among the writes that were lost, and the next attempt needs one. Nothing is removed, since
+    // The mark may be among what was lost, and the next attempt needs one. Nothing is removed, since
     // another process may as well have finished the work.
-    if !is_own && error.is::<SetBack>() && !suspended {
+    if !is_own && (error.is::<SetBack>() || error.is::<PerhapsEvicted>()) && !suspended {
         let text = mark_text(what, &setbacks(cluster).await?);
         if target.call(&["SET", MARK, &text, "NX"]).await.is_ok_and(|set| set.as_bytes().is_some())
         {
@@ -91,13 +96,14 @@ pub(crate) async fn without_losses<T>(
     match evicted {
         Evicted::Keys(keys) => ensure!(keys == 0, NoRoom(keys)),
         // Without its claim nobody knows whose keys they are.
-        Evicted::Unknown if loaded.is_err() => {}
+        Evicted::Unknown if loaded.is_err() => return loaded.context(PerhapsEvicted),
         Evicted::Unknown => {
             let keys = evictions::missing(target).await?;
-            ensure!(
-                keys == 0,
-                "{keys} keys are missing: they were evicted for want of room within maxmemory, clients have deleted them, or several files have the same keys"
-            );
+            if keys > 0 {
+                return Err(PerhapsEvicted).context(format!(
+                    "{keys} keys are missing (also those count that clients have deleted, or that several files have)"
+                ));
+            }
         }
     }
     Ok(loaded?)
@@ -136,6 +142,11 @@ async fn watched<T>(
         Setbacks::of(present).check_against(&Setbacks::of(&former))?;
     }
     Ok((loaded, before.until(present.ok().map(|it| Reading::new(count, &it)).as_ref())))
+}
+
+/// Of the cluster's evictions now.
+pub(crate) async fn reading(cluster: &ClusterArgs, target: &Target) -> anyhow::Result<Reading> {
+    Ok(Reading::new(evicted_keys(target).await?, &topology(cluster).await?))
 }
 
 async fn evicted_keys(target: &Target) -> anyhow::Result<u64> {

@@ -448,6 +448,60 @@ async fn evictions_are_noticed_although_a_restart_has_reset_their_count() {
 }
 
 #[tokio::test]
+async fn a_command_that_found_no_room_is_not_skipped_when_the_import_is_repeated() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    calls(&mut source, "CONFIG SET repl-backlog-size 64mb").await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    calls(&mut target, "CONFIG SET maxmemory 20mb").await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    let bits: String = (1..=30).map(|n| format!("SETBIT bits {} 1; ", n * 32_000_000)).collect();
+    calls(&mut source, &format!("MULTI; {bits}EXEC")).await;
+    assert!(!import.0.wait().unwrap().success());
+
+    calls(&mut target, "CONFIG SET maxmemory 900mb").await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    catch_up(&cluster, &mut import, &mut source).await;
+    assert_eq!(texts(&call(&mut target, &["BITCOUNT", "bits"]).await), ["30"]);
+}
+
+#[tokio::test]
+async fn a_live_import_does_not_end_well_with_keys_that_were_evicted() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let evict = "CONFIG SET maxmemory-policy volatile-random maxmemory 8mb";
+    calls(&mut target, evict).await;
+    let error = refused(&cluster.folder, &["import", &redis.uri]).await;
+    assert!(error.contains("evicts nothing"), "{error}");
+
+    calls(&mut target, "CONFIG SET maxmemory-policy noeviction maxmemory 100mb").await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    let fill = "for i = 1, 1000 do redis.call('SET', '{a}' .. i, ('x'):rep(9000), 'EX', 99999) end";
+    call(&mut source, &["EVAL", fill, "0"]).await;
+    catch_up(&cluster, &mut import, &mut source).await;
+    // Else the import's own writes may be refused until enough is evicted.
+    let pid = Pid::from_child(&import.0);
+    kill_process(pid, Signal::STOP).unwrap();
+    calls(&mut target, evict).await;
+    while call(&mut target, &["DBSIZE"]).await.as_integer() >= Some(1000) {
+        call(&mut target, &["SET", "{a}1", "x"]).await;
+    }
+    calls(&mut target, "CONFIG SET maxmemory 100mb").await;
+    kill_process(pid, Signal::CONT).unwrap();
+    // So that the counts are equal.
+    call(&mut source, &["EVAL", "for i = 1, 1000 do redis.call('APPEND', '{a}' .. i, 1) end", "0"])
+        .await;
+    let error = refused(&cluster.folder, &["import", "finish"]).await;
+    assert!(error.contains("keys were evicted"), "{error}");
+}
+
+#[tokio::test]
 async fn what_a_database_refuses_does_not_go_into_another_one() {
     let folder = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };

@@ -153,14 +153,8 @@ impl Caller {
         Ok(used.into_iter().collect())
     }
 
-    /// Keys of all databases, once every shard has answered.
-    pub(super) async fn key_count(&self) -> anyhow::Result<u64> {
-        self.target.key_count().await
-    }
-
-    /// Keys of the shards that have a primary: one request, however many databases there are.
-    pub(super) async fn keys_in_info(&self) -> anyhow::Result<u64> {
-        self.target.keys_in_info().await
+    pub(super) fn target(&self) -> &Target {
+        &self.target
     }
 
     /// What the server's clock shows.

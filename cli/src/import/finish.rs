@@ -11,9 +11,10 @@ use super::state::{self, Phase, State};
 use super::{ImportArgs, expiry, scan};
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
+use crate::evictions::{Evicted, Reading};
 use crate::fill::{self, Setbacks};
 use crate::load::{Target, call};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use futures_util::future::try_join_all;
 use holdfast_platform::clock;
 use std::sync::Arc;
@@ -32,11 +33,12 @@ const BEGIN_ANEW: &str = "the import must begin anew, after a FLUSHALL of this c
 pub(super) async fn cut_over(
     caller: &mut Caller,
     followers: &mut [Follower],
+    evictions: &Reading,
     args: &ImportArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<bool> {
     let (mut paused, pause_ends) = (Vec::new(), clock::monotonic() + PAUSE);
-    let mut verdict = attempt(caller, followers, args, cluster, &mut paused).await;
+    let mut verdict = attempt(caller, followers, evictions, args, cluster, &mut paused).await;
     let state = followers[0].state();
     if let Ok(Verdict::Complete(note)) = &verdict {
         (state.phase, state.note) = (Phase::Finishing, note.clone());
@@ -130,6 +132,7 @@ impl Verdict {
 async fn attempt(
     caller: &mut Caller,
     followers: &mut [Follower],
+    evictions: &Reading,
     args: &ImportArgs,
     cluster: &ClusterArgs,
     paused: &mut Vec<Connection>,
@@ -162,6 +165,17 @@ async fn attempt(
     for follower in &mut *followers {
         setbacks.check_against(&follower.state().setbacks).context(BEGIN_ANEW)?;
     }
+    // The policy may have been changed since the import began.
+    let doubt = match fill::reading(cluster, caller.target()).await {
+        Err(error) => return Ok(Verdict::GoOn(format!("{error:#}"))),
+        Ok(present) => match evictions.until(Some(&present)) {
+            Evicted::Keys(0) => "",
+            Evicted::Keys(keys) if !args.scan => bail!(
+                "{keys} keys were evicted, and later changes may have made them anew in part. The same command begins anew"
+            ),
+            _ => "; keys may have been evicted",
+        },
+    };
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
     if there != here && !args.scan && !args.options.skip_unsupported {
@@ -182,7 +196,7 @@ async fn attempt(
     };
     let way = if args.scan { format!("; {INEXACT}") } else { String::new() };
     Ok(Verdict::Complete(format!(
-        "{counts} after {} ms; {writes}{way}",
+        "{counts} after {} ms; {writes}{way}{doubt}",
         begun.elapsed().as_millis()
     )))
 }

@@ -10,6 +10,7 @@ use super::state::{self, Phase, State};
 use super::{ImportArgs, events, finish};
 use crate::claim::{self, Claim};
 use crate::cluster::ClusterArgs;
+use crate::evictions::Reading;
 use crate::fill::{self, Setbacks};
 use crate::load::Target;
 use crate::operator::present_spec;
@@ -65,6 +66,12 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
     }
     let (spec, setbacks) = (present_spec(cluster).await?, fill::setbacks(cluster).await?);
+    let evictions = fill::reading(cluster, &target).await?;
+    // Later changes would make an evicted key anew, with a part of its value.
+    ensure!(
+        args.scan || !evictions.may_evict,
+        "a live import needs a cluster that evicts nothing: `holdfast parameters set maxmemory-policy=noeviction` until it is finished"
+    );
     let rules = spec.settings.get(SETTING).map_or("", String::as_str);
     let states = take_over(&mut caller, states, &sources, setbacks, rules).await?;
     let owner = &states[0].owner;
@@ -94,7 +101,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         let live = Live::begin(plan, state, bars.add(ProgressBar::new_spinner())).await?;
         followers.push(Follower::Replica(Box::new(live)));
     }
-    conduct(&mut caller, followers, args, cluster).await
+    conduct(&mut caller, followers, &evictions, args, cluster).await
 }
 
 pub(super) fn folder_name(owner: &str) -> String {
@@ -112,13 +119,14 @@ fn remove_folder(work_dir: &Path, owner: &str) {
 async fn conduct(
     caller: &mut Caller,
     mut followers: Vec<Follower>,
+    evictions: &Reading,
     args: &ImportArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
     let followed = async {
         loop {
             try_join_all(followers.iter_mut().map(Follower::follow)).await?;
-            if finish::cut_over(caller, &mut followers, args, cluster).await? {
+            if finish::cut_over(caller, &mut followers, evictions, args, cluster).await? {
                 return anyhow::Ok(());
             }
         }
@@ -128,10 +136,8 @@ async fn conduct(
     };
     // What was done halfway cannot be gone on with.
     for follower in &mut followers {
-        let state = follower.state();
-        (state.phase, state.note) = (Phase::Broken, format!("{error:#}"));
         // If the import is not this process's any more, clients may be using the cluster.
-        let _ = state.renew(caller).await;
+        let _ = follower.state().give_up(caller, format!("{error:#}")).await;
     }
     Err(error)
 }
@@ -199,7 +205,7 @@ async fn take_over(
     rules: &str,
 ) -> anyhow::Result<Vec<State>> {
     ensure!(
-        !states.is_empty() || caller.key_count().await? == 0,
+        !states.is_empty() || caller.target().key_count().await? == 0,
         "the cluster has keys already; it must be empty"
     );
     let mut states = left_behind(caller, states).await?;

@@ -102,7 +102,7 @@ impl State {
         let known = Phase::ALL.iter().find(|(_, name)| name == phase);
         let text = |name: &str| fields.get(name).cloned().unwrap_or_default();
         let number = |name: &str| text(name).parse().unwrap_or_default();
-        Ok(Some(Self {
+        let mut state = Self {
             stream: StreamId(number("stream") as usize),
             slots: text("slots"),
             rules: text("rules"),
@@ -118,7 +118,14 @@ impl State {
             behind_ms: number("behind_ms"),
             setbacks: Setbacks(text("setbacks")),
             note: text("note"),
-        }))
+        };
+        // Only the first half of `give_up` was done.
+        if state.phase == Phase::Following && !fields.contains_key("offset") {
+            state.phase = Phase::Broken;
+            "it has ended with an error that the cluster had no room for"
+                .clone_into(&mut state.note);
+        }
+        Ok(Some(state))
     }
 
     fn fields(&self) -> [(&'static str, String); 16] {
@@ -151,6 +158,14 @@ impl State {
     /// The same without a sign of life.
     pub(super) async fn write_own(&self, caller: &mut Caller) -> anyhow::Result<()> {
         self.as_owner(caller, 0, &self.command()).await.map(drop)
+    }
+
+    /// Leaves no place to go on from: the marks may be beyond a command that has failed.
+    pub(super) async fn give_up(&mut self, caller: &mut Caller, why: String) -> anyhow::Result<()> {
+        // A full cluster takes this, but not the next.
+        self.as_owner(caller, 0, &["HDEL", &self.stream.state(), "history", "offset"]).await?;
+        (self.phase, self.note) = (Phase::Broken, why);
+        self.renew(caller).await
     }
 
     /// FLUSHALL or FLUSHDB, which may take the state too.
@@ -201,10 +216,10 @@ impl State {
                     .contains(&owner.as_bytes()),
                 "another process has taken the import over, or its key `{OWN}` was flushed or evicted"
             );
-            // An import that is finished leaves no state either.
+            // An import that is finished leaves no state either. INFO is quick, however many databases there are.
             if owner.as_bytes().is_none() && self.stream == StreamId(0) {
                 ensure!(
-                    caller.keys_in_info().await? == 0,
+                    caller.target().keys_in_info().await? == 0,
                     "the cluster has keys already; it must be empty"
                 );
             }
