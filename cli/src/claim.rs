@@ -29,6 +29,10 @@ impl Claim {
         Self { question, answer, confirmed: Mutex::new(clock::monotonic()) }
     }
 
+    pub(crate) fn answer(&self) -> &str {
+        &self.answer
+    }
+
     /// When it was last known to hold.
     pub(crate) async fn confirmed(&self) -> Duration {
         *self.confirmed.lock().await

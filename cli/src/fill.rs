@@ -61,12 +61,11 @@ pub(crate) async fn run<T>(
         Ok(loaded) => return mark.remove().await.map(|()| loaded),
         Err(error) => error,
     };
-    // The mark may be among what was evicted.
-    let is_own = (error.is::<NoRoom>() && mark.claim.age().await < FENCE)
-        || mark.claim.check_now(target).await.is_ok();
-    // The mark may be among what was lost, and the next attempt needs one. Nothing is removed, since
+    let is_own =
+        mark.put_back_if_evicted(&error).await || mark.claim.check_now(target).await.is_ok();
+    // The mark may be among the writes that were lost, and the next attempt needs one. Nothing is removed, since
     // another process may as well have finished the work.
-    if !is_own && (error.is::<SetBack>() || error.is::<PerhapsEvicted>()) && !suspended {
+    if !is_own && error.is::<SetBack>() && !suspended {
         let text = mark_text(what, &setbacks(cluster).await?);
         if target.call(&["SET", MARK, &text, "NX"]).await.is_ok_and(|set| set.as_bytes().is_some())
         {
@@ -251,7 +250,7 @@ pub(crate) fn check_shares(
     Ok(())
 }
 
-fn is_out_of_memory(error: &anyhow::Error) -> bool {
+pub(crate) fn is_out_of_memory(error: &anyhow::Error) -> bool {
     format!("{error:#}").contains(": OOM ")
 }
 
@@ -428,6 +427,18 @@ impl<'a> Mark<'a> {
             Self::set(target, format!("{text}{IN_PLACE_OF}{backup}"), false, until + FENCE).await;
         let emptied = || format!("the cluster was emptied; what it had is in backup {backup}");
         Ok((mark.with_context(emptied)?, backup))
+    }
+
+    /// After a load that has failed: the mark may be among what was evicted. True if so, and nobody can have taken over since.
+    pub(crate) async fn put_back_if_evicted(&self, error: &anyhow::Error) -> bool {
+        let until = self.claim.confirmed().await + FENCE;
+        let is_due = error.is::<NoRoom>() || error.is::<PerhapsEvicted>();
+        if !is_due || clock::monotonic() >= until {
+            return false;
+        }
+        // The error of the load is the one to tell.
+        let _ = self.target.call_before(until, &["SET", MARK, self.claim.answer(), "NX"]).await;
+        true
     }
 
     async fn set(

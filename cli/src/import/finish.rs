@@ -14,7 +14,7 @@ use crate::cluster::ClusterArgs;
 use crate::evictions::{Evicted, Reading};
 use crate::fill::{self, Setbacks};
 use crate::load::{Target, call};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use holdfast_platform::clock;
 use std::sync::Arc;
@@ -166,16 +166,14 @@ async fn attempt(
         setbacks.check_against(&follower.state().setbacks).context(BEGIN_ANEW)?;
     }
     // The policy may have been changed since the import began.
-    let doubt = match fill::reading(cluster, caller.target()).await {
+    let evicted = match fill::reading(cluster, caller.target()).await {
+        Ok(present) => evictions.until(Some(&present)),
         Err(error) => return Ok(Verdict::GoOn(format!("{error:#}"))),
-        Ok(present) => match evictions.until(Some(&present)) {
-            Evicted::Keys(0) => "",
-            Evicted::Keys(keys) if !args.scan => bail!(
-                "{keys} keys were evicted, and later changes may have made them anew in part. The same command begins anew"
-            ),
-            _ => "; keys may have been evicted",
-        },
     };
+    ensure!(
+        args.scan || evicted == Evicted::Keys(0),
+        "keys were evicted, or may have been, and later changes may have made them anew in part. With `noeviction` the same command begins anew"
+    );
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
     if there != here && !args.scan && !args.options.skip_unsupported {
@@ -196,7 +194,7 @@ async fn attempt(
     };
     let way = if args.scan { format!("; {INEXACT}") } else { String::new() };
     Ok(Verdict::Complete(format!(
-        "{counts} after {} ms; {writes}{way}{doubt}",
+        "{counts} after {} ms; {writes}{way}",
         begun.elapsed().as_millis()
     )))
 }

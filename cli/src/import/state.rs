@@ -4,7 +4,7 @@ use super::caller::{Caller, OUTAGE_MAX};
 use super::marks::{OWN, StreamId};
 use super::queues::Place;
 use super::source::Known;
-use crate::fill::Setbacks;
+use crate::fill::{Setbacks, is_out_of_memory};
 use crate::load::FENCE;
 use anyhow::{Context, ensure};
 use holdfast_platform::clock;
@@ -119,11 +119,10 @@ impl State {
             setbacks: Setbacks(text("setbacks")),
             note: text("note"),
         };
-        // Only the first half of `give_up` was done.
+        // See `give_up`.
         if state.phase == Phase::Following && !fields.contains_key("offset") {
             state.phase = Phase::Broken;
-            "it has ended with an error that the cluster had no room for"
-                .clone_into(&mut state.note);
+            "the cluster has run out of memory".clone_into(&mut state.note);
         }
         Ok(Some(state))
     }
@@ -162,10 +161,14 @@ impl State {
 
     /// Leaves no place to go on from: the marks may be beyond a command that has failed.
     pub(super) async fn give_up(&mut self, caller: &mut Caller, why: String) -> anyhow::Result<()> {
-        // A full cluster takes this, but not the next.
-        self.as_owner(caller, 0, &["HDEL", &self.stream.state(), "history", "offset"]).await?;
         (self.phase, self.note) = (Phase::Broken, why);
-        self.renew(caller).await
+        match self.renew(caller).await {
+            // A full cluster still takes this.
+            Err(error) if is_out_of_memory(&error) => {
+                self.as_owner(caller, 0, &["HDEL", &self.stream.state(), "offset"]).await.map(drop)
+            }
+            written => written,
+        }
     }
 
     /// FLUSHALL or FLUSHDB, which may take the state too.

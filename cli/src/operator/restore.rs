@@ -217,6 +217,9 @@ impl Filling<'_> {
         let loaded =
             fill::without_losses(self.cluster, &self.target, self.load(source, state, Some(file)))
                 .await;
+        if let Err(error) = &loaded {
+            mark.put_back_if_evicted(error).await;
+        }
         let loaded = loaded.with_context(|| {
             format!("the cluster may be filled in part only; backup {former} has what it had (if memory is short, raise maxmemory first)")
         })?;
