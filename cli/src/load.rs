@@ -10,6 +10,7 @@ use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::{FileKey, kind};
 use holdfast_platform::clock;
+use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -44,6 +45,8 @@ pub(crate) const PASSING: [&[u8]; 3] = [b"CLUSTERDOWN", b"OUTCOMEUNKNOWN", b"TRY
 pub(crate) struct Target {
     uris: Vec<Uri>,
     tls: Option<ClientTls>,
+    /// Its connections are named [`LOADER_NAME`].
+    is_holdfast: bool,
     claim: OnceLock<Claim>,
     tally: Mutex<Tally>,
 }
@@ -76,11 +79,11 @@ impl Target {
 
     /// Another server.
     pub(crate) fn one(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self::new(vec![uri], tls)
+        Self { is_holdfast: false, ..Self::new(vec![uri], tls) }
     }
 
     fn new(uris: Vec<Uri>, tls: Option<ClientTls>) -> Self {
-        Self { uris, tls, claim: OnceLock::new(), tally: Mutex::default() }
+        Self { uris, tls, is_holdfast: true, claim: OnceLock::new(), tally: Mutex::default() }
     }
 
     /// The keys that this process has loaded.
@@ -103,8 +106,16 @@ impl Target {
     /// Connects to one of the proxies, to another one with each number.
     pub(crate) async fn connect(&self, number: usize) -> anyhow::Result<Connection> {
         let uri = &self.uris[number % self.uris.len()];
-        let connected = Connection::open(uri, self.tls.as_ref().filter(|_| uri.tls)).await;
-        connected.with_context(|| format!("connect to {}:{}", uri.host, uri.port))
+        let connect = async {
+            let mut connection =
+                Connection::open(uri, self.tls.as_ref().filter(|_| uri.tls)).await?;
+            if self.is_holdfast {
+                // A user that may not do this goes without.
+                connection.call(&["CLIENT", "SETNAME", LOADER_NAME]).await?;
+            }
+            anyhow::Ok(connection)
+        };
+        connect.await.with_context(|| format!("connect to {}:{}", uri.host, uri.port))
     }
 
     /// The answer to a command that may be executed twice: it is sent again, over a new connection, while the

@@ -17,6 +17,9 @@ pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same sl
 /// The error for a command that was routed by a map, or by rules, which hold no more.
 pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
 
+/// `CLIENT SETNAME` of restores and imports. A proxy that has stood still closes such connections unread: what they have sent may have
+/// been done over others since.
+pub const LOADER_NAME: &str = "holdfast-loader";
 /// A key of database 0 that is there until a restore, or the import of files, has finished.
 pub const RESTORE_MARK: &str = "holdfast:restoring";
 /// Likewise for the import from a running server.

@@ -875,7 +875,9 @@ impl WorkerCore {
     }
 
     fn set_now(&mut self, now: Now) {
-        self.now_us = self.now_us.max(now.monotonic.as_micros() as u64);
+        let now_us = self.now_us.max(now.monotonic.as_micros() as u64);
+        self.clients.close_late_loaders(now_us - self.now_us);
+        self.now_us = now_us;
         self.unix_us = now.unix_us;
         self.upstream.set_now(self.now_us);
     }

@@ -24,6 +24,7 @@ use super::ClientKey;
 use super::upstream::Asker;
 use bytes::BytesMut;
 use holdfast_proto::bugs::{self, Bug};
+use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
 use std::collections::BTreeMap;
 
@@ -330,6 +331,16 @@ impl Clients {
             self.mark(index);
         }
         chosen.len()
+    }
+
+    /// See [`LOADER_NAME`]. This worker has had no event, not even a tick, for `still_us`.
+    #[inline]
+    pub(crate) fn close_late_loaders(&mut self, still_us: u64) {
+        /// With the 10 s for which a request may be held, less than the 15 s after which loaders repeat it.
+        const STILL_MAX_US: u64 = 3_000_000;
+        if still_us > STILL_MAX_US {
+            self.close_where(|_, client| client.name() == LOADER_NAME.as_bytes());
+        }
     }
 
     /// `timeout`: closes clients that neither sent nor read anything for so long (0: never) and wait for

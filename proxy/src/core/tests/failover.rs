@@ -235,6 +235,20 @@ fn a_proxy_that_has_stood_still_looks_before_it_gives_up() {
 }
 
 #[test]
+fn a_proxy_that_has_stood_still_does_not_execute_what_a_loader_has_sent() {
+    let mut world = World::new(1);
+    let (loader, other) = (world.client(), world.client());
+    world.send(loader, &format!("CLIENT SETNAME {}", holdfast_proto::migration::LOADER_NAME));
+    world.pass(5_000, &[0, 1, 2]);
+    assert!(!world.is_closing(loader));
+    world.now_ms += 4_000;
+    world.send(loader, "INCR a");
+    world.send(other, "INCR b");
+    assert_eq!(texts(&world.received(0)), ["INCR b"]);
+    assert_eq!([loader, other].map(|client| world.is_closing(client)), [true, false]);
+}
+
+#[test]
 fn no_write_of_a_client_that_has_left_is_sent_again_without_the_one_before() {
     let mut world = World::new(1);
     let client = world.client();
