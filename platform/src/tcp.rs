@@ -46,6 +46,14 @@ pub fn prepare_accepted(stream: &TcpStream) -> io::Result<()> {
     give_up_after(stream, SILENCE_MAX, Duration::from_secs(10))
 }
 
+/// For a client that may wait for its answer for any time, but not on a connection that its server's machine has forgotten.
+///
+/// # Errors
+/// As [`prepare_internal`].
+pub fn prepare_client(stream: &TcpStream) -> io::Result<()> {
+    give_up_after(stream, Duration::ZERO, Duration::from_secs(5))
+}
+
 /// With the peer of an [internal](prepare_internal) connection. Linux counts the time in which that has no room for more as time
 /// without acknowledgement, and makes room only when a sixteenth of its buffer was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

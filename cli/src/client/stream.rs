@@ -20,6 +20,7 @@ pub enum ClientStream {
 pub async fn connect(uri: &Uri, tls: Option<&ClientTls>) -> anyhow::Result<ClientStream> {
     let tcp = TcpStream::connect((uri.host.as_str(), uri.port)).await.context("connect")?;
     tcp.set_nodelay(true)?;
+    holdfast_platform::tcp::prepare_client(&tcp)?;
     let mut stream = match tls {
         None => ClientStream::Plain(tcp),
         Some(tls) => {
@@ -110,5 +111,18 @@ impl AsyncWrite for ClientStream {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_is_probed_while_it_waits() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+        let ClientStream::Plain(tcp) = connect(&uri, None).await.unwrap() else { panic!() };
+        assert!(rustix::net::sockopt::socket_keepalive(&tcp).unwrap());
     }
 }
