@@ -164,6 +164,31 @@ def pid_of_config(path):
     return None
 
 
+def internal_ports(config):
+    return [int(port) for port in re.findall(r'listen = "127.0.0.1:(\d+)"', config.read_text())]
+
+
+def listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+# The process that was killed last, by its configuration file.
+killed = {}
+
+
+def wait_for_killed_nodes():
+    """`up` takes up to two seconds to start one again, and the next test may count on it."""
+    deadline = time.monotonic() + START_SECONDS
+    while killed:
+        config, pid = killed.popitem()
+        while pid_of_config(config) in (None, pid) or not all(map(listens, internal_ports(config))):
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"{config.stem} has not come back")
+            # Nothing tells when it listens.
+            time.sleep(0.05)
+
+
 def kill_a_primary(shard):
     """kill -9 of the node that leads a shard; `up` starts it again. False if nobody leads it now."""
     status = operator("status")
@@ -176,6 +201,7 @@ def kill_a_primary(shard):
                 pid = pid_of_config(config)
                 if pid is not None:
                     os.kill(pid, signal.SIGKILL)
+                    killed[config] = pid
                     return True
     return False
 
@@ -205,3 +231,4 @@ class Killing:
     def __exit__(self, *_):
         self._end.set()
         self._thread.join()
+        wait_for_killed_nodes()

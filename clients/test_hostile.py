@@ -2,7 +2,6 @@
 
 import contextlib
 import pathlib
-import re
 import shutil
 import socket
 import ssl
@@ -217,9 +216,8 @@ class OnTheWire(unittest.TestCase):
 
     def test_internal_ports_keep_few_strangers(self):
         conf = pathlib.Path(cluster.folder) / "conf"
-        ports = re.findall(r'listen = "127.0.0.1:(\d+)"', (conf / "node-1.toml").read_text())
         with contextlib.ExitStack() as stack:
-            for port in map(int, ports):
+            for port in cluster.internal_ports(conf / "node-1.toml"):
                 first = stack.enter_context(socket.create_connection(("127.0.0.1", port), 10))
                 for _ in range(260):
                     stack.enter_context(socket.create_connection(("127.0.0.1", port), 10))
