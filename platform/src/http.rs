@@ -153,7 +153,7 @@ async fn secure(
         stream.write_all(text.as_bytes()).await?;
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    crate::turns::take(TlsAcceptor::from(tls).accept(intake.pace(stream))).await
+    crate::handshakes::in_turn(TlsAcceptor::from(tls).accept(intake.pace(stream))).await
 }
 
 /// Asks `addr` for a page of at most `len_max` bytes; the caller sets a time limit.

@@ -4,7 +4,7 @@
 //! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
-//! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes and [`memory`] what it may,
+//! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port and [`handshakes`] what they may cost, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes and [`memory`] what it may,
 //! [`runtime`] runs its tasks, [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
 //! in tests, which find room side by side with [`ports`].
 
@@ -17,6 +17,7 @@ pub mod config_file;
 pub mod door;
 pub mod durable;
 pub mod faults;
+pub mod handshakes;
 pub mod http;
 mod intake;
 mod key_updates;
@@ -38,5 +39,4 @@ pub mod systemd;
 pub mod tcp;
 pub mod ticks;
 pub mod tls;
-pub mod turns;
 pub mod usage;

@@ -197,7 +197,7 @@ async fn secure(
     }
     let stranger = handshakes.silent.enter();
     // The costly step may be still to come, if the hello was not whole.
-    let accept = holdfast_platform::turns::take(accept);
+    let accept = holdfast_platform::handshakes::in_turn(accept);
     let stream = stranger.during(accept).await.ok_or_else(displaced)??;
     Ok(Box::new(stream))
 }

@@ -1,6 +1,7 @@
 //! From the contents of the files to what handshakes go by.
 
 use super::{MtlsConfig, Role};
+use crate::handshakes::CHAIN_BYTES_MAX;
 use crate::short_chains::ShortChains;
 use anyhow::{Context as _, bail, ensure};
 use rustls::client::danger::ServerCertVerifier as _;
@@ -54,6 +55,10 @@ impl Credentials {
     pub(super) fn new(pem: &Pem, role: Role) -> anyhow::Result<Self> {
         let provider = crate::tls::provider();
         let chain = certificates(&pem.chain).context("cert-file")?;
+        anyhow::ensure!(
+            chain.iter().map(|it| it.len()).sum::<usize>() <= CHAIN_BYTES_MAX,
+            "cert-file: the certificates take over {CHAIN_BYTES_MAX} bytes"
+        );
         let key = PrivateKeyDer::from_pem_slice(&pem.key).context("no private key")?;
         let authorities = certificates(&pem.authorities).context("ca-file")?;
         let mut roots = RootCertStore::empty();

@@ -18,6 +18,7 @@ pub use config::{Caller, Mode, MtlsConfig, Role};
 pub use credentials::Pem;
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
+use crate::handshakes;
 use crate::metrics::Metric;
 use crate::socket::{self, Socket};
 use anyhow::Context as _;
@@ -110,7 +111,7 @@ impl Mtls {
     }
 
     /// Takes a connection, a stranger's too: [`Stream::caller`] is yet to be checked.
-    pub(crate) async fn identify(&self, tcp: TcpStream) -> io::Result<Stream> {
+    pub(crate) async fn identify(&self, mut tcp: TcpStream) -> io::Result<Stream> {
         tcp.set_nodelay(true)?;
         let Some(keyring) = &self.0 else { return Ok(tcp.into()) };
         let mut first = [0; HANDSHAKE_PREFIX.len()];
@@ -121,11 +122,10 @@ impl Mtls {
         }
         let (addr, credentials) = (tcp.peer_addr()?, keyring.current());
         let acceptor = TlsAcceptor::from(Arc::clone(&credentials.server));
-        match timeout(HANDSHAKE_MAX, crate::turns::take(acceptor.accept(tcp))).await? {
-            Ok(tls) => {
-                let (tcp, state) = tls.into_inner();
-                keyring.enrol(tcp, state.into(), &credentials)
-            }
+        let handshake = handshakes::in_turn(acceptor.accept(handshakes::rationed(&mut tcp)));
+        let ended = timeout(HANDSHAKE_MAX, handshake).await?.map(|tls| tls.into_inner().1);
+        match ended {
+            Ok(state) => keyring.enrol(tcp, state.into(), &credentials),
             Err(error) if is_about_certificates(&error) => Err(keyring.complain(addr, error)),
             Err(error) => Err(error),
         }
@@ -145,4 +145,5 @@ fn is_about_certificates(error: &io::Error) -> bool {
     use rustls::Error::{AlertReceived, InvalidCertificate, NoCertificatesPresented};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(AlertReceived(_) | InvalidCertificate(_) | NoCertificatesPresented))
+        || error.kind() == io::ErrorKind::FileTooLarge
 }

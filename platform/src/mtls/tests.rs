@@ -109,6 +109,7 @@ fn a_long_chain_of_certificates_is_not_searched() {
     check(4).unwrap();
     let error = check(5).unwrap_err().to_string();
     assert!(error.starts_with("over 4 certificates"), "{error}");
+    assert!(check(50).unwrap_err().to_string().contains("over 12288 bytes"));
 }
 
 #[test]
@@ -198,4 +199,33 @@ async fn a_connection_keeps_nobody_from_listening_on_its_port() {
     assert!(
         connections.iter().any(|it| std::net::TcpListener::bind(it.local_addr().unwrap()).is_ok())
     );
+}
+
+#[tokio::test]
+async fn a_long_hello_is_not_waited_for_and_a_long_first_message_is() {
+    let ca = authority();
+    let [proxy, node] = [Role::Proxy, Role::Node].map(|r| Process::new(r, Mode::Require, &[&ca]));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let accept = async || node.mtls.accept(listener.accept().await?.0, &[Role::Proxy]).await;
+
+    // The first two records of a hello of 60,000 bytes.
+    let mut record = [&[0x16, 3, 1, 0x40, 0, 1, 0, 0xea, 0x60][..], &[0; 0x4000 - 4]].concat();
+    record.extend_from_within(..);
+    let mut stranger = TcpStream::connect(&addr).await.unwrap();
+    let (_, refused) = tokio::join!(stranger.write_all(&record), accept());
+    assert_eq!(refused.err().map(|error| error.kind()), Some(io::ErrorKind::FileTooLarge));
+
+    drop(TcpStream::connect(&addr).await.unwrap());
+    assert_eq!(accept().await.err().map(|error| error.kind()), Some(io::ErrorKind::UnexpectedEof));
+
+    // It is in the socket before the end of the handshake is read.
+    let sent = flood();
+    let (sent, mut received) = (&sent[..100_000], vec![0; 100_000]);
+    let dial = async {
+        let stream = proxy.mtls.connect(&addr, Role::Node, Duration::MAX).await?;
+        stream.send(sent).await.map(|()| stream)
+    };
+    tokio::try_join!(dial, async { accept().await?.read_exact(&mut received).await }).unwrap();
+    assert!(received == sent);
 }
