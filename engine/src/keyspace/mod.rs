@@ -22,7 +22,7 @@ use crate::hash;
 use crate::level;
 use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::memory::allocated;
-use crate::migration::Export;
+use crate::migration::{Change, Export};
 use crate::random::Rng;
 use crate::script::Scripting;
 use crate::table::{Keyed, Table};
@@ -269,7 +269,7 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
     ) -> Option<&mut Entry> {
-        self.note_change(db, key);
+        self.note_change(db, key, Change::Altered);
         self.make_way(db, slot, key);
         let slots = self.dbs[usize::from(db)].slot_for_lookup(slot)?;
         let entry = slots.entries.get_mut_hashed(hash, key)?;
@@ -292,9 +292,9 @@ impl Keyspace {
 
     /// To be called for every change of a key, also for those that WATCH does not see.
     #[inline]
-    fn note_change(&mut self, db: u16, key: &[u8]) {
+    fn note_change(&mut self, db: u16, key: &[u8], change: Change) {
         if let Some(export) = &mut self.export {
-            export.note(db, key);
+            export.note(db, &self.dbs[usize::from(db)], key, change);
         }
     }
 
@@ -344,7 +344,7 @@ impl Keyspace {
 
     /// Adds an entry whose key is not there.
     pub(crate) fn insert_entry(&mut self, db: u16, slot: usize, hash: u64, mut entry: Entry) {
-        self.note_change(db, entry.key());
+        self.note_change(db, entry.key(), Change::Made);
         if let Some(checkpoint) = &self.checkpoint {
             entry.set_checkpoint(checkpoint.number());
         }
@@ -371,7 +371,7 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
     ) -> Option<Entry> {
-        self.note_change(db_number, key);
+        self.note_change(db_number, key, Change::Removed);
         self.make_way(db_number, slot, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slot_mut(slot)?;
@@ -412,7 +412,7 @@ impl Keyspace {
         key: &[u8],
         at: Option<Deadline>,
     ) -> bool {
-        self.note_change(db_number, key);
+        self.note_change(db_number, key, Change::Altered);
         self.make_way(db_number, slot, key);
         let db = &mut self.dbs[usize::from(db_number)];
         let keys = db.slots.get_mut(slot).and_then(Option::as_deref_mut);
@@ -477,9 +477,7 @@ impl Keyspace {
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
     pub(crate) fn flush(&mut self, db: u16) {
-        if self.dbs[usize::from(db)].keys > 0 {
-            self.export = None;
-        }
+        self.export.take_if(|export| !export.note_flush(db, &self.dbs[usize::from(db)]));
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }

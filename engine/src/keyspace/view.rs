@@ -5,6 +5,7 @@ use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
 use crate::evict::Access;
 use crate::hash;
+use crate::migration::Change;
 use crate::overhead;
 use crate::table::Keyed;
 use crate::value::hash::Hash;
@@ -142,7 +143,7 @@ impl Keys<'_> {
 
     /// As [`Keys::find`], for an entry about to be changed in place.
     fn find_to_change(&mut self, key: &[u8]) -> Option<&mut Entry> {
-        self.space.note_change(self.db, key);
+        self.space.note_change(self.db, key, Change::Altered);
         if self.space.checkpoint.is_some() {
             let (slot, _) = self.place(key);
             self.space.make_way(self.db, slot, key);

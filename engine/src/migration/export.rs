@@ -4,13 +4,15 @@
 use super::stream::Writer;
 use super::{Frozen, Move, MoveError, Selection};
 use crate::engine::Engine;
+use crate::entry::Entry;
 use crate::hash;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Db, Keyspace};
 use crate::table::Keyed;
 use bytes::Bytes;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
+use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Buckets visited for one piece, however little they yield: about a millisecond.
@@ -22,8 +24,31 @@ const LONG_NAME_BYTES: usize = 1024;
 /// A value that takes this much memory and changes again and again would only be sent in vain before the slots are frozen.
 const LARGE_BYTES: usize = 8 << 20;
 
+/// Of the scripts that came with EVAL so much goes with a move, and as much of those of SCRIPT LOAD: the target holds it twice.
+const SCRIPTS_BYTES_MAX: usize = 2 << 20;
+/// What each counts besides its text.
+const SCRIPT_BYTES: usize = 128;
+/// A flush of more keys than this has the move begun again: that is cheaper than to send their names.
+const FLUSHED_KEYS_MAX: usize = 16 * 1024;
+
 /// A database and a key.
 type Name = (u16, Box<[u8]>);
+
+/// What is about to happen to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Made,
+    Altered,
+    Removed,
+}
+
+/// Of a key that is still to be sent.
+struct Owed {
+    /// It has changed more than once.
+    again: bool,
+    /// The target has nothing of that name, so it need not hear of the key's removal.
+    is_new: bool,
+}
 
 /// An export under way. Not replicated.
 pub(crate) struct Export {
@@ -32,8 +57,9 @@ pub(crate) struct Export {
     /// That are still to be visited, and the cursor in the last of them.
     tables: Vec<(u16, usize)>,
     cursor: u64,
-    /// Keys that have changed since the export began, or since they were sent as changed; and whether more than once.
-    changed: BTreeMap<Name, bool>,
+    /// Keys that have changed since the export began, or since they were sent as changed. Each is there or was sent,
+    /// so names that come and go take no room.
+    changed: BTreeMap<Name, Owed>,
     /// Large ones of those that wait until the slots are frozen.
     busy: BTreeSet<Name>,
     /// Of the long names among them. Beyond its bound no more are noted, and no piece is made.
@@ -63,7 +89,7 @@ impl Engine {
         self.migration.check(step)?;
         if fetch.offset == 0 && self.space.export.as_ref().is_none_or(|known| known.of.id < step.id)
         {
-            self.space.export = Some(Box::new(Export::new(step, &self.space)?));
+            self.space.export = Some(Box::new(Export::new(step, &self.space, fetch.libraries)?));
         }
         let export = self
             .space
@@ -86,8 +112,23 @@ impl Engine {
     }
 }
 
+fn find<'a>(data: &'a Db, key: &[u8]) -> Option<&'a Entry> {
+    data.slot(Slot::of_key(key).index())?.entries.get(key)
+}
+
+/// Those of `scripts` for which there is `room` when their turn comes.
+fn fitting<'a, T>(
+    scripts: impl Iterator<Item = (T, &'a [u8])>,
+    mut room: usize,
+) -> Vec<(T, &'a [u8])> {
+    let fits = |(_, body): &(T, &[u8])| {
+        room.checked_sub(body.len() + SCRIPT_BYTES).map(|left| room = left).is_some()
+    };
+    scripts.filter(fits).collect()
+}
+
 impl Export {
-    fn new(step: &v1::MoveStep, space: &Keyspace) -> Result<Self, MoveError> {
+    fn new(step: &v1::MoveStep, space: &Keyspace, libraries: bool) -> Result<Self, MoveError> {
         let selection = Selection::of(step)?;
         let mut export = Self {
             of: Move::of(step),
@@ -105,7 +146,7 @@ impl Export {
             crc: crc32fast::Hasher::new(),
             ended: false,
         };
-        export.write_scripts(space);
+        export.write_scripts(space, libraries);
         Ok(export)
     }
 
@@ -113,18 +154,42 @@ impl Export {
         self.of.id
     }
 
-    /// A key is made, changed or removed.
+    /// Before a key of `data`, which is database `db`, changes.
     #[cold]
-    pub(crate) fn note(&mut self, db: u16, key: &[u8]) {
-        if self.selection.contains(db, key) && !self.is_overrun() && !bugs::active(Bug::TailNotSent)
+    pub(crate) fn note(&mut self, db: u16, data: &Db, key: &[u8], change: Change) {
+        if !self.selection.contains(db, key) || self.is_overrun() || bugs::active(Bug::TailNotSent)
         {
-            let name = (db, key.into());
-            if !self.busy.contains(&name)
-                && !*self.changed.entry(name).and_modify(|again| *again = true).or_default()
-            {
-                self.long_names_bytes += key.len().saturating_sub(LONG_NAME_BYTES);
-            }
+            return;
         }
+        let name = (db, key.into());
+        if self.busy.contains(&name) || change != Change::Made && find(data, key).is_none() {
+            return;
+        }
+        let long_bytes = key.len().saturating_sub(LONG_NAME_BYTES);
+        match self.changed.entry(name) {
+            Vacant(place) => {
+                place.insert(Owed { again: false, is_new: change == Change::Made });
+                self.long_names_bytes += long_bytes;
+            }
+            Occupied(owed) if owed.get().is_new && change == Change::Removed => {
+                owed.remove();
+                self.long_names_bytes -= long_bytes;
+            }
+            Occupied(owed) => owed.into_mut().again = true,
+        }
+    }
+
+    /// Before a database is emptied. False if the export cannot go on.
+    pub(crate) fn note_flush(&mut self, db: u16, data: &Db) -> bool {
+        let slots = self.selection.tables_in(db, data).into_iter();
+        let tables: Vec<_> = slots.filter_map(|slot| data.slot(slot)).collect();
+        if tables.iter().map(|keys| keys.entries.len()).sum::<usize>() > FLUSHED_KEYS_MAX {
+            return false;
+        }
+        for keys in tables {
+            keys.entries.for_each(|entry| self.note(db, data, entry.key(), Change::Removed));
+        }
+        true
     }
 
     /// One name alone is no reason: its key has to move some time.
@@ -143,7 +208,8 @@ impl Export {
     fn write_keys(&mut self, space: &Keyspace, len: usize, is_frozen: bool) {
         self.writer.bytes.drain(..std::mem::take(&mut self.taken));
         if is_frozen {
-            self.changed.extend(std::mem::take(&mut self.busy).into_iter().map(|it| (it, true)));
+            let busy = std::mem::take(&mut self.busy).into_iter();
+            self.changed.extend(busy.map(|name| (name, Owed { again: true, is_new: false })));
         }
         for _ in 0..BUCKETS_MAX {
             if self.pending() >= len {
@@ -160,10 +226,9 @@ impl Export {
             {
                 return;
             }
-            let Some(((db, key), again)) = self.changed.pop_first() else { return };
-            let keys = space.dbs[usize::from(db)].slot(Slot::of_key(&key).index());
-            let entry = keys.and_then(|keys| keys.entries.get(&key));
-            if again
+            let Some(((db, key), owed)) = self.changed.pop_first() else { return };
+            let entry = find(&space.dbs[usize::from(db)], &key);
+            if owed.again
                 && !is_frozen
                 && entry.is_some_and(|it| it.own_memory() + it.accounted() >= LARGE_BYTES)
                 && !bugs::active(Bug::BusyValueResent)
@@ -184,6 +249,11 @@ impl Export {
             keys.entries.scan(self.cursor, |entry| {
                 if self.selection.contains(db, entry.key()) {
                     self.writer.key(db, entry);
+                    if !self.changed.is_empty()
+                        && let Some(owed) = self.changed.get_mut(&(db, entry.key().into()))
+                    {
+                        owed.is_new = false;
+                    }
                 }
             })
         });
@@ -192,17 +262,25 @@ impl Export {
         }
     }
 
-    /// An EVALSHA that is under way follows its slot, and must find its script.
-    fn write_scripts(&mut self, space: &Keyspace) {
-        for (sha, body, loaded) in space.scripting.cache.iter() {
-            if self.scripts.insert(*sha) {
-                self.writer.script(body, loaded);
+    /// An EVALSHA that is under way follows its slot, and should find its script. A target that has `libraries` already has those of
+    /// SCRIPT LOAD too, and those of EVAL may be forgotten at any time.
+    fn write_scripts(&mut self, space: &Keyspace, libraries: bool) {
+        let cache = &space.scripting.cache;
+        let loaded =
+            fitting(cache.loaded(), if libraries { usize::MAX } else { SCRIPTS_BYTES_MAX });
+        let mut evaluated = fitting(cache.evaluated().rev(), SCRIPTS_BYTES_MAX);
+        evaluated.reverse();
+        for (scripts, is_loaded) in [(loaded, true), (evaluated, false)] {
+            for (sha, body) in scripts {
+                if self.scripts.insert(*sha) {
+                    self.writer.script(body, is_loaded);
+                }
             }
         }
     }
 
     fn write_rest(&mut self, engine: &Engine, frozen: &Frozen, libraries: bool) {
-        self.write_scripts(&engine.space);
+        self.write_scripts(&engine.space, libraries);
         if libraries {
             self.writer.libraries(&engine.space.scripting.libraries);
         }

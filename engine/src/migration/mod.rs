@@ -15,10 +15,11 @@ mod stream;
 mod tests;
 mod weigh;
 
-pub(crate) use export::Export;
+pub(crate) use export::{Change, Export};
 pub use gate::Gate;
 
 use crate::blocking::Waiter;
+use crate::keyspace::{Db, Keyspace};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::migration::{RULES_LEVEL, SlotSet, slots};
 use holdfast_proto::placement::Placement;
@@ -33,7 +34,7 @@ pub enum MoveError {
     Level,
     #[error("the shard has seen other moves than the step assumes")]
     Stale,
-    #[error("the copy was interrupted by a restart, a flush, SWAPDB or a clock that was set")]
+    #[error("the copy was interrupted by a restart, a large flush, SWAPDB or a clock that was set")]
     Interrupted,
     #[error("the step or its data are not understood")]
     Malformed,
@@ -131,17 +132,21 @@ impl Selection {
     }
 
     /// The tables, by database and slot, that have keys and may have such ones.
-    fn tables(&self, space: &crate::keyspace::Keyspace) -> Vec<(u16, usize)> {
+    fn tables(&self, space: &Keyspace) -> Vec<(u16, usize)> {
+        let of = |(db, data)| self.tables_in(db, data).into_iter().map(move |slot| (db, slot));
+        (0..).zip(&space.dbs).flat_map(of).collect()
+    }
+
+    /// The same for one database.
+    fn tables_in(&self, db: u16, data: &Db) -> Vec<usize> {
+        let is_elsewhere =
+            self.rules.slot_of_database(db).is_some_and(|slot| !self.slots.contains(slot));
+        if data.key_count() == 0 || is_elsewhere {
+            return Vec::new();
+        }
         let anywhere = self.rules.rules().iter().any(|rule| self.slots.contains(rule.slot));
         let slots = if anywhere { &SlotSet::all() } else { &self.slots };
-        let mut tables = Vec::new();
-        for (db, data) in (0..).zip(&space.dbs).filter(|(_, data)| data.key_count() > 0) {
-            if self.rules.slot_of_database(db).is_none_or(|slot| self.slots.contains(slot)) {
-                let occupied = slots.iter().filter(|slot| data.slot(slot.index()).is_some());
-                tables.extend(occupied.map(|slot| (db, slot.index())));
-            }
-        }
-        tables
+        slots.iter().map(Slot::index).filter(|slot| data.slot(*slot).is_some()).collect()
     }
 }
 

@@ -112,6 +112,7 @@ struct Pair {
     piece: v1::MovePiece,
     /// At first less than most items.
     piece_len: u32,
+    target_is_new: bool,
 }
 
 impl Pair {
@@ -121,6 +122,7 @@ impl Pair {
             target: Shard::new(2),
             piece: Default::default(),
             piece_len: 20,
+            target_is_new: true,
         };
         pair.write(commands);
         pair
@@ -135,7 +137,8 @@ impl Pair {
     /// One piece.
     fn carry(&mut self) -> Result<(), MoveError> {
         let offset = self.piece.offset + self.piece.data.len() as u64;
-        let fetch = v1::FetchPiece { offset, len_max: self.piece_len, libraries: true };
+        let fetch =
+            v1::FetchPiece { offset, len_max: self.piece_len, libraries: self.target_is_new };
         self.piece =
             self.source.engine.export(self.source.time_ms, &step(Action::Fetch(fetch)), &fetch)?;
         self.stage()
@@ -378,28 +381,70 @@ fn a_piece_that_comes_twice_costs_nothing_that_is_sealed() {
 }
 
 #[test]
-fn long_names_that_come_and_go_end_the_copy_and_an_idle_flush_does_not() {
+fn long_names_that_pile_up_end_the_copy() {
     let mut pair = Pair::with(&["SET {m}a 1"]);
     pair.copy();
-    pair.source.engine.space.flush(1);
-    assert_eq!(pair.carry(), Ok(()));
     let name = "x".repeat(8 << 20);
-    let come_and_go = |pair: &mut Pair, numbers: std::ops::Range<u32>| {
-        for key in numbers.map(|number| format!("{{m}}{number}{name}")) {
-            pair.write(&[&format!("SET {key} 1"), &format!("DEL {key}")]);
-        }
+    let set = |pair: &mut Pair, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} 1")]));
     };
-    come_and_go(&mut pair, 0..6);
+    set(&mut pair, 0..6);
     assert!(pair.carry().is_ok() && pair.piece.caught_up, "they are not waited for");
-    come_and_go(&mut pair, 6..18);
+    set(&mut pair, 6..19);
     assert_eq!(pair.carry(), Err(MoveError::Interrupted));
 }
 
 #[test]
-fn what_changes_all_keys_ends_the_copy() {
+fn names_that_come_and_go_do_not_travel() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    pair.copy();
+    pair.write(&["SADD {m}brief 1", "SREM {m}brief 1", "HDEL {m}brief f"]);
+    pair.write(&["SET {m}brief2 1", "DEL {m}brief2 {m}brief3"]);
+    pair.seal().unwrap();
+    let stream = &pair.target.engine.migration.import.as_ref().unwrap().stream;
+    assert!(!String::from_utf8_lossy(stream).contains("brief"));
+}
+
+#[test]
+fn only_a_target_without_slots_gets_more_than_a_few_megabytes_of_scripts() {
+    for is_new in [false, true] {
+        let mut pair = Pair::with(&[]);
+        (pair.piece_len, pair.target_is_new) = (1 << 20, is_new);
+        let cache = &mut pair.source.engine.space.scripting.cache;
+        let mut insert = |number: u8| cache.insert(&vec![number; 1_000_000], number < 8);
+        let names: Vec<_> = (0..16).map(&mut insert).collect();
+        pair.seal().unwrap();
+        pair.target.settle(1, true);
+        let has = |name: &&_| pair.target.engine.space.scripting.cache.contains(name);
+        assert_eq!(names[..8].iter().filter(has).count(), if is_new { 8 } else { 2 });
+        assert!(names[8..].iter().filter(has).eq(&names[14..]), "the newest of EVAL");
+    }
+}
+
+#[test]
+fn a_key_that_is_made_and_removed_during_the_copy_is_gone_whenever_it_was_sent() {
+    for pieces in 0..40 {
+        for removal in ["DEL {m}0 {m}1 {m}2 {m}3 {m}4 {m}5 {m}6 {m}7", "FLUSHALL"] {
+            let keys: String = (0..20).map(|number| format!(" {{m}}old{number} 1")).collect();
+            let mut pair = Pair::with(&[&format!("MSET{keys}")]);
+            pair.carry().unwrap();
+            (0..8).for_each(|number| pair.write(&[&format!("SET {{m}}{number} 1")]));
+            (0..pieces).for_each(|_| pair.carry().unwrap());
+            pair.write(&[removal, "SET {m}last 1"]);
+            let count = pair.source.run("DBSIZE");
+            pair.seal().unwrap();
+            pair.commit();
+            assert_eq!(pair.target.run("DBSIZE"), count, "{removal} after {pieces}");
+        }
+    }
+}
+
+#[test]
+fn what_changes_many_keys_at_once_ends_the_copy() {
+    let keys: String = (0..20_000).map(|number| format!(" {{m}}{number} 1")).collect();
     for command in ["FLUSHALL", "SWAPDB 0 1"] {
-        let mut pair = Pair::with(&["SET {m}a 1"]);
-        pair.copy();
+        let mut pair = Pair::with(&[&format!("MSET{keys}")]);
+        pair.carry().unwrap();
         pair.write(&[command]);
         assert_eq!(pair.seal(), Err(MoveError::Interrupted), "{command}");
     }

@@ -89,9 +89,15 @@ impl Cache {
         *self = Self::default();
     }
 
-    /// Name, body, and whether SCRIPT LOAD asked for it.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Sha, &[u8], bool)> {
-        self.scripts.iter().map(|(sha, script)| (sha, &*script.body, script.loaded))
+    /// Names and bodies of those that SCRIPT LOAD asked for.
+    pub(crate) fn loaded(&self) -> impl Iterator<Item = (&Sha, &[u8])> {
+        let loaded = self.scripts.iter().filter(|(_, script)| script.loaded);
+        loaded.map(|(sha, script)| (sha, &*script.body))
+    }
+
+    /// Of the others, oldest first.
+    pub(crate) fn evaluated(&self) -> impl DoubleEndedIterator<Item = (&Sha, &[u8])> {
+        self.evaluated.iter().filter_map(|sha| Some((sha, &*self.scripts.get(sha)?.body)))
     }
 
     /// Names in order.
@@ -101,15 +107,14 @@ impl Cache {
 
     /// Those that SCRIPT LOAD asked for.
     pub(crate) fn loaded_names(&self) -> impl Iterator<Item = &Sha> {
-        self.iter().filter(|(.., loaded)| *loaded).map(|(sha, ..)| sha)
+        self.loaded().map(|(sha, _)| sha)
     }
 
     /// Bodies with whether SCRIPT LOAD asked for them, in an order in which [`Cache::insert`]
     /// restores the cache.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (&[u8], bool)> {
-        let loaded = self.scripts.values().filter(|script| script.loaded);
-        let evaluated = self.evaluated.iter().filter_map(|sha| self.scripts.get(sha));
-        loaded.chain(evaluated).map(|script| (&*script.body, script.loaded))
+        let loaded = self.loaded().map(|(_, body)| (body, true));
+        loaded.chain(self.evaluated().map(|(_, body)| (body, false)))
     }
 
     pub(crate) fn len(&self) -> usize {
