@@ -29,8 +29,12 @@ const AUTOMATIC: &str = "automatic ";
 /// Of the leading sentinel. Its successor begins to count anew.
 #[derive(Default)]
 pub struct Balancer {
-    /// The nonce of a plan and its next slot, and since when that is so.
-    held: Option<((u64, u32), u64)>,
+    /// The nonce of a plan and its next slot.
+    next: Option<(u64, u32)>,
+    /// For how long that has been so while both its shards served: the move itself may be what ends their primaries.
+    held_ms: u64,
+    /// When they were last seen to, unless they have not since.
+    served_ms: Option<u64>,
     /// When those began that came within an hour of another resharding.
     early_ms: Vec<u64>,
 }
@@ -43,12 +47,16 @@ impl Balancer {
         let next = job
             .filter(|job| job.purpose.starts_with(AUTOMATIC) && !job.paused && !job.aborted)
             .and_then(|job| Some((job.nonce, job.transfers.first()?)))
-            .filter(|(_, next)| !view.backing_up && serves(next.from()) && serves(next.to()))
-            .map(|(nonce, next)| (nonce, next.first));
-        if self.held.map(|(held, _)| held) != next {
-            self.held = next.map(|next| (next, unix_ms));
+            .filter(|_| !view.backing_up);
+        let is_served = next.is_some_and(|(_, next)| serves(next.from()) && serves(next.to()));
+        let next = next.map(|(nonce, next)| (nonce, next.first));
+        if std::mem::replace(&mut self.next, next) != next {
+            (self.held_ms, self.served_ms) = (0, None);
         }
-        self.held.is_some_and(|(_, since_ms)| unix_ms.abs_diff(since_ms) >= HELD_MS)
+        let before_ms = std::mem::replace(&mut self.served_ms, is_served.then_some(unix_ms));
+        self.held_ms += before_ms.filter(|_| is_served).map_or(0, |it| unix_ms.abs_diff(it));
+        is_served
+            && self.held_ms >= HELD_MS
             && view.topology.slot_move.is_none()
             // Otherwise none could follow.
             && is_its_hour(view, unix_ms)

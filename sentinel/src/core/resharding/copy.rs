@@ -132,7 +132,7 @@ impl Copy {
 }
 
 /// Proxies send libraries to the shards that own slots. One that was restored from before it had any has missed them too.
-fn needs_libraries(view: &ClusterView, from: ShardId, to: &v1::ShardInfo) -> bool {
+pub(super) fn needs_libraries(view: &ClusterView, from: ShardId, to: &v1::ShardInfo) -> bool {
     let was_restored = to.replicas.iter().any(|r| r.origin.is_some_and(|it| it.raft_id == 0));
     let has_any = |shard| Some(view.leading(shard)?.1.libraries_checksum? != 0);
     let has_missed = was_restored && (has_any(from), has_any(to.id())) == (Some(true), Some(false));

@@ -45,6 +45,8 @@ pub struct Mover {
     orders: Orders,
     /// Of the slots that are next.
     weights: Option<Vec<v1::SlotWeight>>,
+    /// What their shard has of scripts and libraries, at most.
+    code_bytes: u64,
     /// Twice the slots of the last move: to weigh more would only hold the source up.
     worth_weighing: Option<u32>,
     copy: Option<Copy>,
@@ -184,9 +186,11 @@ impl Mover {
             return Some(ReshardStep::BeginMove(copy.of));
         }
         let part = self.weights.as_ref().map(|weights| weights::first_part(next, weights));
-        if let Some(obstacle) =
-            weights::obstacle(view, &part.unwrap_or(v1::SlotTransfer { bytes: 0, ..*next }))
-        {
+        let obstacle = match &part {
+            Some(part) => weights::obstacle_with(view, part, self.code_bytes),
+            None => weights::obstacle(view, &v1::SlotTransfer { bytes: 0, ..*next }),
+        };
+        if let Some(obstacle) = obstacle {
             return self.wait(now, obstacle);
         }
         let Some(part) = part else {
@@ -337,8 +341,11 @@ impl Mover {
             *known = (0, recovery);
         }
         if known.0 < id {
+            let leaderless = format!("shard {shard:#} has no primary");
             if view.serving(shard).is_none() {
-                self.progress.trouble = format!("shard {shard:#} has no primary");
+                self.progress.trouble = leaderless;
+            } else if self.progress.trouble == leaderless {
+                self.progress.trouble.clear();
             }
             // One that an operator has founded anew from an outdated copy may have missed earlier moves.
             let slots = if info.recovery.is_some() { ALL_SLOTS } else { slots };
@@ -377,7 +384,10 @@ impl Mover {
 
     fn done(&mut self, now: Duration, shard: ShardId, step: v1::MoveStep, reply: v1::OrderReply) {
         match (step.action, &mut self.copy) {
-            (Some(Action::Weigh(_)), _) => self.weights = Some(reply.weights),
+            (Some(Action::Weigh(_)), _) => {
+                self.code_bytes = reply.common_bytes.saturating_sub(reply.evaluated_bytes);
+                self.weights = Some(reply.weights);
+            }
             (Some(Action::Settle(_)), _) => self.settled.entry(shard).or_default().0 = step.id,
             (Some(action), Some(copy)) => {
                 let len = reply.piece.as_ref().map_or(0, |piece| piece.data.len() as u64);

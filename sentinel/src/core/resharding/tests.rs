@@ -304,6 +304,10 @@ fn a_large_slot_waits_for_nodes_that_can_hold_it_on_its_way() {
     assert_eq!(obstacle(&view, &part(80)), None);
     let reason = "node 1 has too little memory to move slot 0 of 120 MiB at once";
     assert_eq!(obstacle(&view, &part(120)).unwrap(), reason);
+    let with_code = |view: &ClusterView| super::weights::obstacle_with(view, &part(1), 120 * MIB);
+    assert_eq!(with_code(&view), None);
+    topology_mut(&mut view).shards[1].slots.clear();
+    assert!(with_code(&view).unwrap().contains("121 MiB, with scripts"));
 }
 
 #[test]
@@ -429,6 +433,21 @@ fn an_automatic_rebalance_that_is_held_up_makes_way_for_another() {
     assert_eq!(looks(job.clone(), 1), [false; 3]);
     assert_eq!(looks(v1::Resharding { paused: true, ..job.clone() }, 0), [false; 3]);
     assert_eq!(looks(v1::Resharding { purpose: "rebalance".to_owned(), ..job }, 0), [false; 3]);
+}
+
+#[test]
+fn outages_do_not_count_against_an_automatic_rebalance_nor_save_it() {
+    let mut view = filled([85, 0]);
+    topology_mut(&mut view).resharding = begun(&mut Balancer::default(), &view, 0).ok();
+    let mut balancer = Balancer::default();
+    let looks = [(0, true), (30, true), (31, false), (200, true), (210, true), (220, true)];
+    let given_up = looks.map(|(seconds, serves)| {
+        let nodes = (!serves).then(|| std::mem::take(&mut view.nodes));
+        let gives_up = balancer.gives_up(&view, seconds * 1000);
+        view.nodes.extend(nodes.into_iter().flatten());
+        gives_up
+    });
+    assert_eq!(given_up, [false, false, false, false, false, true]);
 }
 
 #[test]

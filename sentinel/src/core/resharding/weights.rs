@@ -12,6 +12,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use holdfast_proto::v1::order_request::Order;
 
+use super::copy::needs_libraries;
 use super::orders;
 use crate::core::observer::NodeOrder;
 use crate::core::sites::{lacks_room, size, would_burst};
@@ -262,6 +263,15 @@ pub(super) fn is_full_cache(view: &ClusterView) -> bool {
 
 /// Why a move has to wait.
 pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<String> {
+    obstacle_with(view, part, 0)
+}
+
+/// The same if its source has `code_bytes` of scripts and libraries, which go along to a target that lacks them.
+pub(super) fn obstacle_with(
+    view: &ClusterView,
+    part: &v1::SlotTransfer,
+    code_bytes: u64,
+) -> Option<String> {
     if let Some(shard) = [part.from(), part.to()].into_iter().find(|id| view.serving(*id).is_none())
     {
         return Some(format!("shard {shard:#} has no primary"));
@@ -282,18 +292,20 @@ pub(super) fn obstacle(view: &ClusterView, part: &v1::SlotTransfer) -> Option<St
     });
     // Only a single slot is larger than a move. Its source's primary holds it once more, and each copy of its target twice.
     let source = view.serving(part.from())?.node;
+    let bytes =
+        part.bytes + if needs_libraries(view, part.from(), target) { code_bytes } else { 0 };
     let bursts = |node: &&v1::NodeInfo| {
         let sharing = view.topology.nodes.iter().filter(|it| it.memory_pool == node.memory_pool);
         let times: u64 =
             sharing.map(|it| 2 * u64::from(hosts(&it)) + u64::from(it.id() == source)).sum();
-        times > 0
-            && would_burst(view, node, times * part.bytes)
-            && !bugs::active(Bug::LargeSlotKills)
+        times > 0 && would_burst(view, node, times * bytes) && !bugs::active(Bug::LargeSlotKills)
     };
     lack.or_else(|| {
-        let node =
-            view.topology.nodes.iter().filter(|_| part.bytes > MOVE_BYTES_MAX).find(bursts)?;
-        let (id, slot, mib) = (node.id(), part.first, part.bytes >> 20);
-        Some(format!("node {id:#} has too little memory to move slot {slot} of {mib} MiB at once"))
+        let node = view.topology.nodes.iter().filter(|_| bytes > MOVE_BYTES_MAX).find(bursts)?;
+        let (id, slot, mib) = (node.id(), part.first, bytes >> 20);
+        let with = if bytes > part.bytes { ", with scripts and libraries," } else { "" };
+        Some(format!(
+            "node {id:#} has too little memory to move slot {slot} of {mib} MiB{with} at once"
+        ))
     })
 }
