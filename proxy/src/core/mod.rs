@@ -51,6 +51,7 @@ use holdfast_proto::frame::{
 };
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
+use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::v1;
@@ -515,8 +516,10 @@ impl WorkerCore {
     /// The connection of a client is gone.
     pub fn client_gone(&mut self, key: ClientKey, now: Now) {
         self.set_now(now);
-        if self.clients.of_generation(key.index, key.generation).is_none() {
-            return;
+        let Some(client) = self.clients.of_generation(key.index, key.generation) else { return };
+        if client.name() == LOADER_NAME.as_bytes() {
+            self.upstream
+                .abandon_writes(|it, _| (it.client, it.generation) == (key.index, key.generation));
         }
         self.dismiss(key.index);
         self.leave_exec(key);
@@ -876,7 +879,9 @@ impl WorkerCore {
 
     fn set_now(&mut self, now: Now) {
         let now_us = self.now_us.max(now.monotonic.as_micros() as u64);
-        self.clients.close_late_loaders(now_us - self.now_us);
+        if self.clients.close_late_loaders(now_us - self.now_us) {
+            self.upstream.abandon_writes(|asker, _| self.clients.is_loader(asker));
+        }
         self.now_us = now_us;
         self.unix_us = now.unix_us;
         self.upstream.set_now(self.now_us);

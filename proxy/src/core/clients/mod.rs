@@ -333,14 +333,18 @@ impl Clients {
         chosen.len()
     }
 
-    /// See [`LOADER_NAME`]. This worker has had no event, not even a tick, for `still_us`.
+    /// See [`LOADER_NAME`]. This worker has had no event, not even a tick, for `still_us`. True if there were any.
     #[inline]
-    pub(crate) fn close_late_loaders(&mut self, still_us: u64) {
+    pub(crate) fn close_late_loaders(&mut self, still_us: u64) -> bool {
         /// With the 10 s for which a request may be held, less than the 15 s after which loaders repeat it.
         const STILL_MAX_US: u64 = 3_000_000;
-        if still_us > STILL_MAX_US {
-            self.close_where(|_, client| client.name() == LOADER_NAME.as_bytes());
-        }
+        still_us > STILL_MAX_US
+            && self.close_where(|_, client| client.name() == LOADER_NAME.as_bytes()) > 0
+    }
+
+    pub(crate) fn is_loader(&self, asker: Asker) -> bool {
+        let client = self.get(asker.client).filter(|it| it.generation == asker.generation);
+        client.is_some_and(|client| client.name() == LOADER_NAME.as_bytes())
     }
 
     /// `timeout`: closes clients that neither sent nor read anything for so long (0: never) and wait for

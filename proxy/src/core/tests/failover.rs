@@ -249,6 +249,25 @@ fn a_proxy_that_has_stood_still_does_not_execute_what_a_loader_has_sent() {
 }
 
 #[test]
+fn the_writes_of_a_loader_are_not_sent_again_after_a_standstill_or_its_end() {
+    for has_left in [false, true] {
+        let mut world = World::new(1);
+        let (loader, other) = (world.client(), world.client());
+        world.pass(100, &[0, 1, 2]);
+        world.send(loader, &format!("CLIENT SETNAME {}", holdfast_proto::migration::LOADER_NAME));
+        world.send(loader, "INCR a\nFLUSHALL");
+        world.send(other, "INCR b");
+        assert_eq!(world.received(0).len(), 3);
+        match has_left {
+            true => world.core.client_gone(loader, world.now()),
+            false => world.now_ms += 4_000,
+        }
+        world.primary_is(1, 1, 2);
+        assert_eq!(texts(&world.received(1)), ["PING", "PING", "INCR b"]);
+    }
+}
+
+#[test]
 fn no_write_of_a_client_that_has_left_is_sent_again_without_the_one_before() {
     let mut world = World::new(1);
     let client = world.client();

@@ -457,15 +457,17 @@ impl Upstream {
             let first = departed.get(&(client, generation));
             first.is_some_and(|first| reply.wrapping_sub(*first) as i32 >= 0)
         };
+        self.abandon_writes(|asker, request| !is_for_all_shards(request) && is_later(asker));
+    }
+
+    /// Those that are chosen are not sent, or not again.
+    pub(crate) fn abandon_writes(&mut self, is_chosen: impl Fn(Asker, &Request) -> bool) {
         for shard in self.router.shards.indices() {
             let mut index = self.router.shards[shard].list.head;
             while index != NONE {
                 let request = self.requests.get(index);
                 let is_write = matches!(request.kind, Kind::Write(_)) && !request.was_blocked;
-                if is_write
-                    && !is_for_all_shards(request)
-                    && request.owner.asker().is_some_and(is_later)
-                {
+                if is_write && request.owner.asker().is_some_and(|it| is_chosen(it, request)) {
                     self.abandon_write(index);
                 }
                 index = self.requests.next_in_shard(index);
