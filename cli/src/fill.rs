@@ -437,8 +437,15 @@ impl<'a> Mark<'a> {
             return false;
         }
         // The error of the load is the one to tell.
-        let _ = self.target.call_before(until, &["SET", MARK, self.claim.answer(), "NX"]).await;
-        true
+        let own = self.claim.answer();
+        match self.target.call_before(until, &["SET", MARK, own, "NX", "GET"]).await {
+            Ok(found) => found.as_bytes().is_none_or(|found| found == own.as_bytes()),
+            // Nobody else finds room for a mark either.
+            Err(error) if is_out_of_memory(&error) => {
+                matches!(read_mark(self.target).await, Ok(None))
+            }
+            Err(_) => false,
+        }
     }
 
     async fn set(
@@ -496,6 +503,14 @@ mod tests {
         ] {
             assert_eq!(refuse_if_begun(known, present).is_ok(), goes_on, "{known:?} {present:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_mark_of_another_run_is_not_taken_for_an_evicted_one() {
+        let cluster = claim::tests::TakenOver::start().await;
+        let claim = Claim::new(&["GET", MARK], "me".to_owned());
+        let mark = Mark { target: &cluster.target, claim: &claim, taken: None };
+        assert!(!mark.put_back_if_evicted(&NoRoom(1).into()).await);
     }
 
     #[test]
